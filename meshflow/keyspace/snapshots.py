@@ -84,12 +84,12 @@ class Snapshots:
                 self.begin(now_s)
 
     async def finish(self, now_s: int) -> None:
-        """Save the remaining changes, if saving is enabled."""
+        """Refuse further changes, and save the remaining ones, if saving is enabled."""
+        self._member.freeze()
         if self._settings.save_s and self._member.holdings.is_complete:
             if self.is_running:
                 await self._is_over.wait()
-            if self._state_now() != self._saved_state:
-                self.begin(now_s)
+            if self._state_now() != self._saved_state and self.begin(now_s) and self.is_running:
                 await self._is_over.wait()
 
     def begin(self, now_s: int) -> bool:

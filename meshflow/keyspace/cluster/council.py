@@ -147,6 +147,12 @@ class Council:
         self._know_none &= set(self.alive)
         self._look()
 
+    def leave(self) -> None:
+        """This keeper is about to end. The next `flush` tells the others, before any other message."""
+        self.leaving.add(self._me.node)
+        self._ask_at = 0.0
+        self._look()
+
     def handle(self, sender: NodeId, message: CouncilMessage) -> None:
         """Process a message from a keeper."""
         match message:

@@ -36,11 +36,23 @@ class Holdings:
         self._answer = answer
         self._is_unread = False
         """Whether this keeper leads, but the saved keys have not been loaded yet."""
+        self._is_frozen = False
 
     @property
     def is_complete(self) -> bool:
         """Whether this keeper leads, and has all keys."""
         return self.led is not None and not self._is_unread
+
+    @property
+    def _is_closed(self) -> bool:
+        """Whether requests must wait, whatever the layout says."""
+        return self._is_unread or self._is_frozen
+
+    def freeze(self) -> None:
+        """Let the keys not change any more under this leader."""
+        self._is_frozen = True
+        if self.led is not None:
+            self.led.leader.is_paused = True
 
     def install(self, layout: Layout, wanted: Collection[NodeId], *, may_restore: bool) -> bool:
         """Adapt to `layout`. Returns whether all copies of the keys are lost, so that `load` must be called. This is
@@ -57,7 +69,7 @@ class Holdings:
 
     def _lead(self, holding: Holding, wanted: Collection[NodeId], *, may_restore: bool) -> bool:
         if self.led is not None and self.led.leader.shard.mark.term == holding.term:
-            self.led.leader.is_paused = self._is_unread
+            self.led.leader.is_paused = self._is_closed
             self.led.leader.keep({*holding.nodes, *wanted})
             return False
         if self.led is not None:
@@ -68,7 +80,7 @@ class Holdings:
         take_keys(shard.engine.space, self._front.space)
         shard.engine = self._front
         self.led = Sessions(Leader(shard, holding.term, holding.nodes[1:]), self._answer)
-        self.led.leader.is_paused = self._is_unread
+        self.led.leader.is_paused = self._is_closed
         return self._is_unread
 
     def _step_down(self, led: Sessions) -> None:
@@ -87,7 +99,8 @@ class Holdings:
         if self._is_unread and self.led is not None:
             for part in saved:
                 load(self._front.space, part)
-            self._is_unread = self.led.leader.is_paused = False
+            self._is_unread = False
+            self.led.leader.is_paused = self._is_closed
 
     def arrange(self, layout: Layout, wanted: tuple[NodeId, ...], tell: Tell) -> tuple[bool, bool]:
         """If this keeper leads, copy the keys to the keepers that should have them. Returns whether all of them do, and
@@ -102,7 +115,7 @@ class Holdings:
             if not leader.has_follower(node):
                 self.teach(self.led, node, tell)
         if leader.is_held_by(others):
-            leader.is_paused = wanted[0] != self._me
+            leader.is_paused = self._is_closed or wanted[0] != self._me
             return False, not leader.is_paused or leader.has_all(others)
         return False, False
 

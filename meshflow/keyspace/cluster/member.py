@@ -136,14 +136,24 @@ class ClusterMember:
 
     def leave(self) -> None:
         """Let other keepers take over the keys; `is_free` is true when they have done so."""
-        self.council.leaving.add(self._me)
-        self.council.see(list(self.council.alive))
+        self.council.leave()
 
     @property
     def is_free(self) -> bool:
-        """Whether this keeper has no data that others could take over."""
-        has_others = bool(set(self.council.alive) - self.council.leaving)
-        return not has_others or self._me not in holders(self._layout)
+        """Whether this keeper, which leaves, may end. If it still leads, it must call `freeze` and save the keys."""
+        council, held_by = self.council, holders(self._layout)
+        staying = set(council.alive) - council.leaving
+        if self.holdings.led is None and held_by and held_by[0] not in staying:
+            # The keys may be on their way to this keeper, and the leader needs a majority to save them.
+            is_heir = self.holdings.copy.shard is not None and council.has_majority
+            if held_by[0] in council.alive or is_heir:
+                return False
+        return not staying or self._me not in held_by
+
+    def freeze(self) -> None:
+        """Run no more requests here, so that the last save has every answered write."""
+        self.holdings.freeze()
+        self._direct()
 
     @property
     def is_stranded(self) -> bool:

@@ -126,3 +126,50 @@ def test_they_wait_while_those_who_have_them_only_stand_still(saved: Saved, is_o
     world.run(8.0)
     assert not any(node.member.council.is_waiting for node in nodes)
     assert [Client(node).ask("GET", "foo") for node in nodes] == [b"later"] * 5
+
+
+def stop(world: World, node: Node, saves: list[dict[bytes, object]]) -> None:
+    """Stop a keeper as its process does: leave, wait until it is free, save, and end."""
+
+    def look() -> None:
+        if not node.member.is_free:
+            world.after(0.0005, look)
+            return
+        node.member.freeze()
+        world.after(0.003, end)
+        if node.member.holdings.is_complete and node.member.council.has_majority:
+            saves.append(dict(node.engine.space.databases[0].values))
+
+    def end() -> None:
+        world.kill(node)
+        world.after(0.005, world.look)
+
+    node.member.leave()
+    node.turn()
+    look()
+
+
+@pytest.mark.parametrize(("count", "is_one_host", "copies"), [(2, True, 0), (2, True, 1), (3, False, 1), (4, True, 0)])
+@pytest.mark.parametrize("later_ms", range(0, 24, 2))
+def test_the_last_answered_write_is_saved_however_close_the_keepers_stop(
+    count: int, is_one_host: bool, copies: int, later_ms: int
+) -> None:
+    """The leader may be handing the keys to a keeper at the moment when this one is stopped, too."""
+    world = World(seed=later_ms, hosts=1, copies=copies)
+    world.run(1.0)
+    (leader,) = world.nodes.values()
+    others = [world.start(leader.host if is_one_host else None) for _ in range(count - 1)]
+    world.run(3.1)
+    Saved().watch(world)
+    client, saves = Client(others[0]), []
+    assert client.ask("INCR", "count") == 1
+
+    stop(world, leader, saves)
+    for other in others:
+        world.after(later_ms / 1000, lambda other=other: stop(world, other, saves))
+    for millisecond in range(60):
+        world.after(millisecond / 1000, lambda: client.send(["INCR", "count"]))
+    world.until(lambda: not world.nodes, seconds=5.0)
+
+    assert saves
+    assert int(saves[-1][b"count"]) >= max(reply for reply in client.replies if isinstance(reply, int))
