@@ -1,4 +1,4 @@
-"""Runs Python's garbage collector less often while a workflow with many tasks is imported, pickled and sent.
+"""Runs Python's garbage collector less often while many tasks or calls are created, pickled and sent.
 
 A hundred thousand tasks consist of a million objects, and none of them is garbage. The search for garbage took a
 quarter of the time.

@@ -14,6 +14,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
+from contextlib import nullcontext
 from dataclasses import fields, replace
 from functools import lru_cache
 from operator import methodcaller
@@ -33,9 +34,11 @@ from meshflow.models.awaited import taken_apart
 from meshflow.models.cache_keys import arguments_key, call_key
 from meshflow.models.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
 from meshflow.models.kept_value import StandIn
+from meshflow.models.parcels import are_plain
 from meshflow.models.program import ProgramCode
 from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.rare_collection import rarely_collected
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -144,6 +147,12 @@ class Prepared:
         if self._held is not None or managed_count != managed.pickled_count:
             call.held = self._held, arguments, keywords
         return call
+
+    def plain_call(self, arguments: tuple[Any, ...]) -> Call | None:
+        """The same as `call`, if there is nothing to do but to pickle numbers and short texts; otherwise None."""
+        if self._key is None and self._held is None and are_plain(arguments):
+            return Call(self._function, payload.dump_simple((arguments, None)))
+        return None
 
     def bring(self, trailer: bytes, call: Call) -> None:
         """Add the modules that the function imports to a call that was made without them."""
@@ -254,21 +263,21 @@ class Calls:
         code, named_count = prepared.code, -1
         try:
             for row in rows:
-                try:
-                    call = prepared.call(row)
+                if (call := prepared.plain_call(row)) is None:
+                    try:
+                        call = prepared.call(row)
+                    except ArgumentsAwaited:
+                        made.append(self._submit_later(maker, prepared, row, {}))
+                        continue
                     if (count := len(payload.named) + len(payload.mentioned)) != named_count:
                         named_count, call = count, self._complete(prepared, call)
-                    future = self._future(call)
-                except ArgumentsAwaited:
-                    made.append(self._submit_later(maker, prepared, row, {}))
-                    continue
                 if prepared.code is not code:
                     if calls:
                         maker.make(calls, code)
                     calls, code = [], prepared.code
-                made.append(future)
-                calls.append(future.call)
-                if len(calls) == _PORTION or type(future.call.data) is not bytes:  # Pickling large values takes long.
+                made.append(self._future(call))
+                calls.append(call)
+                if len(calls) == _PORTION or type(call.data) is not bytes:  # Pickling large values takes long.
                     maker.make(calls, code)
                     calls = []
             if calls:
@@ -385,7 +394,9 @@ class Calling:
 
     def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[CallFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `Client.map`."""
-        return self._calls.map(self._options, function, zip(*iterables, strict=False))
+        # A generator runs code of the user, whose garbage may be large.
+        with rarely_collected if all(type(each) in (list, range, tuple) for each in iterables) else nullcontext():
+            return self._calls.map(self._options, function, zip(*iterables, strict=False))
 
 
 def told(out_count: int, waiting_count: int) -> str:

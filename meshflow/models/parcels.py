@@ -145,9 +145,10 @@ def _send(pieces: Sequence[Large]) -> Parcel:
 
 def are_plain(values: Sequence[object]) -> bool:
     """Whether all values are numbers or short texts, which every receiver can load."""
-    return _NUMBERS.issuperset(map(type, values)) or all(
-        type(value) in _NUMBERS or (type(value) is str and len(value) < _SHORT_CHARS) for value in values
-    )
+    for value in values:  # A generator would take three times as long.
+        if type(value) not in _NUMBERS and (type(value) is not str or len(value) >= _SHORT_CHARS):
+            return False
+    return True
 
 
 def dump_data(data: MultiTaskData) -> bytes | Parcel:

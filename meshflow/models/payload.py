@@ -162,7 +162,7 @@ def dump_plain(value: object) -> bytes | None:
 def loads(data: bytes | memoryview, buffers: Sequence[Large] = ()) -> Any:
     """The value that was passed to `dumps`, or to `dump_parts`, with the buffers that it has left out. Raises all
     exceptions of unpickling."""
-    return pickle.loads(data, buffers=buffers)
+    return pickle.loads(data, buffers=buffers) if buffers else pickle.loads(data)
 
 
 def load_harmless(data: bytes) -> Any:

@@ -11,6 +11,8 @@ Invariants:
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from itertools import groupby
+from operator import attrgetter
 
 from meshflow.core.caller.call_batches import Call, Function, Line
 from meshflow.core.caller.caller_settings import CallerSettings
@@ -95,11 +97,12 @@ class WaitingCalls:
 
     def again(self, calls: Sequence[Call]) -> None:
         """Put these calls at the front again, except cancelled ones."""
-        for call in reversed(calls):
+        for call in calls:
             call.batch = 0
-            if not call.is_cancelled:
-                self._lines[call.function].waiting.appendleft(call)
-                self._touch(call.function)
+        wanted = [call for call in reversed(calls) if not call.is_cancelled]
+        for function, own in groupby(wanted, attrgetter("function")):
+            self._lines[function].waiting.extendleft(own)
+            self._touch(function)
 
     def drop_cancelled(self, functions: Mapping[Function, None]) -> None:
         """Remove the cancelled calls of these functions."""
