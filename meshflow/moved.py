@@ -118,6 +118,8 @@ def _table() -> dict[str, str]:
 
 def new_name(name: str) -> str | None:
     """The current name of a module that was renamed, or None if it was not."""
+    if name == "meshflow.lazy_dataclass":
+        return "dataclasses"
     inside, rest = name.removeprefix("meshflow."), ""
     while inside:
         if inside in _table():

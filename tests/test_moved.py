@@ -30,6 +30,12 @@ def test_a_module_is_the_same_under_its_earlier_name(earlier):
     del sys.modules[earlier]
 
 
+def test_the_decorator_of_the_first_release_is_the_standard_one():
+    with pytest.warns(DeprecationWarning, match="is dataclasses now"):
+        assert import_module("meshflow.lazy_dataclass").dataclass is import_module("dataclasses").dataclass
+    del sys.modules["meshflow.lazy_dataclass"]
+
+
 def test_each_earlier_name_leads_to_a_module_that_is_there():
     from meshflow import moved
 

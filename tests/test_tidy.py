@@ -12,14 +12,13 @@ import networkx
 
 from tests.source_tree import Module, check, functions, imports, is_within, module_of, modules, refuse
 
-BASE = ("errors", "ids", "lazy_dataclass", "moved", "rare_collection", "version")
+BASE = ("errors", "ids", "moved", "rare_collection", "version")
 WRITTEN = ("config.document", "config.durations", "config.texts", "config.yes_no")
 """How people write things."""
 SHARED_MEMORY = ("values.parcel", "processes.call_progress")
 MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "errors": (),
     "ids": (),
-    "lazy_dataclass": (),
     "moved": (),
     "rare_collection": (),
     "version": (),
@@ -166,15 +165,6 @@ def test_each_third_party_library_is_imported_in_its_one_place() -> None:
             places = THIRD_PARTY.get(library, ())
             if not any(module.inside.startswith(place) for place in places):
                 yield f"{module.at(node)}: {library} may be imported in {' '.join(places) or 'no file'} only"
-
-    check(rule)
-
-
-def test_dataclasses_are_those_that_cost_a_start_little() -> None:
-    def rule(module: Module) -> Iterator[str]:
-        for node, target, *_ in imports(module):
-            if target == "dataclasses.dataclass" and module.part not in ("lazy_dataclass", "examples"):
-                yield f"{module.at(node)}: import dataclass from meshflow.lazy_dataclass"
 
     check(rule)
 

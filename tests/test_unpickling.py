@@ -14,9 +14,6 @@ from tests.source_tree import ROOT, Module, check, imports, modules, refuse
 
 EXECUTORS = ("eval", "exec", "compile", "__import__")
 IMPORTERS = ("importlib", "runpy", "code", "codeop", "imp")
-MAKES_CODE = {
-    "meshflow.lazy_dataclass": "constructors of those dataclasses, of the names of their fields",
-}
 UNPICKLERS = ("pickle", "_pickle", "cloudpickle", "dill", "marshal", "shelve", "multiprocessing", "joblib")
 TASK_SIDE = ("models.payload", "processes.child", "processes.node_line", "processes.template")
 
@@ -54,7 +51,7 @@ def test_no_part_of_a_node_runs_text_or_imports_by_name() -> None:
     loaded = loaded_by_a_node()
 
     def rule(module: Module) -> Iterator[str]:
-        if module.name not in loaded or module.name in MAKES_CODE:
+        if module.name not in loaded:
             return
         for node in ast.walk(module.tree):
             match node:

@@ -22,7 +22,6 @@ from meshflow.client.store_asks import StoreAsks
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.upkeep.result_generations import keep, look_up
 from meshflow.errors import MeshflowError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.payload import dumps, loads
 from meshflow.protocol.requests import Answer, Request
 
@@ -39,8 +38,7 @@ _AWAY_S = 10.0
 """After the store has not answered, no results are looked up for this time, in seconds."""
 
 
-@dataclass(slots=True, eq=False)
-class KeyedCall(Call):
+class KeyedCall(Call, frozen=False, eq=False):
     """A call whose result is stored."""
 
     key: str = ""

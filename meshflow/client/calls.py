@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import nullcontext
-from dataclasses import fields, replace
+from dataclasses import fields
 from functools import lru_cache
 from operator import methodcaller
 from typing import Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
@@ -28,7 +28,6 @@ from meshflow.client.mesh import Mesh
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import keep, note
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models import managed, payload
 from meshflow.models.awaited import taken_apart
 from meshflow.models.cache_keys import arguments_key, call_key
@@ -38,6 +37,7 @@ from meshflow.models.parcels import are_plain
 from meshflow.models.program import ProgramCode
 from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 
 P = ParamSpec("P")
@@ -49,8 +49,7 @@ _PORTION = 1024
 pickled."""
 
 
-@dataclass(frozen=True, slots=True)
-class CallOptions:
+class CallOptions(Struct):
     """The options of calls."""
 
     queue: str = "task"

@@ -9,12 +9,11 @@ Invariants:
 import re
 from collections import Counter
 from collections.abc import Hashable, Sequence
-from dataclasses import field
 
 from meshflow.client.dag_shape import critical_path, layers
 from meshflow.client.run_view import TaskView
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagSpec
+from meshflow.protocol.structs import Struct, field
 
 _FEW = 24
 """Up to this number, each task has its own box. If there are more, tasks share a box if their names differ only in the
@@ -32,8 +31,7 @@ _STEPS = 3
 _MOST_NAMED = 50
 
 
-@dataclass(slots=True)
-class Box:
+class Box(Struct, frozen=False):
     """One task, or several similar ones."""
 
     name: str
@@ -47,8 +45,7 @@ class Box:
     """Whether one of its tasks is on the critical path."""
 
 
-@dataclass(frozen=True, slots=True)
-class Drawing:
+class Drawing(Struct):
     """The boxes, and the arrows between them. An arrow is a pair of positions in `boxes`."""
 
     boxes: list[Box]

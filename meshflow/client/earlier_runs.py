@@ -6,7 +6,6 @@ Both are determined from the stored code, so that a retry can load these workflo
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from pathlib import Path
 from types import FunctionType
 
@@ -17,6 +16,7 @@ from meshflow.models.script import find_script
 from meshflow.models.snapshot import is_installed
 from meshflow.models.task import BaseTask
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
+from meshflow.protocol.structs import replace
 from meshflow.protocol.wire import StoredDefinitions
 from meshflow.tasks.function_task import DecoratedTask
 

@@ -16,17 +16,16 @@ Invariants:
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import field, replace
 
 from meshflow.client.printed_output import Line, Printed
 from meshflow.client.run_view import DagView, RunView
 from meshflow.ids import NodeId, RunId, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.records import Batch, RunEnded, RunRecord
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, ReadOutput, Request
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.models import JobEvent
 
 _QUIET_S = 1.0
@@ -45,8 +44,7 @@ store later."""
 News = JobEvent | Line
 
 
-@dataclass(slots=True)
-class _Log:
+class _Log(Struct, frozen=False):
     """The state of one log: how far it was applied."""
 
     run: RunId

@@ -9,22 +9,20 @@ import socket
 import sys
 from collections.abc import Container, Sequence
 from contextlib import suppress
-from dataclasses import field
 from typing import Any
 
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.calls import MAX_RESULT_BYTES, shown_results
 from meshflow.models.parcels import pack, unpack
 from meshflow.processes import job_queue
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.job_queue import MAX_FILES, JobQueue, is_own
+from meshflow.protocol.structs import Struct, field
 
 _BACKLOG = 64
 
 
-@dataclass(slots=True)
-class _Line:
+class _Line(Struct, frozen=False):
     talk: socket.socket
     queue: JobQueue = field(default_factory=JobQueue)
     progress: Progress = field(default_factory=lambda: Progress(notes_bytes=MAX_RESULT_BYTES))
@@ -34,8 +32,7 @@ class _Line:
     """The number of packets that the process has neither answered nor returned."""
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(Struct):
     """The results of a packet."""
 
     lease: int

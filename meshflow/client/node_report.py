@@ -1,12 +1,11 @@
 """The information about a node."""
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class NodeReport:
+class NodeReport(Struct):
     """The state of a node, according to the mesh and, if it has answered, to the node itself."""
 
     member: Member

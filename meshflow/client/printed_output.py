@@ -14,17 +14,15 @@ Invariants:
 
 import codecs
 from collections.abc import Iterable
-from dataclasses import field
 
 from meshflow.ids import RunId, dag_run_name
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.structs import Struct, field
 
 _MAX_LINE_BYTES = 64 * 1024
 
 
-@dataclass(frozen=True, slots=True)
-class Line:
+class Line(Struct):
     """One line of a task's output, without its newline."""
 
     dag: str
@@ -54,8 +52,7 @@ class Line:
         return task in names and attempt in (None, self.attempt)
 
 
-@dataclass(slots=True)
-class _Stream:
+class _Stream(Struct, frozen=False):
     """One stream: the processed position, the beginning of a line, and chunks that arrived too early."""
 
     next_offset: int = 0

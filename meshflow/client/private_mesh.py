@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.processes.process_tree import kill_trees
+from meshflow.protocol.structs import Struct
 from meshflow.tasks.afterwards import afterwards, not_for_forks
 
 if TYPE_CHECKING:
@@ -69,8 +69,7 @@ class NodeDidNotStart(UsageError):
     """A node process ended, or was not ready in time. The text contains the end of its log."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodePlan:
+class NodePlan(Struct):
     """A node to start."""
 
     name: str

@@ -3,7 +3,6 @@
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from dataclasses import replace
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -21,6 +20,7 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import AskStop, LoadRun, ReadOutput
+from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.store.remote import TooLargeForMesh
 

@@ -13,14 +13,12 @@ Invariants:
 """
 
 from collections.abc import Callable, Collection
-from dataclasses import field, replace
 from datetime import UTC, datetime
 from typing import assert_never
 
 from meshflow.core.run.packs import singly
 from meshflow.core.run.retries import retry_wait_s
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagSpec, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
     Batch,
@@ -39,6 +37,7 @@ from meshflow.protocol.records import (
     TaskStarted,
     ValuesLost,
 )
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.const import JobType
 from meshflow.queue.models import (
     JobAbortedEvent,
@@ -65,8 +64,7 @@ _END_EVENTS: dict[State, type[JobEvent]] = {
 }
 
 
-@dataclass(slots=True)
-class TaskView:
+class TaskView(Struct, frozen=False):
     """A task of a dag run: its current state, and the attempt that has led to it."""
 
     name: str
@@ -93,8 +91,7 @@ class TaskView:
     """Whether the task ended in the earlier run that this run retries."""
 
 
-@dataclass(slots=True)
-class DagView:
+class DagView(Struct, frozen=False):
     """A dag run. It has tasks after `define` was called."""
 
     run: RunId

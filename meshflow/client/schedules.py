@@ -12,7 +12,6 @@ import os
 import random
 import time
 from collections.abc import Mapping
-from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -26,9 +25,9 @@ from meshflow.config.cron import CronCalendar, check_steps, zone_named
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import SCHEDULES, RunId, new_run_id
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
+from meshflow.protocol.structs import Struct, replace
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -40,8 +39,7 @@ _LOCAL_TIME = Path("/etc/localtime")
 """A link to the time zone file on nearly every Linux. It is missing on hosts that use UTC."""
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+class Plan(Struct):
     """The current state of one schedule."""
 
     id: RunId

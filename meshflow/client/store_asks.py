@@ -14,11 +14,11 @@ from itertools import count
 from zlib import crc32
 
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.effects import Send
 from meshflow.protocol.member import Member
 from meshflow.protocol.requests import Answer, ReadOutput, Request
+from meshflow.protocol.structs import Struct
 from meshflow.store.remote import ANSWERS_TOO_LARGE
 
 ANSWER_S = 10.0
@@ -28,8 +28,7 @@ Reply = Callable[[Sequence[Answer] | None, float], None]
 """Called with the answers and the time."""
 
 
-@dataclass(slots=True)
-class _Ask:
+class _Ask(Struct, frozen=False):
     requests: Sequence[Request]
     reply: Reply
     until: float

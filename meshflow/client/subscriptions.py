@@ -7,7 +7,6 @@ contains the reason.
 
 import math
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -19,11 +18,11 @@ from meshflow.client.references import NotFound, WaitTimeout
 from meshflow.client.wait import ALL_RUNS, WATCH_S, Waiter
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, flow_run_id, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.client_messages import Watch, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, ReadOutput, Request
+from meshflow.protocol.structs import Struct, replace
 from meshflow.store.remote import TooLargeForMesh
 
 if TYPE_CHECKING:
@@ -308,8 +307,7 @@ class FollowingAll(Listening):
         return news
 
 
-@dataclass(slots=True)
-class _Hosted:
+class _Hosted(Struct, frozen=False):
     step: "Future[Step] | None" = None
     """The future that waits for news; None: the listener is busy."""
     due: float = 0.0

@@ -6,13 +6,12 @@ Invariant: in a lane nothing overlaps, so a lane is what one slot did. Which slo
 import heapq
 from collections.abc import Iterable
 
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 
 
-@dataclass(frozen=True, slots=True)
-class Span:
+class Span(Struct):
     """An attempt, from its start to its end, in wall clock times."""
 
     dag: str

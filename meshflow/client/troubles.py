@@ -3,16 +3,15 @@
 from collections.abc import Sequence
 
 from meshflow.client.node_report import NodeReport
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.structs import Struct
 
 _CLOCKS_S = 5.0
 """Clocks may differ by this much. All nodes are asked at once; a busy one may take seconds to answer."""
 
 
-@dataclass(frozen=True, slots=True)
-class Trouble:
+class Trouble(Struct):
     """A problem, and its solution (empty: none is known)."""
 
     code: str

@@ -13,7 +13,6 @@ Invariants:
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -24,6 +23,7 @@ from meshflow.protocol.client_messages import Watch, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord
 from meshflow.protocol.requests import Answer, LoadRun, ReadLog, Request
+from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

@@ -13,7 +13,6 @@ command line have priority over both.
 import os
 import sys
 from collections.abc import Iterator, Mapping
-from dataclasses import fields
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -391,7 +390,7 @@ def _flatten(content: Mapping[Any, Any], origin: Any, folder: Path) -> Iterator[
 def _with_one_underscore(name: str) -> Key | None:
     """The key for a variable such as `mesh_name`; `mesh__name` takes precedence over it. None: there is no such key."""
     section, _, word = name.partition("_")
-    known = section in SECTIONS and any(field.name == word for field in fields(SECTIONS[section]))
+    known = section in SECTIONS and word in SECTIONS[section].__annotations__
     return (section, word) if known else None
 
 

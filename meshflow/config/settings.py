@@ -9,15 +9,14 @@ import difflib
 import math
 import os
 from collections.abc import Callable, Mapping
-from dataclasses import Field, field, fields, replace
 from pathlib import Path
-from typing import NewType
+from typing import Annotated, Any, NamedTuple, NewType, get_args, get_origin
 
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.redaction import redact
 from meshflow.errors import ConfigLoadError
 from meshflow.keyspace.policies import POLICIES
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field, replace
 
 LEGACY_SECTIONS = ("celery", "signal", "graph")
 """Sections of a `lightflow.cfg` that are accepted without a message. Except for `celery.worker_concurrency` they have
@@ -31,8 +30,18 @@ Age = NewType("Age", str)
 """`30d`, `12h` (`durations.py`); empty: no limit."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeSettings:
+class _Rule(NamedTuple):
+    """What a setting needs beyond its type."""
+
+    is_path: bool = False
+    is_url: bool = False
+    least: int = 0
+    most: float = math.inf
+    why: str = ""
+    """The reason for these limits."""
+
+
+class NodeSettings(Struct):
     """The settings of a node that is started here. The options of `meshflow node` take precedence."""
 
     queues: tuple[str, ...] = ("workflow", "dag", "task")
@@ -43,8 +52,7 @@ class NodeSettings:
     """The name of the node; empty: made from the host name."""
 
 
-@dataclass(frozen=True, slots=True)
-class MeshSettings:
+class MeshSettings(Struct):
     """The settings for finding the mesh, and for the communication of its members."""
 
     name: str = "default"
@@ -57,7 +65,7 @@ class MeshSettings:
     """`host` or `host:port` to listen on; empty: loopback, which other hosts cannot reach."""
     advertise: str = ""
     """The host name or address that other nodes use to reach this one; empty: the address it is bound to."""
-    key_file: str = field(default="", metadata={"is_path": True})
+    key_file: Annotated[str, _Rule(is_path=True)] = ""
     """The file with the mesh key; empty: the key of this host's mesh, which is created at the first start."""
     preset: str = ""
     """`local`, `lan` or `wan`: how long the mesh waits before it declares a silent node dead; empty: `local` for a node
@@ -66,13 +74,12 @@ class MeshSettings:
     """The seconds that a client waits for the answer of a node before it tries the next; raise it on slow links."""
 
 
-@dataclass(frozen=True, slots=True)
-class StoreSettings:
+class StoreSettings(Struct):
     """The place of the runs: either `url`, or Lightflow's fields of a MongoDB server."""
 
-    url: str = field(default="", metadata={"is_url": True})
+    url: Annotated[str, _Rule(is_url=True)] = ""
     """`mongodb://...`, or the path of an SQLite file; empty: the embedded store in the user's state folder."""
-    password_file: str = field(default="", metadata={"is_path": True})
+    password_file: Annotated[str, _Rule(is_path=True)] = ""
     """The file with the password for the user in `url` or `username`."""
     host: str = ""
     port: int = 0
@@ -85,16 +92,15 @@ class StoreSettings:
     """Milliseconds to wait for a server, as in Lightflow; 0: the default of the store."""
 
 
-@dataclass(frozen=True, slots=True)
-class RedisSettings:
+class RedisSettings(Struct):
     """The port for programs with the Redis protocol, which use the keyspace of the mesh."""
 
-    port: int = field(default=0, metadata={"most": 65535})
+    port: Annotated[int, _Rule(most=65535)] = 0
     """The TCP port; 0: no port."""
     bind: str = ""
     """The host to listen on; empty: loopback, which other hosts cannot reach. Any other host needs a password."""
     password: str = ""
-    password_file: str = field(default="", metadata={"is_path": True})
+    password_file: Annotated[str, _Rule(is_path=True)] = ""
     """The file with the password for clients."""
     copies: int = 1
     """The number of nodes with a copy of each key, in addition to the first."""
@@ -106,8 +112,7 @@ class RedisSettings:
     """The seconds between two saves of changed keys in the store; 0: keys are not saved."""
 
 
-@dataclass(frozen=True, slots=True)
-class RetentionSettings:
+class RetentionSettings(Struct):
     """The time after which a node removes the data of runs. By default, it keeps everything."""
 
     runs: Age = Age("")
@@ -118,8 +123,7 @@ class RetentionSettings:
     """This number of the newest runs of each workflow is kept; without `runs`, all others are removed. 0: no effect."""
 
 
-@dataclass(frozen=True, slots=True)
-class NotifySettings:
+class NotifySettings(Struct):
     """Notifications about the end of runs that a node of this host manages."""
 
     when: tuple[str, ...] = ("failed",)
@@ -136,31 +140,30 @@ class NotifySettings:
     """The sender of the mails; empty: `meshflow@` and the name of the host."""
 
 
-@dataclass(frozen=True, slots=True)
-class LimitSettings:
+class LimitSettings(Struct):
     """Limits. Everything above them is refused."""
 
-    max_message_bytes: int = field(
-        default=64 * 1024 * 1024,
-        metadata={
-            "least": 64 * 1024 * 1024,
-            "why": "the code of a task (up to 32 MiB) and its inputs (24 MiB) are sent in one message",
-        },
-    )
+    max_message_bytes: Annotated[
+        int,
+        _Rule(
+            least=64 * 1024 * 1024,
+            why="the code of a task (up to 32 MiB) and its inputs (24 MiB) are sent in one message",
+        ),
+    ] = 64 * 1024 * 1024
     """The size of the largest message, which must be the same on all nodes and clients. The default is the minimum that
     the mesh itself needs."""
-    max_queued_messages: int = field(default=10_000, metadata={"least": 1_000})
+    max_queued_messages: Annotated[int, _Rule(least=1_000)] = 10_000
     """The number of messages that can wait for one peer; further ones are dropped."""
-    max_connections: int = field(default=4096, metadata={"least": 16})
+    max_connections: Annotated[int, _Rule(least=16)] = 4096
     """The number of connections that a node accepts at the same time."""
-    max_value_bytes: int = field(
-        default=512 * 1024 * 1024,
-        metadata={
-            "least": 64 * 1024,
-            "most": 512 * 1024 * 1024,
-            "why": "up to 64 KiB travel with a task, and no store takes more than 512 MiB",
-        },
-    )
+    max_value_bytes: Annotated[
+        int,
+        _Rule(
+            least=64 * 1024,
+            most=512 * 1024 * 1024,
+            why="up to 64 KiB travel with a task, and no store takes more than 512 MiB",
+        ),
+    ] = 512 * 1024 * 1024
     """The size of the largest value that a task passes on, pickled."""
     max_shelf_bytes: int = 0
     """The memory for the large results on a node; further results are on its disk. 0: a quarter of the memory."""
@@ -168,21 +171,19 @@ class LimitSettings:
     """The size of the output of an attempt that is kept."""
 
 
-@dataclass(frozen=True, slots=True)
-class CliSettings:
+class CliSettings(Struct):
     """The settings for the output of the command line."""
 
     time_format: str = "%d/%m/%Y %H:%M:%S"
     """`strftime` form of local times in tables."""
 
 
-@dataclass(frozen=True, slots=True)
-class Settings:
+class Settings(Struct):
     """All settings."""
 
-    workflows: tuple[str, ...] = field(default=(), metadata={"is_path": True})
+    workflows: Annotated[tuple[str, ...], _Rule(is_path=True)] = ()
     """Folders with workflow scripts, searched in order; empty: `./workflows`, `./examples` and `.`."""
-    libraries: tuple[str, ...] = field(default=(), metadata={"is_path": True})
+    libraries: Annotated[tuple[str, ...], _Rule(is_path=True)] = ()
     """Folders with modules that workflow scripts import, for `sys.path` of clients, nodes and tasks."""
     node: NodeSettings = NodeSettings()
     mesh: MeshSettings = MeshSettings()
@@ -198,8 +199,7 @@ class Settings:
     """`logging.config.dictConfig` form, applied by nodes; empty: messages of level INFO on the terminal."""
 
 
-@dataclass(frozen=True, slots=True)
-class Given:
+class Given(Struct):
     """One value from a source. Relative paths in it start at `folder`."""
 
     value: object
@@ -250,22 +250,22 @@ def build(given: Mapping[Key, Given]) -> Settings:
         if key[0] in _FREE_SECTIONS:
             _place_freely(free[key[0]], key, what)
         elif key[0] not in LEGACY_SECTIONS:
-            section, setting = _find(key, what)
+            section, annotation = _find(key, what)
             if what.value is not None:
-                values[section][setting.name] = _convert(setting, key, what)
+                values[section][key[-1]] = _convert(annotation, key, what)
     sections = {name: kind(**values[name]) for name, kind in SECTIONS.items()}
     settings = Settings(**values[""], **sections, **free)  # type: ignore[arg-type]
     _check_values(settings, given)
     return settings
 
 
-def _find(key: Key, what: Given) -> tuple[str, "Field[object]"]:
-    """The section (empty: none) and the field of a key."""
+def _find(key: Key, what: Given) -> tuple[str, Any]:
+    """The section (empty: none) of a key, and the annotation of its field."""
     section = key[0] if key[0] in SECTIONS else ""
     if section and len(key) == 1:
         raise ConfigLoadError(f"{what.origin}: {section!r} is a section; got {what.value!r}, expected keys below it")
     word = key[1] if section else key[0]
-    known = {entry.name: entry for entry in fields(SECTIONS[section] if section else Settings)}
+    known = (SECTIONS[section] if section else Settings).__annotations__
     if word not in known:
         raise ConfigLoadError(f"{what.origin}: {_unknown(word, section, list(known))}")
     if len(key) > (2 if section else 1):
@@ -294,27 +294,26 @@ def _place_freely(branch: dict[str, object], key: Key, what: Given) -> None:
     branch[key[-1]] = what.value
 
 
-def _convert(setting: "Field[object]", key: Key, what: Given) -> object:
-    reader, expected = _READERS[setting.type]
+def _convert(annotation: Any, key: Key, what: Given) -> object:
+    kind, rule = get_args(annotation) if get_origin(annotation) is Annotated else (annotation, _Rule())
+    reader, expected = _READERS[kind]
     # A number may have been written as a text, and names without brackets. A path may contain a comma.
-    is_text = what.is_text or (isinstance(what.value, str) and not setting.metadata.get("is_path"))
+    is_text = what.is_text or (isinstance(what.value, str) and not rule.is_path)
     value = reader(replace(what, is_text=is_text))
     is_printed = isinstance(what.value, str) and what.value.startswith(("“", "„", "”"))
     if value is None or is_printed:
-        is_bare = setting.type is str and not isinstance(what.value, list | dict)
+        is_bare = kind is str and not isinstance(what.value, list | dict)
         quotes = " in plain quotes, not in printed ones" if is_printed else " in quotes" if is_bare else ""
         shown = redact(what.value, key[-1])
         raise ConfigLoadError(f"{what.origin}: {'.'.join(key)!r} is {shown!r}; expected {expected}{quotes}")
-    least, most = setting.metadata.get("least", value), setting.metadata.get("most", value)
-    if isinstance(value, int) and not least <= value <= most:
-        border = f"at least {least}" if value < least else f"at most {most}"
-        if "why" in setting.metadata:
-            border += f": {setting.metadata['why']}"
+    if isinstance(value, int) and not rule.least <= value <= rule.most:
+        border = f"at least {rule.least}" if value < rule.least else f"at most {rule.most}"
+        if rule.why:
+            border += f": {rule.why}"
         raise ConfigLoadError(f"{what.origin}: {'.'.join(key)!r} is {what.value!r}; expected {border}")
     # A URL without a scheme or port, but with a slash or a suffix, is the path of a store's file.
     is_path = ":" not in str(value).partition("/")[0] and ("/" in str(value) or "." in str(value))
-    is_file = setting.metadata.get("is_url") and is_path
-    return _absolute(value, what.folder) if is_file or setting.metadata.get("is_path") else value
+    return _absolute(value, what.folder) if rule.is_path or (rule.is_url and is_path) else value
 
 
 def _absolute(value: object, folder: Path) -> object:

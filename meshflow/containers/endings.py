@@ -4,11 +4,11 @@ The runtime and the command use the same numbers for their failures. So the reco
 there is one.
 """
 
+from dataclasses import dataclass
 from signal import strsignal
 
 from meshflow.containers.order import Order
 from meshflow.containers.runtimes import Runtime
-from meshflow.lazy_dataclass import dataclass
 
 RUNTIME_FAILED = 125
 """The exit code of podman and docker for their own errors: a missing image, a wrong option, no daemon."""

@@ -2,9 +2,9 @@
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 
 WORKSPACE = "/workspace"
 """The path of the workspace in the container, where commands start."""

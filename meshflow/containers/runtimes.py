@@ -9,10 +9,10 @@ Rules for all three:
 """
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from enum import StrEnum
 
 from meshflow.containers.order import WORKSPACE, Order
-from meshflow.lazy_dataclass import dataclass
 
 
 class Runtime(StrEnum):

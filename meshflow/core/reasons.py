@@ -7,12 +7,11 @@ Invariant: a run with many tasks has few reasons. Tasks that wait for the same t
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import field
 from typing import NamedTuple, Protocol
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.records import State
+from meshflow.protocol.structs import Struct, field
 
 CODES = {
     "scheduled_later": "The run starts at a later time.",
@@ -39,8 +38,7 @@ _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed"
 _MOST_NAMED = 3
 
 
-@dataclass(frozen=True, slots=True)
-class Reason:
+class Reason(Struct):
     """Why `subject` is in its state."""
 
     code: str
@@ -180,8 +178,7 @@ class Dag:
                 yield parent
 
 
-@dataclass(slots=True)
-class _Group:
+class _Group(Struct, frozen=False):
     """Tasks that are in the same state for the same reason."""
 
     first: Task

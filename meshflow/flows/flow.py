@@ -1,7 +1,7 @@
 """A flow as part of a flow of flows: a MeshFlow workflow, and the sources of its parameters."""
 
 from collections.abc import Mapping
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from meshflow.client.run_handle import RunHandle
@@ -16,7 +16,6 @@ from meshflow.flows.outline import check_task
 from meshflow.flows.registry import Registration, find_registration, load_registered, register
 from meshflow.flows.running import FlowRunConfig, asked, await_success
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.parameters import Parameters
 from meshflow.models.submission import Submission
 from meshflow.models.workflow import Workflow
@@ -39,7 +38,7 @@ class Flow:
     """Flows that must complete before this one starts, in addition to the flows that provide its values."""
     labels: tuple[str, ...] = ()
     """The queue for the tasks that would otherwise wait on `task`: only nodes that serve this queue run them."""
-    flow_config: FlowConfig = FlowConfig()
+    flow_config: FlowConfig = field(default_factory=FlowConfig)
     """The configuration for all tasks of the flow."""
     shipped: ShippedFlow | None = field(default=None, compare=False, repr=False)
     """The workflow of a registered flow; None: the flow uses a script, which is loaded when it is needed."""

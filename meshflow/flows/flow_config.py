@@ -1,12 +1,11 @@
 """Settings of a flow for all its tasks: environment variables, and the image for containers that name none."""
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from meshflow.flows.errors import FlowInvalid
 from meshflow.flows.fields import optional_text
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.task import BaseTask
 
 _EXPECTED = "must be a list of NAME=value, or a mapping from names to texts or whole numbers"

@@ -1,12 +1,12 @@
 """A parameter of one flow that gets its value from a task of another flow."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Literal, Self, get_args
 
 from meshflow.flows.errors import FlowInvalid, SelectionFailed
 from meshflow.flows.fields import check_keys, optional_text, text
 from meshflow.flows.mapped_files import check_file, with_files
-from meshflow.lazy_dataclass import dataclass
 
 MapType = Literal["raw", "file", "db"]
 MAP_TYPES: tuple[MapType, ...] = get_args(MapType)

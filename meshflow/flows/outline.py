@@ -1,9 +1,9 @@
 """The names in a flow that other flows can refer to."""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from meshflow.flows.errors import TaskNotInFlowError
-from meshflow.lazy_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from heapq import heapify, heappop, heappush
 
 from meshflow.flows.errors import (
@@ -20,7 +21,6 @@ from meshflow.flows.errors import (
 from meshflow.flows.flow import Flow
 from meshflow.flows.mapped_parameter import MappedParameter
 from meshflow.flows.outline import Outline
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.datastore import is_field_name
 from meshflow.protocol.graph import find_cycle
 

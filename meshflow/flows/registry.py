@@ -15,6 +15,7 @@ Invariants:
 import sys
 import time
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from difflib import get_close_matches
 from hashlib import blake2b
@@ -25,7 +26,6 @@ from meshflow.errors import UsageError
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.ids import RunId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models import payload
 from meshflow.models.cache_keys import content_key
 from meshflow.protocol.records import RunRecord, State

@@ -1,7 +1,7 @@
 """Starts a run of one or several flows, and waits for it."""
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
@@ -10,7 +10,6 @@ from meshflow.client.run_handle import RunHandle
 from meshflow.errors import UsageError
 from meshflow.flows.errors import FlowFailedError
 from meshflow.flows.fields import read_labels
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.records import State
 
 

@@ -20,7 +20,7 @@ import random
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any
@@ -30,7 +30,6 @@ from meshflow.client.session import Session
 from meshflow.errors import UsageError
 from meshflow.flows.plain_values import from_plain, to_plain
 from meshflow.ids import RunId, new_run_id
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetField, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun

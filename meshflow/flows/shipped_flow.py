@@ -6,12 +6,11 @@ called in the task that starts the flow.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from meshflow.flows.flow_config import FlowConfig
 from meshflow.flows.outline import Outline
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.bundles import Bundle, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
@@ -35,7 +34,7 @@ class ShippedFlow:
     parameters: Parameters
     queue: str = _USUAL_QUEUE
     """The queue for tasks that name no other."""
-    config: FlowConfig = FlowConfig()
+    config: FlowConfig = field(default_factory=FlowConfig)
     """The configuration for all tasks of the flow."""
 
     @classmethod

@@ -7,7 +7,6 @@ security/acl/). A command is allowed if either the rights of the user or one of 
 import functools
 import hmac
 from collections.abc import Iterable
-from dataclasses import replace
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -15,7 +14,7 @@ from meshflow.keyspace.categories import commands_of
 from meshflow.keyspace.glob import matcher
 from meshflow.keyspace.key_uses import uses_of
 from meshflow.keyspace.table import Command
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, replace
 
 _CHANNELS = {"publish": 2, "spublish": 2, "subscribe": None, "ssubscribe": None, "psubscribe": None}
 """The commands that name channels, and the position in a request at which the channels end."""
@@ -40,8 +39,7 @@ _REASONS = "command", "key", "channel"
 """The reasons, in the order of the checks."""
 
 
-@dataclass(frozen=True, slots=True)
-class Rights:
+class Rights(Struct):
     """The permissions of a user.
 
     Invariants: 1. No rule is followed by another one that cancels it.
@@ -161,8 +159,7 @@ def _text(word: bytes) -> str:
     return word.decode(errors="surrogateescape")
 
 
-@dataclass(frozen=True, slots=True)
-class User:
+class User(Struct):
     """A user, with or without a password."""
 
     name: str

@@ -1,13 +1,13 @@
 """The settings of CONFIG, under Redis's names."""
 
 from collections.abc import Mapping
-from dataclasses import fields, replace
+from dataclasses import fields
 
 from meshflow.keyspace.encodings import NODE_ENTRIES, PACKED_BYTES, PACKED_COUNT, PACKED_HASH_COUNT
 from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.policies import POLICIES
 from meshflow.keyspace.replies import CommandError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, replace
 
 _FIXED = {
     "appendonly": "no",
@@ -26,8 +26,7 @@ _FIXED = {
 _UNITS = {"": 1, "b": 1, "k": 1000, "kb": 1024, "m": 1000**2, "mb": 1024**2, "g": 1000**3, "gb": 1024**3}
 
 
-@dataclass(slots=True)
-class Settings:
+class Settings(Struct, frozen=False):
     """The settings that can be changed while the keyspace runs."""
 
     password: bytes = b""

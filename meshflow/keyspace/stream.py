@@ -1,13 +1,12 @@
 """Streams: entries in the order of their ids, and groups of consumers that share the entries."""
 
 from collections.abc import Iterator
-from dataclasses import field, replace
 from typing import NamedTuple
 
 from sortedcontainers import SortedDict
 
 from meshflow.keyspace.replies import CommandError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field, replace
 
 _MAX = 2**64 - 1
 
@@ -53,8 +52,7 @@ Fields = tuple[bytes, ...]
 """The names and values of an entry, alternating."""
 
 
-@dataclass(slots=True)
-class Pending:
+class Pending(Struct, frozen=False):
     """An entry that a consumer has received but not acknowledged."""
 
     consumer: bytes
@@ -62,8 +60,7 @@ class Pending:
     deliveries: int
 
 
-@dataclass(slots=True)
-class Group:
+class Group(Struct, frozen=False):
     """A group of consumers. Each entry goes to one of them."""
 
     last_id: EntryId

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from meshflow.keyspace.replies import CommandError, Reply, Wait
 from meshflow.keyspace.undo import UNDO, Undo
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 Function = TypeVar("Function", bound=Callable[..., Any])
 KeyFinder = Callable[[list[bytes]], list[bytes]]
@@ -16,8 +16,7 @@ MANY = 1 << 31
 """More arguments than any request can have."""
 
 
-@dataclass(frozen=True, slots=True)
-class Keys:
+class Keys(Struct):
     """The positions of the keys in a request: from `first` to `last`, each `step`. A negative `last` counts from the
     end."""
 
@@ -36,8 +35,7 @@ NO_KEYS, FIRST, FIRST_TWO, ALL, ALL_BUT_LAST = Keys(0, 0, 0), Keys(1, 1), Keys(1
 PAIRS = Keys(1, -1, 2)
 
 
-@dataclass(frozen=True, slots=True)
-class Counted:
+class Counted(Struct):
     """For requests that contain the number of their keys at `at`, followed by the keys. There may be one more key at
     `also`."""
 
@@ -49,8 +47,7 @@ class Counted:
         return request[self.also : self.also + 1 if self.also else 0] + request[self.at + 1 : self.at + 1 + count]
 
 
-@dataclass(frozen=True, slots=True)
-class Optional:
+class Optional(Struct):
     """For requests with one key, and another one after some of their options, which begin at `start`."""
 
     start: int
@@ -61,8 +58,7 @@ class Optional:
         return request[1:2] + [request[at] for at in named[-1:]]
 
 
-@dataclass(frozen=True, slots=True)
-class Command:
+class Command(Struct):
     """One command, or one subcommand."""
 
     name: str

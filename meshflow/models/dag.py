@@ -8,11 +8,11 @@ Invariants:
 
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
+from dataclasses import dataclass
 from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.made_of import described
 from meshflow.models.task import BaseTask
 from meshflow.protocol.columns import put_together

@@ -6,11 +6,11 @@ Lightflow may use a name like `timeout` for its own purpose, which must neither 
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,6 +24,7 @@ import time
 import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import lru_cache
 from hashlib import blake2b
 from importlib.machinery import BuiltinImporter, FrozenImporter, all_suffixes
@@ -35,7 +36,6 @@ from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol import wire
 
 MAX_FILES = 4000

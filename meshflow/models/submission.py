@@ -6,10 +6,10 @@ duplicate names, dags without a schema, objects that cannot be pickled, and miss
 
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
+from dataclasses import dataclass
 from typing import Any
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models import payload, program
 from meshflow.models.bundles import FOLDER, PYTHON, pack_tasks
 from meshflow.models.circumstances import set_by_program

@@ -1,8 +1,6 @@
 """Information for a task about where it runs."""
 
-from dataclasses import asdict
-
-from meshflow.lazy_dataclass import dataclass
+from dataclasses import asdict, dataclass
 
 
 @dataclass(slots=True)

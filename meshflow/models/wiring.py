@@ -8,10 +8,10 @@ Invariants:
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 

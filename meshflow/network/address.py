@@ -15,7 +15,7 @@ from itertools import chain
 from pathlib import Path
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 _FORM = re.compile(r"(?:tcp://)?(?:\[([0-9A-Fa-f:.]{2,45})\]|([A-Za-z0-9][A-Za-z0-9_.-]{0,252}))(?::([0-9]{1,5}))?")
 _MAX_PORT = 65535
@@ -38,8 +38,7 @@ class NoAddress(UsageError):
     """A node listens on all interfaces, but none of them has an address for other nodes."""
 
 
-@dataclass(frozen=True, slots=True)
-class Address:
+class Address(Struct):
     """A TCP address. `str()` is the form that ZeroMQ and members use."""
 
     host: str

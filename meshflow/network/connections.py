@@ -10,14 +10,12 @@ meanwhile. If the connection breaks, the peer may have changed its key, so all k
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import field
 from functools import partial
 from itertools import count
 
 import zmq
 
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.ends import End, open_ends
 from meshflow.network.limits import TransportSettings
@@ -36,14 +34,14 @@ from meshflow.network.problems import (
 from meshflow.network.routes import routing_id
 from meshflow.network.sockets import Context
 from meshflow.network.wakeups import Wakeups
+from meshflow.protocol.structs import Struct, field
 
 SWEEPS = 6
 """The number of checks for idle connections within `idle_s`. With several checks, useless connections can be closed
 earlier."""
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(Struct):
     """The other end of a connection."""
 
     address: str
@@ -51,8 +49,7 @@ class Target:
     """None: any node that listens at the address."""
 
 
-@dataclass(slots=True)
-class _Connection:
+class _Connection(Struct, frozen=False):
     target: Target
     ends: list[End]
     urgent: deque[bytes] = field(default_factory=deque)

@@ -8,16 +8,15 @@ are closed. With only one key, there is one socket.
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network.address import Address
 from meshflow.network.diagnosis import Diagnosis
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.sockets import Context, Monitor, Socket, dial
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(slots=True, eq=False)
-class End:
+class End(Struct, frozen=False, eq=False):
     """A DEALER socket and its state."""
 
     key: MeshKey

@@ -27,11 +27,11 @@ from dataclasses import asdict
 from pathlib import Path
 
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network.address import Address
 from meshflow.network.key_files import keep_keys, read_keys, replace_keys
 from meshflow.network.mesh_key import KeyRequired, MeshKey, make_key
 from meshflow.network.private import STATE_VARIABLE, BadFolder, PrivateFolder, runtime_place, state_place
+from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import PROTOCOL_VERSION
 
 _KEY_FILE = "mesh.key"
@@ -39,8 +39,7 @@ _STATE_INDEX, _START_INDEX = 0, 19
 """The positions of these values in /proc/<pid>/stat, after the name of the program (proc(5): fields 3 and 22)."""
 
 
-@dataclass(frozen=True, slots=True)
-class NodeEntry:
+class NodeEntry(Struct):
     """The information of a node for other nodes and clients on its host."""
 
     id: NodeId
@@ -203,8 +202,7 @@ def state_folder(mesh: str, environ: Mapping[str, str]) -> Path:
 # --- the key of a mesh: of this host, or shared ---
 
 
-@dataclass(frozen=True, slots=True)
-class FoundKey:
+class FoundKey(Struct):
     """The key to use, and its origin."""
 
     keys: tuple[MeshKey, ...]

@@ -3,11 +3,10 @@
 from dataclasses import fields
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class TransportSettings:
+class TransportSettings(Struct):
     """The limits and times of a transport. Sizes are in bytes, and durations in seconds. Every value is above 0."""
 
     max_message_bytes: int = 64 * 1024 * 1024

@@ -13,11 +13,10 @@ While the key of a mesh is being changed, its members have several keys; `key_fi
 
 import base64
 import hashlib
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network import curve
 
 _PREFIX = "meshkey1_"

@@ -19,7 +19,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 _MESH_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 _RUNTIME_VARIABLE = "MESHFLOW_RUNTIME_DIR"
@@ -39,8 +39,7 @@ class BadFolder(UsageError):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class PrivateFolder:
+class PrivateFolder(Struct):
     """The folder of one mesh. It is created when it is needed."""
 
     base: Path

@@ -5,7 +5,7 @@ peer.
 """
 
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
 class PortInUse(UsageError):
@@ -134,8 +134,7 @@ class ConnectionLost(Unreachable):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Problem:
+class Problem(Struct):
     """A problem for the log of a node."""
 
     where: str

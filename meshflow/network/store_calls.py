@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from random import SystemRandom
 
 from meshflow.errors import PeerError, StoreUnavailable
@@ -13,6 +12,7 @@ from meshflow.network.line import Line
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, MessageTooLarge, Unreachable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
+from meshflow.protocol.structs import replace
 from meshflow.store.remote import AskTooLarge
 
 

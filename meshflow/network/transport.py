@@ -21,7 +21,6 @@ import zmq
 
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network.address import Address, BadAddress, moved_to, parse_address, reachable, resolve
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.doors import Door
@@ -42,6 +41,7 @@ from meshflow.network.wakeups import Wakeups
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
 from meshflow.protocol.messages import Gossip, Message, Probe, ProbeAck, ProbeNack, ProbeRequest, Sync
+from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import ProtocolMismatch, decode_message, encode_message
 from meshflow.store.remote import ANSWERS_TOO_LARGE
 
@@ -53,8 +53,7 @@ _MAX_TOWARD = 16
 """The number of peers whose addresses are used to find the route out of this host."""
 
 
-@dataclass(slots=True)
-class Counts:
+class Counts(Struct, frozen=False):
     """The counters of a transport."""
 
     sent: int = 0

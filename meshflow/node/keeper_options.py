@@ -3,11 +3,10 @@
 import json
 from dataclasses import asdict
 
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class KeeperOptions:
+class KeeperOptions(Struct):
     """The options of a keeper. They contain passwords, so they are sent through a pipe. Command line arguments could be
     read by all users of the host."""
 

@@ -9,7 +9,6 @@ a batch.
 import asyncio
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
@@ -57,6 +56,7 @@ from meshflow.protocol.requests import (
     SetFields,
     WriteOutput,
 )
+from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, Storage
 from meshflow.values.blobs import Blobs, Lacking
 from meshflow.values.large_rows import keep_rows, largest_of

@@ -16,8 +16,8 @@ import threading
 import time
 from collections.abc import Callable, Sequence
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.events import RunFinished
+from meshflow.protocol.structs import Struct
 
 _LOG = logging.getLogger("meshflow.node")
 
@@ -32,8 +32,7 @@ ENDED = "ended"
 """This value in `when` means all final states."""
 
 
-@dataclass(frozen=True, slots=True)
-class Notices:
+class Notices(Struct):
     """The events that cause a notification, and its recipients."""
 
     when: tuple[str, ...] = ("failed",)

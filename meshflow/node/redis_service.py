@@ -15,7 +15,6 @@ import sys
 import tempfile
 from asyncio.subprocess import Process
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
@@ -23,6 +22,7 @@ from meshflow.errors import UsageError
 from meshflow.event_log import log_problem
 from meshflow.node.keeper_options import KeeperOptions
 from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
 
 SOCKET_VARIABLE = "MESHFLOW_REDIS_SOCKET"
 """The environment variable that contains the path of the socket, for tasks."""

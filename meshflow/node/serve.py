@@ -16,7 +16,6 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import field, replace
 from functools import partial
 from pathlib import Path
 
@@ -29,7 +28,6 @@ from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.event_log import log_problem
 from meshflow.ids import NodeId, new_node_id
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network.address import parse_address, resolve
 from meshflow.network.folder import RuntimeFolder, runtime_folder, state_folder, state_path
 from meshflow.network.key_ring import KeyRing
@@ -45,6 +43,7 @@ from meshflow.processes.launcher import raise_descriptor_limit
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
 from meshflow.protocol.requests import ListNodes, RegisterNode, Request
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.store.base import Store
 from meshflow.store.open import open_store, store_name
 from meshflow.store.remote import RemoteStore
@@ -76,8 +75,7 @@ _FORCED = 130
 """The exit code after a second signal. Shells use it for interrupted processes."""
 
 
-@dataclass(frozen=True, slots=True)
-class RedisOptions:
+class RedisOptions(Struct):
     """The options of a node for the keyspace: its part, and the allowed clients."""
 
     port: int = 0
@@ -92,8 +90,7 @@ class RedisOptions:
     save_s: int = 60
 
 
-@dataclass(frozen=True, slots=True)
-class NodeOptions:
+class NodeOptions(Struct):
     """The options of a node. An empty field has the same meaning as `meshflow node` without this option."""
 
     queues: tuple[str, ...] = ("workflow", "dag", "task")

@@ -8,9 +8,9 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.tasks.process_group import Sink, running
 
 _PROGRAM = Path(__file__).with_name("kernel_session.py")

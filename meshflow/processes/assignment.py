@@ -2,23 +2,21 @@
 
 import asyncio
 from collections.abc import Mapping
-from dataclasses import field
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
+from meshflow.protocol.structs import Struct, field
 from meshflow.values.parcel import Parcel
 
 
-@dataclass(slots=True, eq=False)
-class Assigned:
+class Assigned(Struct, frozen=False, eq=False):
     """A job that was given to a task process, or is about to be."""
 
     job: Job
     codes: Mapping[str, bytes]
     files: Mapping[str, Parcel]
     """`{blob: value}` of the job's large values."""
-    attempts: tuple[Attempt, ...] = field(init=False)
+    attempts: tuple[Attempt, ...] = ()
     """The attempts of this job that were not returned, including ended ones. A pack or chain has more than one."""
     ended_count: int = 0
     """The number of ended attempts. The next attempt is running, or will run."""
@@ -27,7 +25,7 @@ class Assigned:
     new_codes: tuple[str, ...] = ()
     """The digests of the code that was sent with it."""
     is_forgetting: bool = False
-    may_repeat: bool = field(init=False)
+    may_repeat: bool = False
     """Whether it may run again after it has started. This is true for all jobs in packs."""
     process: int = 0
     """The number of its process; 0: it waits for one."""

@@ -19,10 +19,10 @@ from contextlib import suppress
 from typing import Protocol
 
 from meshflow.ids import RunId, is_calls
-from meshflow.lazy_dataclass import dataclass
 from meshflow.processes.capture import Capture
 from meshflow.processes.launcher import Launcher
 from meshflow.processes.task_process import TaskProcess, TaskProcessEvents
+from meshflow.protocol.structs import Struct
 
 _RETIRE_S = 5.0
 """The time, in seconds, for the exit handlers of modules that tasks have imported."""
@@ -41,8 +41,7 @@ _READY_PAUSE_S = 0.01
 work goes first."""
 
 
-@dataclass(frozen=True, slots=True)
-class ExecutorSettings:
+class ExecutorSettings(Struct):
     """The settings for the task processes of a node."""
 
     idle_s: float = 5.0

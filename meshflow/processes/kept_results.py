@@ -6,7 +6,6 @@ If anything fails here, the task runs as if there were no cache.
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import replace
 from typing import NamedTuple, Self
 
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES
@@ -21,6 +20,7 @@ from meshflow.processes.node_line import TaskClient
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Finished, Job
 from meshflow.protocol.records import State, Value
+from meshflow.protocol.structs import replace
 from meshflow.tasks.step import Step
 from meshflow.values.parcel import Parcel
 

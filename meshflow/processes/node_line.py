@@ -17,7 +17,6 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import field, replace
 from pathlib import Path
 
 from meshflow.core.upkeep.code import FILES
@@ -25,7 +24,6 @@ from meshflow.core.upkeep.result_generations import ANSWER_S
 from meshflow.core.worker.lent_slots import LEND_SLOT, WANT_SLOT
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import RunId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.models import entering, managed, payload
 from meshflow.models.parcels import files
 from meshflow.models.signal import Request, Response
@@ -52,6 +50,7 @@ from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob
 from meshflow.protocol.requests import Request as StoreRequest
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.values.parcel import Parcel
 
 _MAX_FRAME_BYTES = 2**32 - 1
@@ -71,8 +70,7 @@ _REFUSAL_KINDS = {"start_dag": "DagNameUnknown"}
 """The error for a refused action, if there is only one possible reason."""
 
 
-@dataclass(slots=True)
-class _Call:
+class _Call(Struct, frozen=False):
     """A request that has not been answered yet."""
 
     is_answered: threading.Event = field(default_factory=threading.Event)

@@ -1,4 +1,5 @@
-"""`Struct`: the base class of all data that is sent between nodes or stored. `wire.py` explains the encoding.
+"""`Struct`: the base class of all data that is sent between nodes or stored, and of most other records, because such a
+class is created ten times as fast as a dataclass. `wire.py` explains the encoding.
 
     class Probe(Struct, tag=1):
         seq: int
@@ -87,14 +88,16 @@ def untag(owner: Any, name: str) -> None:
 
 if TYPE_CHECKING:
 
-    def replace(value: T, /, **changes: Any) -> T: ...
+    S = TypeVar("S", bound="Struct")
+
+    def replace(value: S, /, **changes: Any) -> S: ...
 
     @dataclass_transform(frozen_default=True, field_specifiers=(field,))
     class Struct:
         __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
         __struct_fields__: ClassVar[tuple[str, ...]]
 
-        def __init_subclass__(cls, *, tag: int | None = None, frozen: bool = True) -> None: ...
+        def __init_subclass__(cls, *, tag: int | None = None, frozen: bool = True, eq: bool = True) -> None: ...
 
 else:
     replace = msgspec.structs.replace

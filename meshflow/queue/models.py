@@ -6,17 +6,16 @@ itself.
 """
 
 from collections.abc import Mapping
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from typing import Any, ClassVar, Self
 
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 from .const import JobEventName
 
 
-@dataclass(frozen=True, slots=True)
-class BrokerStats:
+class BrokerStats(Struct):
     """The address of a node."""
 
     hostname: str
@@ -35,8 +34,7 @@ class BrokerStats:
         return asdict(self)
 
 
-@dataclass(frozen=True, slots=True)
-class QueueStats:
+class QueueStats(Struct):
     """A queue that a node serves. The routing key is the name of the queue."""
 
     name: str
@@ -52,8 +50,7 @@ class QueueStats:
         return asdict(self)
 
 
-@dataclass(frozen=True, slots=True)
-class WorkerStats:
+class WorkerStats(Struct):
     """One node. Its `name` is unique in the mesh, and is the argument for `stop_worker`."""
 
     name: str
@@ -85,7 +82,7 @@ class WorkerStats:
         return asdict(self)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, init=False)
 class JobStats:
     """One job: a workflow run or dag run on the node that manages it, or a task attempt on the node that runs it."""
 
@@ -177,8 +174,7 @@ class JobStats:
         return asdict(self)
 
 
-@dataclass(frozen=True, slots=True)
-class JobEvent:
+class JobEvent(Struct):
     """An event of a job. The subclass determines the kind; `event` is its name in `JobEventName`."""
 
     event: ClassVar[str] = ""
@@ -255,70 +251,60 @@ def _instant(value: object) -> datetime:
     return instant if instant.tzinfo is not None else instant.replace(tzinfo=UTC)
 
 
-@dataclass(frozen=True, slots=True)
 class JobStartedEvent(JobEvent):
     """A node has started to manage a run for the first time, or has received an attempt."""
 
     event: ClassVar[str] = JobEventName.Started
 
 
-@dataclass(frozen=True, slots=True)
 class JobSucceededEvent(JobEvent):
     """The job completed."""
 
     event: ClassVar[str] = JobEventName.Succeeded
 
 
-@dataclass(frozen=True, slots=True)
 class JobStoppedEvent(JobEvent):
     """The task raised StopTask, or was not started because its run was stopped; or the run was stopped."""
 
     event: ClassVar[str] = JobEventName.Stopped
 
 
-@dataclass(frozen=True, slots=True)
 class JobAbortedEvent(JobEvent):
     """The task raised AbortWorkflow, or the run ended for that reason."""
 
     event: ClassVar[str] = JobEventName.Aborted
 
 
-@dataclass(frozen=True, slots=True)
 class JobFailedEvent(JobEvent):
     """The attempt, or the run, failed; `reason` says why."""
 
     event: ClassVar[str] = JobEventName.Failed
 
 
-@dataclass(frozen=True, slots=True)
 class JobSkippedEvent(JobEvent):
     """No parent selected the task, so it does not run."""
 
     event: ClassVar[str] = JobEventName.Skipped
 
 
-@dataclass(frozen=True, slots=True)
 class JobQueuedEvent(JobEvent):
     """The job waits for a node."""
 
     event: ClassVar[str] = JobEventName.Queued
 
 
-@dataclass(frozen=True, slots=True)
 class JobLostEvent(JobEvent):
     """The node in `hostname` is gone. The run continues on another node; the attempt is repeated or fails."""
 
     event: ClassVar[str] = JobEventName.Lost
 
 
-@dataclass(frozen=True, slots=True)
 class JobCancelledEvent(JobEvent):
     """The job was ended by `cancel`."""
 
     event: ClassVar[str] = JobEventName.Cancelled
 
 
-@dataclass(frozen=True, slots=True)
 class JobNotedEvent(JobEvent):
     """A warning for the user in `reason`. It has no effect on the job."""
 

@@ -5,11 +5,9 @@ a simulated mesh use the same object. A batch is performed at once, between two 
 """
 
 from collections.abc import Sequence
-from dataclasses import field, replace
 from typing import TypeVar, assert_never
 
 from meshflow.ids import KEYSPACE, NodeId, RunId, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.records import Batch, DagStarted, Entry, PackEnded, RunRecord, TaskEnded, Value
 from meshflow.protocol.requests import (
     Answer,
@@ -42,6 +40,7 @@ from meshflow.protocol.requests import (
     UpdateRun,
     WriteOutput,
 )
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.store.document import (
     Tree,
     assign,
@@ -63,8 +62,7 @@ _ENTRY_BYTES = 100
 """The approximate size of a log entry in other stores, without its value."""
 
 
-@dataclass(slots=True)
-class _Document:
+class _Document(Struct, frozen=False):
     sections: dict[str, Tree]
     tokens: dict[str, None] = field(default_factory=dict)
 

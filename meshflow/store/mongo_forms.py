@@ -12,12 +12,12 @@ one of these marks, this character becomes `%` and two digits. The same is done 
 
 import re
 from collections.abc import Callable, Iterable
-from dataclasses import replace
 from typing import Any
 
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import Pickled, UpdateRun
+from meshflow.protocol.structs import replace
 from meshflow.store.document import Path, Tree
 from meshflow.store.mongo_table import Form
 from meshflow.store.rules import LARGE_BYTES, PROGRESS, spelled_out
@@ -147,7 +147,7 @@ def run_record(form: Form) -> RunRecord:
     """The run record for a stored form."""
     changes = {name: restored(form[name], lambda _: False) for name in PROGRESS}
     changes |= {"state": State(form["state"]), "stop": Stop(form["stop"])}
-    return replace(wire.decode(RunRecord, form["created"]), **changes)  # type: ignore[arg-type]
+    return replace(wire.decode(RunRecord, form["created"]), **changes)
 
 
 def run_changes(request: UpdateRun) -> Form:

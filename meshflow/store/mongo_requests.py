@@ -15,7 +15,6 @@ all searches except those for runs. Large contents are in `data`, or in a GridFS
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import closing
-from dataclasses import replace
 from itertools import groupby
 from typing import assert_never
 
@@ -53,6 +52,7 @@ from meshflow.protocol.requests import (
     UpdateRun,
     WriteOutput,
 )
+from meshflow.protocol.structs import replace
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.mongo_document import DocumentId, MongoDocuments
 from meshflow.store.mongo_forms import run_changes, run_form, run_record

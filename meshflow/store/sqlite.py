@@ -11,7 +11,6 @@ import sqlite3
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, assert_never
@@ -50,6 +49,7 @@ from meshflow.protocol.requests import (
     UpdateRun,
     WriteOutput,
 )
+from meshflow.protocol.structs import replace
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.rules import (
     PROGRESS,

@@ -11,9 +11,9 @@ import sqlite3
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol import wire
 from meshflow.protocol.requests import CopyDocument, ExtendField, GetField, Pickled, SetFields
+from meshflow.protocol.structs import Struct
 from meshflow.store.document import (
     Tree,
     assign,
@@ -31,8 +31,7 @@ _INLINE, _LARGE_PICKLED, _LARGE_BYTES = b"p", b"P", b"B"
 _REFERENCE_BYTES = 8
 
 
-@dataclass(slots=True)
-class _Field:
+class _Field(Struct, frozen=False):
     """A top-level key in its current state within this transaction."""
 
     tree: Tree

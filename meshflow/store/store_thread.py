@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 from meshflow.errors import MeshflowError, StoreRefusal, UsageError
 from meshflow.event_log import log_problem
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.records import Claimed
 from meshflow.protocol.requests import (
     Answer,
@@ -38,6 +37,7 @@ from meshflow.protocol.requests import (
     Request,
     Sweep,
 )
+from meshflow.protocol.structs import Struct
 from meshflow.store.base import Store
 from meshflow.store.remote import TooLargeForMesh
 
@@ -58,8 +58,7 @@ Reply = Callable[[list[Answer]], None]
 Refuse = Callable[[str], None]
 
 
-@dataclass(frozen=True, slots=True)
-class _Asked:
+class _Asked(Struct):
     requests: Sequence[Request]
     reply: Reply
     refuse: Refuse | None

@@ -8,8 +8,8 @@ Invariants:
 
 from datetime import datetime, timedelta
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.requests import Pickled
+from meshflow.protocol.structs import Struct
 from meshflow.store.rules import MAX_BYTES, spelled_out
 
 MAX_VALUE_LEVELS = 64
@@ -22,8 +22,7 @@ class Refusal(Exception):
     """The request cannot be performed. The text is the reason, which its sender gets in a Refused."""
 
 
-@dataclass(frozen=True, slots=True)
-class Kept:
+class Kept(Struct):
     """Represents a large value in a tree. The store keeps the value elsewhere."""
 
     reference: object

@@ -5,12 +5,11 @@ It is a plain immutable dataclass with manual checks, because a validation libra
 """
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from meshflow.config.document import read_entry
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 
 KINDS = ("code", "subprocess", "docker", "notebook", "nbdocker")
 

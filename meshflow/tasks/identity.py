@@ -3,8 +3,7 @@
 import grp
 import os
 import pwd
-
-from meshflow.lazy_dataclass import dataclass
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,9 @@
 """The result of a function, or of the commands of a task."""
 
+from dataclasses import dataclass
 from signal import strsignal
 
 from meshflow.errors import WorkflowError
-from meshflow.lazy_dataclass import dataclass
 
 _REPORTED_LINES = 10
 

@@ -11,7 +11,6 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import field
 from functools import partial
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
@@ -19,7 +18,6 @@ from meshflow.core.node import Node
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import NodeId, RunId, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
 from meshflow.protocol.attempts import Attempt
@@ -29,6 +27,7 @@ from meshflow.protocol.member import Status
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
+from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import Storage
 from meshflow.values.exchange import Exchange
 from meshflow.values.far_store import FarStore
@@ -41,8 +40,7 @@ _AT_ONCE_BYTES = 256 * 1024 * 1024
 """The maximum total size of values that are fetched at the same time. A single value may be larger."""
 
 
-@dataclass(frozen=True, slots=True)
-class Lacking:
+class Lacking(Struct):
     """The inputs of a job that are not available."""
 
     keys: tuple[str, ...]
@@ -55,8 +53,7 @@ Found = Parcel | Refused | None
 """A blob, or the reason why it cannot be read; None: it no longer exists."""
 
 
-@dataclass(slots=True)
-class _Fetch:
+class _Fetch(Struct, frozen=False):
     run: RunId
     value: Value
     then: list[Callable[[Found], None]] = field(default_factory=list)

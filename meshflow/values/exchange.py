@@ -21,10 +21,10 @@ from typing import Protocol
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.processes import job_queue
 from meshflow.processes.job_queue import is_own
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.structs import Struct
 from meshflow.values import transfer
 from meshflow.values.parcel import Parcel
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
@@ -61,8 +61,7 @@ class Surroundings(Protocol):
         """Send a message, which may get lost."""
 
 
-@dataclass(slots=True)
-class _Asked:
+class _Asked(Struct, frozen=False):
     holder: NodeId
     run: RunId
     key: str

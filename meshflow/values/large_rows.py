@@ -4,12 +4,12 @@ Invariant: the rows in the report have at most `_INLINE_BYTES` together, and non
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from functools import partial
 
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Refused
+from meshflow.protocol.structs import replace
 from meshflow.values.large_values import LargeValues
 
 _INLINE_BYTES = 4 * 1024 * 1024

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.worker.backlog import Backlog
 from meshflow.ids import RunId, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
+from meshflow.protocol.structs import Struct
 from meshflow.store.store_thread import Storage
 
 INLINE_BYTES = 64 * 1024
@@ -31,8 +31,7 @@ KB to share commits."""
 Then = Callable[[Value | Refused], object]
 
 
-@dataclass(frozen=True, slots=True)
-class _Waiting:
+class _Waiting(Struct):
     run: RunId
     key: str
     item: bytes | int

@@ -18,14 +18,13 @@ import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import field
 from pathlib import Path
 from weakref import WeakSet
 
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field
 from meshflow.values.parcel import Parcel
 
 _MAX_FILES = 512
@@ -42,8 +41,7 @@ _MEMORY_LIMITS = "/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limi
 _PIECE_BYTES = 1024 * 1024
 
 
-@dataclass(slots=True, eq=False)
-class _Blob:
+class _Blob(Struct, frozen=False, eq=False):
     run: RunId
     parcel: Parcel
     is_copy: bool

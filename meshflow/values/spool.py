@@ -10,30 +10,27 @@ Nothing is synced: if a node dies, this data is lost like its memory, and its ta
 import os
 import tempfile
 from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import IO, assert_never
 
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Completed, Finished, Output, Report, Returned
 from meshflow.protocol.records import State, Value
+from meshflow.protocol.structs import Struct, replace
 
 _FILE_BYTES = 16 * 1024 * 1024
 
 
-@dataclass(slots=True)
-class _File:
+class _File(Struct, frozen=False):
     data: IO[bytes]
     size_bytes: int = 0
     item_count: int = 0
     """The number of its reports and values that are still needed."""
 
 
-@dataclass(frozen=True, slots=True)
-class _Place:
+class _Place(Struct):
     file: _File
     offset: int
     size_bytes: int

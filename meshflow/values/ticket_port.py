@@ -14,7 +14,7 @@ import socket
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 from meshflow.values.parcel import Parcel
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
 
@@ -29,8 +29,7 @@ _BACKLOG = 4096
 """The maximum number of waiting connections. They need no descriptors."""
 
 
-@dataclass(slots=True)
-class _Guest:
+class _Guest(Struct, frozen=False):
     """A connection that has not sent its ticket."""
 
     peer: socket.socket

@@ -1,8 +1,7 @@
 """A reference to a file on a volume, with its properties."""
 
-from dataclasses import field
+from dataclasses import dataclass, field
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.volumes.volume import Volume
 
 

@@ -6,12 +6,12 @@ installed, with an entry point in the group `meshflow.file_types` whose value is
 
 import json
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, BinaryIO
 
 from meshflow.config.document import FLOAT, POWER, parse_yaml
 from meshflow.config.texts import to_text
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 
 GROUP = "meshflow.file_types"
 

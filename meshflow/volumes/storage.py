@@ -14,6 +14,7 @@ import hashlib
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
@@ -21,7 +22,6 @@ from typing import Any, BinaryIO
 from uuid import uuid4
 
 from meshflow.errors import MeshflowError, WorkflowError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.volumes import kept_files
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.filesystems import give_up, is_link, open_filesystem, put_file

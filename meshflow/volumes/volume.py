@@ -3,12 +3,11 @@
 import os
 import re
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from meshflow.config.document import read_entry
 from meshflow.errors import UsageError, WorkflowError
-from meshflow.lazy_dataclass import dataclass
 
 ALIASES = {"id": "name"}
 """Keys in documents of flowserv, and the names here."""

@@ -1,8 +1,9 @@
 """What several calls are given travels once to each node of another host."""
 
+from dataclasses import dataclass
+
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.shared_files import SINCE_BUILD, packed, parted
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.messages import Returned, Work
 from tests.core.builders import ANN, member
 from tests.core.calling import CODE, SQUARE, Calling, done

@@ -293,7 +293,7 @@ def test_without_descriptors_nobody_is_let_in(client: Client, monkeypatch: pytes
     def refuse() -> None:
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr("meshflow.client.lease_door._Line.__init__", lambda *_: refuse())
+    monkeypatch.setattr("meshflow.client.lease_door._Line", lambda *_: refuse())
     client.call()
     client.until(lambda: client.door.welcome(client.ready()) == [] and client.problems)
     assert isinstance(client.problems[0], NotThere)

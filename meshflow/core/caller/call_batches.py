@@ -9,10 +9,9 @@ Source: chunked self-scheduling; the limit by the remaining calls is guided self
 """
 
 from collections import deque
-from dataclasses import KW_ONLY, field
 from typing import Protocol
 
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field
 
 TARGET_S = 0.005
 """Work in one batch, in seconds. More spreads what a message and a wake-up cost over more calls; with less, results
@@ -36,8 +35,7 @@ _WEIGHT = 0.3
 """The weight of the latest batch in the average."""
 
 
-@dataclass(frozen=True, slots=True)
-class Function:
+class Function(Struct):
     """The function of a call, and the options for its calls."""
 
     digest: str
@@ -48,7 +46,6 @@ class Function:
     """Calls with a larger number are sent first."""
     timeout_s: float | None = None
     """A call that takes longer fails. None: no limit."""
-    _: KW_ONLY
     is_near: bool = False
     """Whether its arguments are too large for a message, so that only processes of this host can run the call."""
     at_most_once: bool = False
@@ -90,8 +87,7 @@ class SharedFile(Protocol):
 Arguments = bytes | LargeArguments
 
 
-@dataclass(slots=True, eq=False)
-class Call:
+class Call(Struct, frozen=False, eq=False):
     """One call, as its client knows it."""
 
     function: Function
@@ -111,8 +107,7 @@ class Call:
     """The number of the batch with which it was sent last; 0: it waits, possibly again."""
 
 
-@dataclass(slots=True)
-class Line:
+class Line(Struct, frozen=False):
     """The waiting calls of one function, in order."""
 
     function: Function

@@ -6,12 +6,11 @@ from meshflow.core.caller.call_batches import Call, Function, Line
 from meshflow.core.caller.leases import PACKET_S, Leases, Reach
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.member import Member
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class Feed:
+class Feed(Struct):
     """Send these calls to a lease. They all belong to one function with this code."""
 
     lease: int
@@ -20,8 +19,7 @@ class Feed:
     code: bytes
 
 
-@dataclass(frozen=True, slots=True)
-class HangUp:
+class HangUp(Struct):
     """Let a lease end after its current calls."""
 
     lease: int

@@ -15,12 +15,11 @@ Invariants:
 import math
 from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import field
 from typing import Protocol
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field
 
 LEASE_S = 0.5
 """The time for which a lease gets calls. More reduces the cost of getting leases; with less, other clients get a slot
@@ -64,8 +63,7 @@ class Reach(Protocol):
         missing."""
 
 
-@dataclass(slots=True)
-class _Packet:
+class _Packet(Struct, frozen=False):
     number: int
     calls: tuple[Call, ...]
     work_s: float
@@ -83,8 +81,7 @@ class _Packet:
         return self.calls[self.told_count :]
 
 
-@dataclass(slots=True)
-class _Lease:
+class _Lease(Struct, frozen=False):
     number: int
     node: NodeId
     queue: str

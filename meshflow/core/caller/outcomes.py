@@ -2,11 +2,10 @@
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class Ended:
+class Ended(Struct):
     """The results of some calls, in the order of their arguments."""
 
     calls: tuple[Call, ...]

@@ -8,7 +8,7 @@ digest, and contain only the data that is not in the file.
 from collections.abc import Callable, Sequence
 
 from meshflow.core.caller.call_batches import Call, SharedFile
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 SINCE_BUILD = 1
 """Nodes with an earlier `version.BUILD` get each call as a whole."""
@@ -17,8 +17,7 @@ _MARK = "+"
 _LENGTH_BYTES = 8
 
 
-@dataclass(frozen=True, slots=True)
-class Packed:
+class Packed(Struct):
     """The calls of a batch in the form in which a node gets them."""
 
     digest: str

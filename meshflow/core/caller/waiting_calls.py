@@ -10,9 +10,6 @@ Invariants:
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
-from itertools import groupby
-from operator import attrgetter
 
 from meshflow.core.caller.call_batches import Call, Function, Line
 from meshflow.core.caller.caller_settings import CallerSettings
@@ -21,6 +18,7 @@ from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.ids import RunId
 from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
 
 _MAX_IDLE_LINES = 1024
 """The maximum number of functions without any calls whose speed is remembered. A program that creates a closure for
@@ -97,11 +95,13 @@ class WaitingCalls:
 
     def again(self, calls: Sequence[Call]) -> None:
         """Put these calls at the front again, except cancelled ones."""
-        for call in calls:
+        functions: dict[Function, None] = {}
+        for call in reversed(calls):
             call.batch = 0
-        wanted = [call for call in reversed(calls) if not call.is_cancelled]
-        for function, own in groupby(wanted, attrgetter("function")):
-            self._lines[function].waiting.extendleft(own)
+            if not call.is_cancelled:
+                self._lines[call.function].waiting.appendleft(call)
+                functions[call.function] = None
+        for function in functions:
             self._touch(function)
 
     def drop_cancelled(self, functions: Mapping[Function, None]) -> None:

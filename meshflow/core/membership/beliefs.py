@@ -22,7 +22,6 @@ Source: SWIM, section 4.2; Lifeguard (arXiv 1707.00788); invariant 5 is ours.
 import math
 import random
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 
 from meshflow.core.membership.gossip import GossipQueue, transmit_limit
 from meshflow.core.membership.health import LocalHealth
@@ -44,6 +43,7 @@ from meshflow.protocol.events import (
 )
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Gossip, News, Verdict
+from meshflow.protocol.structs import replace
 
 _LATE_WORDS_S = 120.0
 """Data that was sent into a broken connection may still arrive during this time, because TCP repeats it after pauses

@@ -29,7 +29,6 @@ Source: SWIM (DSN 2002), Lifeguard (arXiv 1707.00788). Sync by digests, hints an
 import math
 import random
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from typing import TypedDict, Unpack, assert_never
 
 from meshflow.core.membership.beliefs import Beliefs
@@ -52,6 +51,7 @@ from meshflow.protocol.messages import (
     Sync,
     Verdict,
 )
+from meshflow.protocol.structs import replace
 
 _NACK_SHARE = 0.8
 """The part of the asker's waiting time after which a helper gives up, so that its nack arrives in time (Lifeguard)."""

@@ -10,11 +10,10 @@ import math
 from dataclasses import fields
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
-@dataclass(frozen=True, slots=True)
-class MembershipSettings:
+class MembershipSettings(Struct):
     """How a node finds the living members. The defaults are the preset `lan`."""
 
     probe_interval_s: float = 0.3

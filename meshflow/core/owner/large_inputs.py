@@ -11,12 +11,12 @@ Invariants:
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from meshflow.core.owner.ownership import RunLog
 from meshflow.protocol.messages import Input
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import PutBlob
+from meshflow.protocol.structs import replace
 
 _INPUT_BYTES = 64
 """The approximate size of an input in a message, without its value."""

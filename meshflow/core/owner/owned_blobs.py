@@ -11,7 +11,6 @@ Invariants:
 import math
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import replace
 
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.lineage import worth_keeping
@@ -20,6 +19,7 @@ from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Input
 from meshflow.protocol.records import Stop, Value
+from meshflow.protocol.structs import replace
 
 _MAX_KEYS = 4096
 """The maximum number of blobs in one message."""

@@ -11,7 +11,6 @@ Invariants:
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
@@ -42,6 +41,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Owned, Reports, RunOpen, Signal, SignalAnswer
 from meshflow.protocol.records import Batch, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import CreateRun, LoadRun, Refused, Request, UpdateRun
+from meshflow.protocol.structs import replace
 
 _FEW = 8
 """A node that manages fewer workflow runs accepts a submitted one even if hashing assigns it to another node."""

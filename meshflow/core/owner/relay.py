@@ -12,7 +12,6 @@ Invariants:
 """
 
 import math
-from dataclasses import replace
 
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
@@ -23,7 +22,7 @@ from meshflow.protocol.keys import attempt_key, caller_of, own_key
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, replace
 
 _TROUBLE = (State.FAILED, State.ABORTED)
 _FORWARDED = ("start_dag", "join_dags", "stop_dag", "stop_workflow", "is_dag_completed")

@@ -10,14 +10,13 @@ The old log is then read as if the dag had always been as it is now, and as if t
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import field, replace
 from graphlib import TopologicalSorter
 
 from meshflow.core.run.packs import singly
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import Batch, RunRecord, SingleEntry, State, TaskEnded, TaskStarted, Value, ValuesLost
 from meshflow.protocol.requests import Request
+from meshflow.protocol.structs import Struct, field, replace
 
 NOT_COMPLETED = "did not complete"
 NEW = "new"
@@ -29,8 +28,7 @@ HANGS_ON = "depends on these"
 STORE_GONE = "uses the data store, which is gone"
 
 
-@dataclass(frozen=True, slots=True)
-class Mended:
+class Mended(Struct):
     """The current version of a workflow, ready to be stored for the new run."""
 
     spec: WorkflowSpec

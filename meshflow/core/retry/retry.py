@@ -19,7 +19,6 @@ Invariants:
 """
 
 from collections.abc import Generator, Iterator, Sequence
-from dataclasses import field, replace
 from typing import TypeVar
 
 from meshflow.core.owner.definitions import Definitions, definition_of
@@ -42,7 +41,6 @@ from meshflow.core.run.packs import singly
 from meshflow.core.run.provenance import instant
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import run_of, stays, task_of
 from meshflow.protocol.records import (
@@ -70,6 +68,7 @@ from meshflow.protocol.requests import (
     Request,
     SetFields,
 )
+from meshflow.protocol.structs import Struct, field, replace
 
 T = TypeVar("T")
 
@@ -86,8 +85,7 @@ _ENTRY_BYTES = 128
 """The approximate size of an entry without its value."""
 
 
-@dataclass(frozen=True, slots=True)
-class Again:
+class Again(Struct):
     """A task that runs again."""
 
     dag_run: str
@@ -95,8 +93,7 @@ class Again:
     why: str
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+class Plan(Struct):
     """The effects of a retry."""
 
     again: tuple[Again, ...]
@@ -108,8 +105,7 @@ class Plan:
     """Dags that were started by tasks which run again. The tasks may start them again."""
 
 
-@dataclass(slots=True)
-class _Dag:
+class _Dag(Struct, frozen=False):
     """A dag run of the old run, and the parts that the new run takes over."""
 
     started: DagStarted

@@ -19,7 +19,6 @@ Invariants:
 import hashlib
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Protocol
 
 from meshflow.core.dispatch.placement import owner_of
@@ -33,6 +32,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CopyBlob, CopyDocument, CreateScheduled, ListRuns, LoadRun, SetFields
+from meshflow.protocol.structs import replace
 
 _LOOK_S = 5.0
 """Seconds between two reads of all schedules. If a schedule is created less than this before its first time, its first

@@ -16,7 +16,6 @@ Invariants:
 
 import math
 from collections.abc import Sequence
-from dataclasses import replace
 
 from meshflow.core.worker.assignments import NOBODY, Assignment, Assignments
 from meshflow.core.worker.backlog import Backlog, Spool
@@ -48,6 +47,7 @@ from meshflow.protocol.messages import (
 )
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.structs import replace
 
 _MAX_ENDED = 4096
 """The maximum number of attempts that are remembered. These are the attempts of some seconds at the highest rate that a

@@ -9,11 +9,11 @@ gone, the saved keys remain.
 """
 
 from collections.abc import Collection, Sequence
-from dataclasses import replace
 
 from meshflow.core.dispatch.placement import ranked
 from meshflow.ids import NodeId
 from meshflow.protocol.keyspace_messages import Holding, Keeper, Layout
+from meshflow.protocol.structs import replace
 
 
 def first(keeper: Keeper) -> Layout:

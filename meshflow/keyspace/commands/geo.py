@@ -1,7 +1,6 @@
 """Places in a sorted set, whose scores are the numbers of `geohash`."""
 
 from collections.abc import Callable, Sequence
-from dataclasses import field
 
 from meshflow.keyspace.commands.sorted_sets import zadd
 from meshflow.keyspace.database import Database
@@ -11,7 +10,7 @@ from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import NULL_ARRAY, CommandError, Reply, syntax_error
 from meshflow.keyspace.sorted_set import SortedSet
 from meshflow.keyspace.table import FIRST_TWO, Optional, command
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field
 
 UNITS = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
 
@@ -82,8 +81,7 @@ def geodist(db: Database, key: bytes, member1: bytes, member2: bytes, unit: byte
 # --- searching ---
 
 
-@dataclass(slots=True)
-class Found:
+class Found(Struct, frozen=False):
     """One member in an area."""
 
     member: bytes
@@ -91,8 +89,7 @@ class Found:
     cell: int
 
 
-@dataclass(slots=True)
-class Search:
+class Search(Struct, frozen=False):
     """A request of GEOSEARCH or GEORADIUS."""
 
     middle: Place | None = None

@@ -7,7 +7,7 @@ from meshflow.keyspace.numbers import integer, real
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import CommandError, Pairs, Reply, syntax_error
 from meshflow.keyspace.sorted_set import Edge, SortedSet
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
 def score_edge(text: bytes) -> Edge:
@@ -36,8 +36,7 @@ def lex_edge(text: bytes) -> Edge:
     return Edge(text[1:], text.startswith(b"["))
 
 
-@dataclass(frozen=True, slots=True)
-class Range:
+class Range(Struct):
     """The range of a ZRANGE or similar command."""
 
     low: Edge | int

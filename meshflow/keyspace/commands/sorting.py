@@ -2,7 +2,6 @@
 
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import field
 
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.members import MemberSet
@@ -11,11 +10,10 @@ from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import Reply, syntax_error, wrong_type
 from meshflow.keyspace.sorted_set import SortedSet
 from meshflow.keyspace.table import Optional, command
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct, field
 
 
-@dataclass(slots=True)
-class Sorting:
+class Sorting(Struct, frozen=False):
     """The options of the request."""
 
     by: bytes | None = None

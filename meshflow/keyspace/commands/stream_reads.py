@@ -7,7 +7,7 @@ from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.replies import CommandError, Reply, syntax_error
 from meshflow.keyspace.stream import EntryId, Stream
-from meshflow.lazy_dataclass import dataclass
+from meshflow.protocol.structs import Struct
 
 
 def shown_entries(stream: Stream, entries: Iterable[EntryId], count: int) -> list[Reply]:
@@ -15,8 +15,7 @@ def shown_entries(stream: Stream, entries: Iterable[EntryId], count: int) -> lis
     return [[entry.shown(), list(stream.entries[entry])] for entry in islice(entries, count if count > 0 else None)]
 
 
-@dataclass(frozen=True, slots=True)
-class StreamRequest:
+class StreamRequest(Struct):
     """A request to read from several streams."""
 
     keys: Sequence[bytes]

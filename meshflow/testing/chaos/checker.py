@@ -17,10 +17,9 @@ observations are no findings.
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from enum import Enum
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.chaos.history import (
     Accepted,
     Applied,

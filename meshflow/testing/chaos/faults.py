@@ -15,10 +15,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 from meshflow.errors import StoreError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.chaos.delay import HELD_S, Delay
 from meshflow.testing.chaos.hosts import BRIDGE, INTERFACE, SWITCH, Host, run, state_of
 from meshflow.testing.chaos.schedule import NETWORK, Fault

@@ -6,10 +6,9 @@ Their order is `seq`, the position in the log, and within an entry the order of 
 
 import json
 from collections.abc import Iterable
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.chaos.plans import Plan
 
 

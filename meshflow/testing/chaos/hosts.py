@@ -17,11 +17,10 @@ import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import field
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from meshflow.errors import UsageError
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.chaos.steps import FOLDER_VARIABLE
 
 INTERFACE = "e0"

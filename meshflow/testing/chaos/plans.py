@@ -7,9 +7,7 @@ import hashlib
 import itertools
 import random
 from collections.abc import Callable
-from dataclasses import field
-
-from meshflow.lazy_dataclass import dataclass
+from dataclasses import dataclass, field
 
 PART_COUNT = 5
 LINK_COUNT = 4

@@ -2,8 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.chaos.checker import Finding, Problem
 from meshflow.testing.chaos.history import Accepted, Applied, BrokenOff, Event, Observed, Refused, Submitted
 

@@ -10,9 +10,9 @@ Invariants:
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from enum import Enum
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.chaos.plans import KINDS
 
 

@@ -11,11 +11,10 @@ Invariants:
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.effects import Ask
 from meshflow.protocol.requests import Request
 from meshflow.testing.sim.world import Life, World

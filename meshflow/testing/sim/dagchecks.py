@@ -1,10 +1,10 @@
 """The invariants of one dag run after any number of faults. See `checks.py`, invariants 4 to 8."""
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 
 from meshflow.core.run.packs import singly
 from meshflow.ids import RunId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.records import Batch, Claimed, Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
 from meshflow.testing.sim.expected import expected_states, own_state, program_of

@@ -5,9 +5,9 @@ are removed, and then nothing may be missing.
 """
 
 import random
+from dataclasses import dataclass
 
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.sim.cluster import Cluster
 
 _LAG_S = 0.2

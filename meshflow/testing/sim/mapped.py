@@ -4,9 +4,8 @@ Instances are tasks that follow the mapped task. They do not get its result, and
 """
 
 from collections.abc import Iterable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagDefinition, Edge
 from meshflow.protocol.records import Entry, TaskEnded
 

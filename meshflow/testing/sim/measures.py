@@ -6,9 +6,9 @@ All are for runs without faults: no kills, no joins, and each task executed once
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol import wire
 from meshflow.protocol.events import RunClaimed
 from meshflow.protocol.graph import DagDefinition

@@ -14,11 +14,10 @@ import argparse
 import math
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from meshflow.core.membership.membership import Membership
 from meshflow.core.membership.membership_settings import PRESETS, MembershipSettings
-from meshflow.lazy_dataclass import dataclass
 from meshflow.testing.sim.membership_mesh import Link, MakeMembership, MembershipMesh
 
 _WARM_UP_S = 1.0

@@ -16,13 +16,12 @@ import math
 import random
 import struct
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from meshflow.core.membership.membership import Membership
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.ids import NodeId, new_node_id
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.effects import Effect, Emit, Send, SendTo
 from meshflow.protocol.events import MemberDied, MemberSuspected
 from meshflow.protocol.member import Member

@@ -6,10 +6,9 @@ with order, but must not rely on it.
 
 import random
 from collections.abc import Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 
 from meshflow.ids import NodeId
-from meshflow.lazy_dataclass import dataclass
 
 
 @dataclass(slots=True)

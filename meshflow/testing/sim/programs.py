@@ -6,10 +6,9 @@ The result of a program depends only on its name and its inputs, so a checker ca
 import hashlib
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TypedDict
 
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State

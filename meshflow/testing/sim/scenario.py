@@ -4,11 +4,10 @@ Story(Scenario(seed=7)).run()
 """
 
 import random
-from dataclasses import fields
+from dataclasses import dataclass, fields
 from functools import partial
 
 from meshflow.ids import RunId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.records import State
 from meshflow.store.base import Store
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views

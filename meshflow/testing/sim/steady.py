@@ -12,7 +12,7 @@ A job is ready when its owner learns of the end of the parent.
 import math
 import random
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from meshflow.core.membership.membership import Membership
 from meshflow.core.membership.membership_settings import MembershipSettings
@@ -21,7 +21,6 @@ from meshflow.core.node_settings import NodeSettings
 from meshflow.core.owner.claims import ClaimSettings
 from meshflow.core.worker.backlog import attempts_of
 from meshflow.ids import NodeId, RunId, dag_run_id, new_node_id
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.effects import Effect
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Completed, Finished, Message, Reports

@@ -4,11 +4,10 @@ Processes continue while their node is paused, as real ones do. Their messages w
 """
 
 from collections.abc import Callable, Sequence
-from dataclasses import field, replace
+from dataclasses import dataclass, field, replace
 
 from meshflow.core.node import Node
 from meshflow.ids import workflow_of
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
 from meshflow.protocol.keys import value_key

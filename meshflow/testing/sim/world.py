@@ -9,11 +9,10 @@ import hashlib
 import random
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import field
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from meshflow.ids import NodeId, RunId
-from meshflow.lazy_dataclass import dataclass
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.events import Event
 from meshflow.protocol.messages import Message
