@@ -73,7 +73,7 @@ WATCHED: dict[str, dict[str, Callable[[Sequence[Any], Any], list[str]]]] = {
     "meshflow.node.loop": {"NodeLoop._turn": lambda *_: ["turn"]},
     "meshflow.processes.template": {"Template._spawn": lambda _, birth: ["forks"] if birth is None else ["is born"]},
     "meshflow.processes.child": {"TaskRunner._run": lambda given, _: [f"ran {given[3]}"]},
-    "meshflow.client.submitting": {"find_and_pack": lambda *_: ["packed the workflow"]},
+    "meshflow.client.resolver": {"find_and_pack": lambda *_: ["packed the workflow"]},
     "selectors": {"EpollSelector.select": lambda _, ready: [f"wakes up for {len(ready)}"]},
 }
 """Functions by module, and what is noted when they have returned, from their arguments and result."""

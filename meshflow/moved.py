@@ -21,7 +21,7 @@ _ROOMS = (
         "cached_calls call_cache:cached_calls call_future call_maker:calls caller_thread:client_loop calls clean "
         "connect durable follow following:subscriptions key_change lease_door link:mesh local_mesh mesh node_report "
         "own_slot printed:printed_output private_mesh references results retrying:retry_plan run_handle run_view "
-        "schedules settling:call_results start_times submitting troubles unattended:store_only "
+        "schedules settling:call_results start_times submitting:resolver troubles unattended:store_only "
         "unserved:unserved_queues wait waits:wait",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings texts"),
@@ -29,8 +29,16 @@ _ROOMS = (
     (
         "keyspace",
         "keyspace",
-        "cluster.spans:cluster.slots expiry:commands.strings handing:undo inline:resp places:cluster.slots",
+        "cluster.spans:cluster.slots expiry:commands.strings handing:undo inline:resp places:cluster.slots "
+        "observing:monitor pausing:pause scripting:lua waiting:waiters",
     ),
+    ("cli", "cli", "accepted:receipt"),
+    (
+        "keyspace.cluster",
+        "keyspace.cluster",
+        "following:follower fronting:front leading:leader outgoing:outbox saving:parts",
+    ),
+    ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
     ("", "processes", "progress:call_progress"),
     ("", "protocol", "columns wire"),
     ("", "values", "parcel"),
@@ -48,9 +56,9 @@ _ROOMS = (
     (
         "core",
         "core.owner",
-        "agenda births claims dagowner definitions handing:batches handouts held_files:owned_blobs inquiry jobs "
-        "large_inputs owned:owner owned_blobs owner_settings ownership receipts relay stopping:stop_notices tally "
-        "workflowowner",
+        "agenda births claims dagowner definitions handing:batches handouts held_files:blob_tracker inquiry jobs "
+        "large_inputs owned:owner owned_blobs:blob_tracker owner_settings ownership receipts relay "
+        "stopping:stop_notices tally workflowowner",
     ),
     ("core", "core.retry", "mending:changes retrying:retry reuse"),
     ("core", "core.run", "dagrun lineage outcome packs provenance retries step:dagrun workflowrun"),
@@ -63,7 +71,7 @@ _ROOMS = (
         "core",
         "core.worker",
         "callers calls:lent_slots codes credit held:assignments kept:backlog outbox outboxes:outbox pace recent "
-        "searches shelved worker_settings",
+        "searches shelved:inventory worker_settings",
     ),
     (
         "core",
@@ -79,7 +87,7 @@ _ROOMS = (
         "runtime",
         "processes",
         "assigned:assignment callees capture child executor:task_runner executor_events:task_runner fleet "
-        "job_queue kept_results launcher lease leaving:exit link:node_line notes orders own_time:cpu_time "
+        "job_queue kept_results:cache_client launcher lease leaving:exit link:node_line notes orders own_time:cpu_time "
         "parting:split pipes placing:allocation processes:process_tree result_cache segments surroundings "
         "task_process template traces want:shortage",
     ),

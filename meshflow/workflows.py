@@ -72,7 +72,7 @@ def list_workflows(config: Config) -> "list[Workflow]":
     Raises:
         WorkflowDefinitionError: a dag has a cycle, or two tasks with the same name.
     """
-    from meshflow.client.submitting import find_workflows
+    from meshflow.client.resolver import find_workflows
 
     if "workflows" in config.origins and not config.settings.workflows:
         return []

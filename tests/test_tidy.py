@@ -73,7 +73,7 @@ CLOCKS = ("now", "today", "utcnow")
 """What tells the time in `datetime`, which the core may import as the type of a native value."""
 
 THIRD_PARTY: dict[str, tuple[str, ...]] = {
-    "msgpack": ("processes/pipes.py", "models/parcels.py", "keyspace/dumps.py", "keyspace/scripting.py"),
+    "msgpack": ("processes/pipes.py", "models/parcels.py", "keyspace/dumps.py", "keyspace/lua.py"),
     "msgspec": ("protocol/structs.py", "models/typed_texts.py"),
     "cloudpickle": ("models/payload.py",),
     "cryptography": ("values/transfer.py",),
@@ -83,7 +83,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "bson": ("store/mongo.py",),
     "zmq": ("network/",),
     "hiredis": ("keyspace/redis_port.py",),
-    "lupa": ("keyspace/scripting.py",),
+    "lupa": ("keyspace/lua.py",),
     "sortedcontainers": ("keyspace/",),
     "redis": ("models/signal.py",),
     "uvloop": ("keyspace/keeper_process.py",),
@@ -112,7 +112,7 @@ CANNOT_UNPICKLE = ("core", "protocol", "network", "store", "values", "processes"
 """The parts that a node process runs; only the child that runs a task may unpickle."""
 CHILD_SIDE = tuple(
     f"meshflow.processes.{name}"
-    for name in ("callees", "child", "inputs", "kept_results", "lease", "node_line", "template")
+    for name in ("callees", "child", "inputs", "cache_client", "lease", "node_line", "template")
 )
 """What only that child runs, and the process it is forked from."""
 PAYLOAD = "meshflow.models.payload"

@@ -88,7 +88,7 @@ def find_submission(
 
 
 def _prepare(config: "Config", workflow: str, arguments: dict[str, str], queue: str, keep_data: bool) -> "Submission":
-    from meshflow.client.submitting import prepare
+    from meshflow.client.resolver import prepare
 
     for name in _NEEDED_NEXT:
         import_module(name)

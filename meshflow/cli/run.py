@@ -46,7 +46,7 @@ def run(
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
         loaded = load_config()
         submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue)
-        from meshflow.client.submitting import queues_of
+        from meshflow.client.resolver import queues_of
 
         mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0)])
         code = _follow(mesh, loaded, submission, output, timeout)

@@ -24,7 +24,7 @@ def workflows(name: str | None, registered: bool, output: str) -> None:
     if registered:
         _show_registered(name, output)
         return
-    from meshflow.client.submitting import find_workflows
+    from meshflow.client.resolver import find_workflows
     from meshflow.config.config import workflow_folders
     from meshflow.models.importing import looking
     from meshflow.models.script import find_script

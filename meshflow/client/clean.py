@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from meshflow.client.mesh import NoMesh
 from meshflow.config.config import Config
-from meshflow.core.upkeep.cleaner import Cleaning, Rule
+from meshflow.core.upkeep.cleaner import Cleaner, Rule
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, Request, Sweep, Swept
@@ -56,13 +56,13 @@ def clean(
     *,
     is_dry: bool = False,
     clears_cache: bool = False,
-) -> Cleaning:
+) -> Cleaner:
     """Clean a store. `on_runs` is called with the runs that are removed, some at a time. Returns what was removed.
     `clears_cache`: also remove all stored results of tasks and calls with `cache`.
 
     It may be interrupted at any point. The next cleaning removes the rest.
     """
-    cleaning = Cleaning(rules, wall_at, is_dry=is_dry, clears_cache=clears_cache)
+    cleaning = Cleaner(rules, wall_at, is_dry=is_dry, clears_cache=clears_cache)
     while requests := cleaning.requests():
         on_runs(cleaning.answered(perform(requests)))
     return cleaning

@@ -261,7 +261,7 @@ class Client(Session):
         at: datetime | None = None,
         **misplaced: Any,
     ) -> RunHandle:
-        from meshflow.client.submitting import find_and_pack
+        from meshflow.client.resolver import find_and_pack
 
         if misplaced or not isinstance(arguments, Mapping | None):
             given = misplaced or {"NAME": arguments}

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any
 from meshflow.client.creation import creation, keep_code, telling_of
 from meshflow.client.earlier_runs import EarlierDefinitions, submitted_as
 from meshflow.client.references import NotFound
+from meshflow.client.resolver import prepare
 from meshflow.client.results import all_results
 from meshflow.client.run_handle import RunHandle
-from meshflow.client.submitting import prepare
 from meshflow.config.document import path_of
 from meshflow.core.retry.changes import CHANGED, HANGS_ON, Mended
 from meshflow.core.retry.retry import Again, Plan, Retry

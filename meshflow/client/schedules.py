@@ -20,7 +20,7 @@ from meshflow.client.clean import sweep
 from meshflow.client.creation import creation, keep_code
 from meshflow.client.mesh import NoMesh
 from meshflow.client.references import Ambiguous, NotFound
-from meshflow.client.submitting import find_and_pack
+from meshflow.client.resolver import find_and_pack
 from meshflow.config.cron import CronCalendar, check_steps, zone_named
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.errors import StoreUnavailable, UsageError

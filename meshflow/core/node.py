@@ -20,7 +20,7 @@ from meshflow.core.upkeep.upkeep import Upkeep, UpkeepPurpose
 from meshflow.core.wall_clock import WallClock
 from meshflow.core.watch import Watchers
 from meshflow.core.worker.backlog import Spool
-from meshflow.core.worker.shelved import Shelved
+from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
 from meshflow.ids import NodeId, is_calls
 from meshflow.protocol.asks import Asks, Bearing, Locating, Relaying
@@ -108,7 +108,7 @@ class Node:
         self._worker = Worker(settings.worker, self._asks, spool)
         self.kept = self._worker.kept
         """The results that wait here. Large values that wait for the store count with them."""
-        self.shelved = Shelved(self._asks, settings.worker.look_s)
+        self.inventory = Inventory(self._asks, settings.worker.look_s)
         """The large values on this node. The shell reports fetched and saved ones."""
         self._runs = Owner(
             me.id, self._asks, definitions, settings.claims, settings.owner, settings.dispatch, self.wall, now
@@ -118,7 +118,7 @@ class Node:
         self._clients = Watchers()
         self._inside: deque[Message] = deque()
         self._upkeep = Upkeep(self.membership, self._asks, self._runs.names, settings, calendar, self.wall, now)
-        self._machines: tuple[Machine, ...] = (self.membership, self._upkeep, self.shelved)
+        self._machines: tuple[Machine, ...] = (self.membership, self._upkeep, self.inventory)
         self._jobs_at = now
         """The time at which runs and tasks are next due. It is now after any message except gossip."""
         self._refresh_members()
@@ -139,7 +139,7 @@ class Node:
         if self._worker.is_draining:
             return []
         self._jobs_at = now
-        self.shelved.is_leaving = True
+        self.inventory.is_leaving = True
         effects = self._worker.give_back_all()
         return effects + self._react(self.membership.change_me(now, is_draining=True), now)
 
@@ -150,7 +150,7 @@ class Node:
         if not self._worker.is_draining:
             return False
         is_last = all(member.is_draining for member in self.membership.nodes())
-        return self._worker.is_idle(is_last=is_last) and self.shelved.is_safe and self._runs.is_settled
+        return self._worker.is_idle(is_last=is_last) and self.inventory.is_safe and self._runs.is_settled
 
     def leave(self, now: float) -> list[Effect]:
         """Tell the other nodes that this node leaves. They take over its runs at once."""
@@ -245,7 +245,7 @@ class Node:
             case Signal():
                 return self._runs.signal(sender, message, now)
             case BlobsDone() | BlobsWanted():
-                return self.shelved.handle(sender, message)
+                return self.inventory.handle(sender, message)
             case BlobsKept():
                 return self._runs.reports(sender, message, now)
             case SignalAnswer():
@@ -285,7 +285,7 @@ class Node:
             case Locating(run=run):
                 record = answers[0] if isinstance(answers[0], RunRecord) else None
                 effects = self._worker.located(run, record) + self._runs.located(run, record)
-                effects += self.shelved.located(run, record)
+                effects += self.inventory.located(run, record)
                 if record is not None and record.owner is not None:
                     self._doubt_owner(record.owner, now)
                 return effects
@@ -315,7 +315,7 @@ class Node:
                 self._worker.completed(report, now)
             case Finished(value=value):
                 if value.holder:
-                    self.shelved.made(report.attempt.run, value.blob, now)
+                    self.inventory.made(report.attempt.run, value.blob, now)
                 self._worker.finished(report, now)
             case Output(attempt=attempt, chunk=chunk):
                 self._worker.output(attempt, chunk)

@@ -20,7 +20,7 @@ _OF_MODULE = {
     "scripts": "scripting",
     "sets": "set",
     "sorted_sets": "sortedset",
-    "sorting": "dangerous list set sortedset",
+    "sort": "dangerous list set sortedset",
     "stream_groups": "stream",
     "stream_info": "stream",
     "streams": "stream",

@@ -13,8 +13,8 @@ from meshflow.keyspace.sorted_set import SortedSet
 from meshflow.keyspace.stream import Stream
 
 if TYPE_CHECKING:
+    from meshflow.keyspace.lua import Scripts
     from meshflow.keyspace.memory import Meter
-    from meshflow.keyspace.scripting import Scripts
 
 DATABASES = 16
 """The number of databases for SELECT, which is the default of Redis."""

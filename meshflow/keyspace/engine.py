@@ -22,17 +22,17 @@ from meshflow.keyspace.channels import Channels
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.database import Keyspace
 from meshflow.keyspace.engine_host import EngineHost
-from meshflow.keyspace.observing import SlowLog, observed
-from meshflow.keyspace.pausing import Pause, Paused
+from meshflow.keyspace.lua import Scripts
+from meshflow.keyspace.monitor import SlowLog, observed
+from meshflow.keyspace.pause import Pause, Paused
 from meshflow.keyspace.replies import OK, CommandError, Reply, Several, Wait
 from meshflow.keyspace.resp import write
 from meshflow.keyspace.script_calls import call_from_script
-from meshflow.keyspace.scripting import Scripts
 from meshflow.keyspace.settings import Settings
 from meshflow.keyspace.table import COMMANDS, PLAIN, Command, find_command
 from meshflow.keyspace.upkeep import make_room
 from meshflow.keyspace.users import Refused, Users
-from meshflow.keyspace.waiting import WaitingClients
+from meshflow.keyspace.waiters import WaitingClients
 from meshflow.protocol.keyspace_messages import Change
 
 _WHILE_SUBSCRIBED = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"

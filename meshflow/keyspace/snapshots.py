@@ -1,7 +1,7 @@
 """Saves the keys in the store, so that they survive a stop of all keepers.
 
 The leader forks a process that writes down all keys as they are at that moment, without any delay for clients. The
-changed parts go to the store, one blob for each (`keyspace/cluster/saving.py`). If no keeper has the keys any more, the
+changed parts go to the store, one blob for each (`keyspace/cluster/parts.py`). If no keeper has the keys any more, the
 last saved ones are restored.
 """
 
@@ -15,7 +15,7 @@ from typing import BinaryIO
 from meshflow.event_log import log_problem
 from meshflow.ids import KEYSPACE
 from meshflow.keyspace.cluster.member import ClusterMember
-from meshflow.keyspace.cluster.saving import PARTS, parts_of
+from meshflow.keyspace.cluster.parts import PARTS, parts_of
 from meshflow.keyspace.engine import Engine
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused
 from meshflow.store.store_thread import Storage

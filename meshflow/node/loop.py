@@ -280,7 +280,7 @@ class NodeLoop:
     # --- the store ---
 
     def _blobs_kept(self, number: int) -> None:
-        self._perform(self.node.shelved.kept(number))
+        self._perform(self.node.inventory.kept(number))
         self._wake()
 
     def _ask(self, token: int, requests: Sequence[Request]) -> None:

@@ -20,7 +20,7 @@ _MAX_QUEUED = 128
 needs no more while a node is slow to answer."""
 
 
-class Placing:
+class Allocator:
     """The jobs, and the processes that run them."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, fleet: Fleet, refuse: Callable[[Assigned, str], None]) -> None:
@@ -124,3 +124,7 @@ class Placing:
             if len(process.assigned) < count:
                 next_process, count = process, len(process.assigned)
         return next_process
+
+
+Placing = Allocator
+"""Its name in the first release."""

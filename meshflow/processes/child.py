@@ -39,11 +39,11 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import no_items
-from meshflow.processes import exit, kept_results, lease, process_tree
+from meshflow.processes import cache_client, exit, lease, process_tree
+from meshflow.processes.cache_client import KeptResults, Outcome
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
 from meshflow.processes.inputs import content_of, input_of
-from meshflow.processes.kept_results import KeptResults, Outcome
 from meshflow.processes.node_line import NodeLink, TaskClient
 from meshflow.processes.notes import MAX_VALUE_BYTES
 from meshflow.processes.orders import Birth
@@ -272,7 +272,7 @@ class TaskRunner:
             return Outcome(State.COMPLETED, f"{len(rows)} rows", payload.dump_data(no_items()), None, tuple(rows))
         client = TaskClient(self._link, number)
         key = self._results.key(task, job, name, files) if task.job_options.cache else ""
-        if key and (kept := kept_results.find(client, key)) is not None:
+        if key and (kept := cache_client.find(client, key)) is not None:
             return kept
         workflow_id, dag_name = workflow_of(job.attempt.run), dag_run_name(job.attempt.run)
         action, raised = task._carry_out(
@@ -289,7 +289,7 @@ class TaskRunner:
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         outcome = Outcome(state, reason, parcels.dump_data(action.data), limit, files=task.staged_bytes or None)
         if key:
-            kept_results.keep(client, key, job, outcome)
+            cache_client.keep(client, key, job, outcome)
         return outcome
 
     def _load(self, job: Job, name: str, files: dict[str, Parcel]) -> BaseTask:

@@ -23,7 +23,7 @@ from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
 from meshflow.processes import notes, split
-from meshflow.processes.allocation import Placing
+from meshflow.processes.allocation import Allocator
 from meshflow.processes.assignment import Assigned
 from meshflow.processes.fleet import ExecutorSettings, Fleet
 from meshflow.processes.pipes import Frame, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
@@ -94,7 +94,7 @@ class TaskRunner:
         self._loop = loop
         self._events = events
         self._fleet = Fleet(settings, node_name, loop, self)
-        self._placing = Placing(loop, self._fleet, self._refuse)
+        self._placing = Allocator(loop, self._fleet, self._refuse)
         self._jobs: dict[Attempt, Assigned] = {}
         """The jobs that were started and have not finished."""
 

@@ -1,4 +1,4 @@
-"""Messages between the owner of a dag run and the nodes that have its large values (`shelved.py`)."""
+"""Messages between the owner of a dag run and the nodes that have its large values (`inventory.py`)."""
 
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct

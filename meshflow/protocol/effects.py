@@ -83,7 +83,7 @@ class DropBlobs(Struct):
 
 class KeepBlobs(Struct):
     """Save these blobs in the store under the same keys, and also keep them here. When all existing ones are saved, the
-    shell calls `Node.shelved.kept(number)`."""
+    shell calls `Node.inventory.kept(number)`."""
 
     run: RunId
     keys: tuple[str, ...]

@@ -87,7 +87,6 @@ def untag(owner: Any, name: str) -> None:
 
 
 if TYPE_CHECKING:
-
     S = TypeVar("S", bound="Struct")
 
     def replace(value: S, /, **changes: Any) -> S: ...

@@ -148,7 +148,7 @@ class Blobs:
 
     def _keep_copy(self, run: RunId, key: str, parcel: Parcel) -> None:
         self._shelf.put(run, key, parcel, is_copy=True)
-        self._node.shelved.fetched(run, self._loop.time())
+        self._node.inventory.fetched(run, self._loop.time())
 
     # --- what the exchange needs (Surroundings) ---
 

@@ -13,7 +13,7 @@ from meshflow.client.calls import CallOptions
 from meshflow.client.client import Client
 from meshflow.client.creation import creation
 from meshflow.client.references import NotFound, WaitTimeout
-from meshflow.client.submitting import find_workflows, queues_of
+from meshflow.client.resolver import find_workflows, queues_of
 from meshflow.config.config import Config
 from meshflow.errors import PickleFailed, UsageError, WorkflowArgumentError, WorkflowNotFound
 from meshflow.ids import RunId, dag_run_id, flow_run_id

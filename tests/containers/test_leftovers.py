@@ -27,7 +27,7 @@ NODE = f"""
 LOOP = {LOOP!r}
 import os, sys
 from meshflow.containers import ContainerTask
-from tests.runtime.executor_bench import ExecutorBench
+from tests.processes.executor_bench import ExecutorBench
 
 image, runtime, workspace = sys.argv[1:]
 task = ContainerTask(

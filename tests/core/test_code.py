@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.core.upkeep.cleaner import PAGE, Cleaning
+from meshflow.core.upkeep.cleaner import PAGE, Cleaner
 from meshflow.core.upkeep.code import DIGESTS, FILES, SNAPSHOTS, UNUSED_S, keep, note
 from meshflow.core.upkeep.schedules import as_schedule
 from meshflow.ids import RunId
@@ -16,7 +16,7 @@ OLD, USED = f"{1:024x}", f"{2:024x}"
 
 def left(store: MemoryStore, at: float = NOW) -> list[str]:
     """The snapshots that a cleaning leaves."""
-    cleaning = Cleaning([], at)
+    cleaning = Cleaner([], at)
     while requests := cleaning.requests():
         cleaning.answered(store.perform(requests))
     assert cleaning.run_count == 0

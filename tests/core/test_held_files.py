@@ -1,6 +1,6 @@
 """Which node an owner takes for the one that has the files of a task."""
 
-from meshflow.core.owner.owned_blobs import HeldFiles
+from meshflow.core.owner.blob_tracker import HeldFiles
 from meshflow.ids import NO_NODE
 from tests.core.builders import ANN, BOB, attempt, dag, finished, task
 from tests.core.driven import DrivenDag

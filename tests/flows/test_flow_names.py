@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.submitting import prepare
+from meshflow.client.resolver import prepare
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowArgumentError, WorkflowNotFound
 from meshflow.flows import (

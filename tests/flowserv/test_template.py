@@ -8,7 +8,7 @@ import cloudpickle
 import pytest
 import yaml
 
-from meshflow.client.submitting import find_workflows
+from meshflow.client.resolver import find_workflows
 from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError, WorkflowArgumentError
 from meshflow.flowserv import TemplateWorkflow, from_flowserv

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.submitting import find_workflows, prepare
+from meshflow.client.resolver import find_workflows, prepare
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.models.importing import apart
@@ -17,7 +17,7 @@ from tests.models.conftest import WriteScript
 WORKFLOW = """
 import meshflow
 from meshflow.config.config import Config
-from meshflow.client.submitting import prepare
+from meshflow.client.resolver import prepare
 
 @meshflow.task
 def expose(seconds):

@@ -1,6 +1,6 @@
 """The store of another node: which is asked, what is believed, and what is done with what does not fit.
 
-The nodes here are functions. Over sockets it is tried in `tests/runtime/test_calls.py`, the contract included.
+The nodes here are functions. Over sockets it is tried in `tests/network/test_store_calls.py`, the contract included.
 """
 
 from collections.abc import Callable, Iterator

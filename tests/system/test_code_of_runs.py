@@ -134,7 +134,7 @@ def waiting(folder: str):
 
 
 def test_a_run_keeps_the_code_that_it_was_submitted_with(calm_pair: RealMesh, tmp_path: Path) -> None:
-    script, library = tmp_path / "waiting.py", tmp_path / "library.py"
+    script, library = tmp_path / "waiters.py", tmp_path / "library.py"
     script.write_text(WAITING)
     library.write_text("def count():\n    return 1\n")
     run = calm_pair.submit(str(script), {"folder": str(tmp_path)}, keep_data=True)

@@ -15,7 +15,7 @@ import pytest
 from meshflow.client.call_results import CallFailed
 from meshflow.client.client import Client
 from meshflow.core.caller.caller import Caller
-from meshflow.core.caller.lease_supply import Leasing
+from meshflow.core.caller.lease_supply import LeaseSupply
 from meshflow.protocol.records import State
 from tests.system.real_mesh import PATIENCE_S, RealMesh, eventually, finish, is_running
 
@@ -158,7 +158,7 @@ def test_a_long_call_among_short_ones_holds_up_none_that_was_fed_with_it(
 ) -> None:
     """Also those of its own packet, or of its batch on another host, and each is made once."""
     if not is_near:
-        monkeypatch.setattr(Leasing, "set_near", lambda *_: None)
+        monkeypatch.setattr(LeaseSupply, "set_near", lambda *_: None)
     path = str(tmp_path / "made")
     client.gather(client.map(note, range(1000), [path] * 1000))
     assert all(client.gather(client.map(note, range(1000, 5000), [path] * 4000)))

@@ -88,7 +88,7 @@ def test_runs_are_seen_and_stopped_through_redis(mesh: RealMesh, monkeypatch: py
     listener = client.pubsub()
     listener.psubscribe("meshflow:events:*")
     assert eventually(lambda: listener.get_message(timeout=0.1), "it listens")["type"] == "psubscribe"
-    submitted = mesh.cli("submit", str(mesh.write("waiting.py", WAITING)))
+    submitted = mesh.cli("submit", str(mesh.write("waiters.py", WAITING)))
     run = submitted.stdout.strip()
     event = eventually(lambda: listener.get_message(timeout=0.1), "an event comes")
     assert event["channel"] == f"meshflow:events:{run}"

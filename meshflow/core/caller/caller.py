@@ -17,7 +17,7 @@ from collections.abc import Sequence
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
-from meshflow.core.caller.lease_supply import Feed, HangUp, Leasing
+from meshflow.core.caller.lease_supply import Feed, HangUp, LeaseSupply
 from meshflow.core.caller.leases import Reach
 from meshflow.core.caller.outcomes import Ended, stranded, too_large
 from meshflow.core.caller.shared_files import SINCE_BUILD, packed
@@ -71,7 +71,7 @@ class Caller:
         self._dispatcher = Dispatcher(DispatchSettings(), me)
         self._handouts = Handouts(settings.lost_s)
         self._waiting = WaitingCalls(self._run, self._dispatcher, settings)
-        self.leasing = Leasing(self._waiting, door, reach)
+        self.leasing = LeaseSupply(self._waiting, door, reach)
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
         self._leases = self.leasing.leases
         self._batches: dict[int, tuple[Call, ...]] = {}

@@ -25,7 +25,7 @@ class HangUp(Struct):
     lease: int
 
 
-class Leasing:
+class LeaseSupply:
     """Sends the waiting calls in `calls` to leases. `door` is the address to which their processes connect."""
 
     def __init__(self, calls: WaitingCalls, door: str, reach: Reach) -> None:
@@ -115,3 +115,7 @@ class Leasing:
         line.out_count += 1
         packet = self.leases.feed(lease, calls, line.work_s(len(calls)), now)
         return Feed(lease, packet, calls, line.code)
+
+
+Leasing = LeaseSupply
+"""Its name in the first release."""

@@ -19,10 +19,10 @@ from typing import assert_never
 from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.queue import Waiting, waiting
+from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.handouts import Handouts
 from meshflow.core.owner.inquiry import Inquiry
 from meshflow.core.owner.jobs import Jobs
-from meshflow.core.owner.owned_blobs import OwnedBlobs
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.receipts import Receipts
@@ -97,7 +97,7 @@ class DagOwner:
         self.fold = fold
         self.log = log
         self.handouts = Handouts(settings.lost_s)
-        self.blobs = OwnedBlobs(record.run, fold, settings.keep_s)
+        self.blobs = BlobTracker(record.run, fold, settings.keep_s)
         self._jobs = Jobs(fold, self.blobs, log, record.workflow, initial, settings.max_inputs_bytes)
         self._record = record
         self._definition = definition

@@ -3,8 +3,8 @@
 from collections.abc import Container, Iterator, Sequence
 from typing import NamedTuple
 
+from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.large_inputs import LargeInputs
-from meshflow.core.owner.owned_blobs import OwnedBlobs
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
@@ -31,7 +31,7 @@ class Jobs:
     tasks without parents, or None."""
 
     def __init__(
-        self, run: DagRun, blobs: OwnedBlobs, log: RunLog, workflow: str, initial: Value | None, max_inputs_bytes: int
+        self, run: DagRun, blobs: BlobTracker, log: RunLog, workflow: str, initial: Value | None, max_inputs_bytes: int
     ) -> None:
         self._run = run
         self._blobs = blobs

@@ -45,7 +45,7 @@ class Rule(Struct):
     """Whether only the output of tasks is removed."""
 
 
-class Cleaning:
+class Cleaner:
     """One cleaning, which begins at `wall_at`. `is_dry`: find the runs, but change nothing. `clears_cache`: also remove
     results that tasks and calls with `cache` may still use."""
 
@@ -149,3 +149,7 @@ class Cleaning:
 
     def _orphans(self, after: str) -> tuple[Request, ...]:
         return (RemoveOrphans(self._wall_at, self._wall_at - ORPHAN_S, after),)
+
+
+Cleaning = Cleaner
+"""Its name in the first release."""

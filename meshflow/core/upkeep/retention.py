@@ -7,7 +7,7 @@ node dies, the next one continues at its own next time. Two nodes that clean at 
 import math
 from collections.abc import Sequence
 
-from meshflow.core.upkeep.cleaner import Cleaning, Rule
+from meshflow.core.upkeep.cleaner import Cleaner, Rule
 from meshflow.protocol.asks import Asks, Removing
 from meshflow.protocol.effects import Effect, Emit
 from meshflow.protocol.events import StoreCleaned
@@ -40,7 +40,7 @@ class Retention:
     def __init__(self, asks: Asks, settings: RetentionSettings, now: float) -> None:
         self._asks = asks
         self._settings = settings
-        self._cleaning: Cleaning | None = None
+        self._cleaning: Cleaner | None = None
         is_on = (settings.runs_s, settings.output_s, settings.keep) != (None, None, None)
         self._due_at = now + settings.first_s if is_on else math.inf
 
@@ -55,7 +55,7 @@ class Retention:
             if any(member.id < me.id and not member.is_draining for member in alive):
                 self._due_at = now + self._settings.clean_s
                 return []
-            self._cleaning = Cleaning(self._rules(wall_at), wall_at)
+            self._cleaning = Cleaner(self._rules(wall_at), wall_at)
         requests = self._cleaning.requests()
         if requests:
             self._due_at = math.inf  # until the answers have come

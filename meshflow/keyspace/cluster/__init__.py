@@ -5,15 +5,15 @@
     ballots.py      the answers of a voter, and its memory
     election.py     a proposal for the next layout
     shard.py        all keys, and their position in the log
-    leading.py      the leader: it informs its followers, and waits for them
-    following.py    the followers
+    leader.py       the leader: it informs its followers, and waits for them
+    follower.py     the followers
     sessions.py     requests of clients that are connected to other keepers
-    fronting.py     forwards requests of our clients to the leader
+    front.py        forwards requests of our clients to the leader
     endings.py      tells the leader which clients are gone
     council.py      takes part in decisions about layouts
     holdings.py     the keys of this keeper
-    saving.py       the saved parts of the keys
-    spans.py        the answers to clients for Redis Cluster
+    outbox.py       the messages of one turn
+    parts.py        the saved parts of the keys
     member.py       all of this together
 
 This package is pure: its input is messages, the time and requests, its output messages and answers.

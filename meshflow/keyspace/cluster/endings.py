@@ -2,10 +2,10 @@
 
 from meshflow.ids import NodeId
 from meshflow.keyspace.client import Client
-from meshflow.keyspace.cluster.fronting import Fronting
+from meshflow.keyspace.cluster.front import Front
 from meshflow.keyspace.cluster.holdings import Holdings
 from meshflow.keyspace.cluster.layouts import holders
-from meshflow.keyspace.cluster.outgoing import Outgoing
+from meshflow.keyspace.cluster.outbox import Outbox
 from meshflow.protocol.keyspace_messages import Ending, Layout
 
 _REMEMBERED_S = 30.0
@@ -16,7 +16,7 @@ takes."""
 class Endings:
     """Reports to the leader which answers have reached the clients of the keeper `me`."""
 
-    def __init__(self, me: NodeId, holdings: Holdings, fronting: Fronting, outgoing: Outgoing) -> None:
+    def __init__(self, me: NodeId, holdings: Holdings, fronting: Front, outgoing: Outbox) -> None:
         self._me = me
         self._holdings = holdings
         self._fronting = fronting

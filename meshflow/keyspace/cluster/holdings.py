@@ -7,9 +7,9 @@ between.
 from collections.abc import Callable, Collection, Iterable
 
 from meshflow.ids import NodeId
-from meshflow.keyspace.cluster.following import Copy
+from meshflow.keyspace.cluster.follower import Copy
 from meshflow.keyspace.cluster.layouts import is_spread
-from meshflow.keyspace.cluster.leading import Leader
+from meshflow.keyspace.cluster.leader import Leader
 from meshflow.keyspace.cluster.sessions import Answer, Sessions
 from meshflow.keyspace.cluster.shard import Shard, as_messages, take_keys
 from meshflow.keyspace.dumps import load

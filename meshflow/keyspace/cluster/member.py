@@ -12,10 +12,10 @@ from meshflow.ids import NodeId
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.cluster.council import STRANGER_S, Council, Voter
 from meshflow.keyspace.cluster.endings import Endings
-from meshflow.keyspace.cluster.fronting import Fronting
+from meshflow.keyspace.cluster.front import Front
 from meshflow.keyspace.cluster.holdings import Holdings
 from meshflow.keyspace.cluster.layouts import holders, is_spread
-from meshflow.keyspace.cluster.outgoing import Outgoing
+from meshflow.keyspace.cluster.outbox import Outbox
 from meshflow.keyspace.cluster.sessions import Sessions
 from meshflow.keyspace.cluster.slots import Span, spans_of
 from meshflow.keyspace.engine import Engine
@@ -85,14 +85,14 @@ class ClusterMember:
         rng: random.Random,
         copies: int = 1,
     ) -> None:
-        self._outgoing = Outgoing(me.node)
+        self._outgoing = Outbox(me.node)
         self._tell = self._outgoing.tell
         self.council = Council(me, voter, self._tell, found, rng, copies)
         self.holdings = Holdings(me.node, front, self._outgoing.answer)
         self._me = me.node
         self._voter = me.voter
         self._front = front
-        self._fronting = Fronting(front, self._ask)
+        self._fronting = Front(front, self._ask)
         self.endings = Endings(me.node, self.holdings, self._fronting, self._outgoing)
         self._layout = Layout()
         """The layout to which this keeper has adapted."""

@@ -12,7 +12,7 @@ from functools import partial
 from meshflow.ids import NodeId
 from meshflow.keyspace.access import TRUSTED, read_user
 from meshflow.keyspace.client import Client
-from meshflow.keyspace.cluster.leading import Leader
+from meshflow.keyspace.cluster.leader import Leader
 from meshflow.keyspace.cluster.shard import Session
 from meshflow.keyspace.listeners import UNWATCHED
 from meshflow.keyspace.replies import CommandError

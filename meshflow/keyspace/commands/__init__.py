@@ -5,7 +5,7 @@ from meshflow.keyspace.commands import bits as bits
 from meshflow.keyspace.commands import cluster as cluster
 from meshflow.keyspace.commands import commands as commands
 from meshflow.keyspace.commands import connection as connection
-from meshflow.keyspace.commands import dumping as dumping
+from meshflow.keyspace.commands import dump as dump
 from meshflow.keyspace.commands import functions as functions
 from meshflow.keyspace.commands import geo as geo
 from meshflow.keyspace.commands import hashes as hashes
@@ -13,14 +13,14 @@ from meshflow.keyspace.commands import hyperloglog as hyperloglog
 from meshflow.keyspace.commands import keys as keys
 from meshflow.keyspace.commands import lcs as lcs
 from meshflow.keyspace.commands import lists as lists
-from meshflow.keyspace.commands import observing as observing
+from meshflow.keyspace.commands import monitor as monitor
 from meshflow.keyspace.commands import pubsub as pubsub
 from meshflow.keyspace.commands import score_sets as score_sets
 from meshflow.keyspace.commands import scripts as scripts
 from meshflow.keyspace.commands import server as server
 from meshflow.keyspace.commands import sets as sets
+from meshflow.keyspace.commands import sort as sort
 from meshflow.keyspace.commands import sorted_sets as sorted_sets
-from meshflow.keyspace.commands import sorting as sorting
 from meshflow.keyspace.commands import stream_groups as stream_groups
 from meshflow.keyspace.commands import stream_info as stream_info
 from meshflow.keyspace.commands import streams as streams

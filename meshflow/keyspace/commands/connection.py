@@ -6,7 +6,7 @@ from meshflow.keyspace.commands.keys import other_database
 from meshflow.keyspace.commands.transactions import end_transaction
 from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.options import Options
-from meshflow.keyspace.pausing import Pause
+from meshflow.keyspace.pause import Pause
 from meshflow.keyspace.replies import OK, CommandError, Reply, Several, Text, syntax_error
 from meshflow.keyspace.resp import write
 from meshflow.keyspace.table import NO_KEYS, command

@@ -8,10 +8,10 @@ from meshflow.keyspace.client import Client
 from meshflow.keyspace.commands.scripts import run_for
 from meshflow.keyspace.database import Database, Keyspace
 from meshflow.keyspace.glob import matcher
+from meshflow.keyspace.lua import Function, Scripts
 from meshflow.keyspace.options import Options
 from meshflow.keyspace.rdb import function_payload, functions_of
 from meshflow.keyspace.replies import OK, CommandError, Reply
-from meshflow.keyspace.scripting import Function, Scripts
 from meshflow.keyspace.table import NO_KEYS, Counted, command
 
 _HEADER = re.compile(rb"#!lua((?:\s+\S+)*)\s*", re.IGNORECASE)

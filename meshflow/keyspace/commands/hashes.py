@@ -1,6 +1,6 @@
 """Hashes: fields with values under one key."""
 
-from meshflow.keyspace.commands.scanning import scan_members
+from meshflow.keyspace.commands.scan import scan_members
 from meshflow.keyspace.commands.strings import added
 from meshflow.keyspace.database import Database, Hash
 from meshflow.keyspace.numbers import INT_MAX, INT_MIN, integer, real

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from copy import copy
 from itertools import islice
 
-from meshflow.keyspace.commands.scanning import ScanOptions
+from meshflow.keyspace.commands.scan import ScanOptions
 from meshflow.keyspace.database import DATABASES, Database, Value
 from meshflow.keyspace.glob import matcher
 from meshflow.keyspace.members import MemberSet

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 
-from meshflow.keyspace.commands.scanning import scan_members
+from meshflow.keyspace.commands.scan import scan_members
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.members import MemberSet
 from meshflow.keyspace.numbers import integer

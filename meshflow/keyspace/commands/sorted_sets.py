@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 
 from meshflow.keyspace.commands.lists import timeout_s
-from meshflow.keyspace.commands.scanning import scan_members
+from meshflow.keyspace.commands.scan import scan_members
 from meshflow.keyspace.commands.score_ranges import Range, lex_edge, score_edge
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.numbers import integer, real, shown

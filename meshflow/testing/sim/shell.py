@@ -120,7 +120,7 @@ class Shell:
         self.input(lambda core: core.answered(ask.token, answers, self._world.clock.now))
 
     def _kept(self, number: int) -> None:
-        self.input(lambda core: core.shelved.kept(number))
+        self.input(lambda core: core.inventory.kept(number))
 
     def _flush(self) -> None:
         now = self._world.clock.now

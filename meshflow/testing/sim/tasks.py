@@ -144,7 +144,7 @@ class Tasks:
             else:
                 self._waiting[job.attempt] = (job, code, blobs)
                 if any(value.holder for value in values):
-                    self._core.shelved.fetched(job.attempt.run, self._world.clock.now)
+                    self._core.inventory.fetched(job.attempt.run, self._world.clock.now)
                 self._fill()
             self._heard()
 
