@@ -37,7 +37,7 @@ _BEFORE = {
 
 _WORKFLOWS = ROOT / "benchmarks" / "workflows"
 _CALLS = 100_000
-_TINY_RUNS = 100
+_TINY_RUNS = 500
 
 
 def _actions() -> dict[str, tuple[int, Callable[..., None]]]:
@@ -50,8 +50,9 @@ def _actions() -> dict[str, tuple[int, Callable[..., None]]]:
         "chain of 20": (31, lambda client: run_once(client, _WORKFLOWS / "chain.py")),
         "1 -> 200 -> 1": (31, lambda client: run_once(client, _WORKFLOWS / "fan.py")),
         "10,000 tasks": (5, lambda client: run_once(client, _WORKFLOWS / "many.py")),
+        "100,000 tasks": (3, lambda client: run_once(client, _WORKFLOWS / "very_many.py")),
         "100,000 calls": (5, lambda client: client.gather(client.map(same, range(_CALLS)))),
-        "100 runs of two tasks": (3, _run_tiny),
+        "500 runs of two tasks": (3, _run_tiny),
     }
 
 

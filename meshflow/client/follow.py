@@ -103,7 +103,9 @@ class Follower:
         self._printed = Printed()
         self._output_at = 0.0
         """The time of the next read of output, if any output is missing."""
-        self._has_output = False
+        self._output_reads = 2
+        """How often the output must still be read. The second read finds output that was pushed before this follower
+        was known, and written after the first read."""
         self._logs: dict[RunId, _Log] = {run: _Log(run, from_now, 0.0)}
         self._end: JobEvent | None = None
         """The end of the run, until it was reported. None: it is unknown."""
@@ -147,7 +149,7 @@ class Follower:
 
     def look_again(self) -> None:
         """Read everything from the store again that this follower may have missed."""
-        self._has_output, self._output_at = False, 0.0
+        self._output_reads, self._output_at = max(1, self._output_reads), 0.0
         for log in self._logs.values():
             log.read_at = 0.0
 
@@ -196,11 +198,11 @@ class Follower:
         return [self._logs[self.run], *(self._logs[dag.run] for dag in dags)]
 
     def _wants_output(self, now: float) -> bool:
-        """Whether output must be read: at the beginning, every `_QUIET_S` while bytes are missing, and when all logs
+        """Whether output must be read: twice at the beginning, every `_QUIET_S` while bytes are missing, and when all logs
         have ended."""
         if not self._with_output or not self._has_record:
             return False
-        is_missing = not self._has_output or self._printed.has_gaps
+        is_missing = self._output_reads > 0 or self._printed.has_gaps
         return self.view.is_ended or (is_missing and now >= self._output_at)
 
     def _describe(self, record: Answer, now: float) -> None:
@@ -282,7 +284,7 @@ class Follower:
 
     def _read_output(self, chunks: tuple[object, ...], now: float) -> None:
         is_last = self.view.is_ended
-        self._has_output = True
+        self._output_reads = max(0, self._output_reads - 1)
         self._output_at = now + _QUIET_S
         self._tell_lines(self._printed.accept(chunks))  # type: ignore[arg-type]
         if is_last:

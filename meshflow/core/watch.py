@@ -4,6 +4,7 @@ One peer may have several clients that want different events of the same run. So
 without tasks exist independently, and each ends separately.
 """
 
+from collections import OrderedDict
 from collections.abc import Sequence
 
 from meshflow.ids import NodeId, RunId, workflow_of
@@ -13,7 +14,8 @@ from meshflow.protocol.messages import Output, Reports
 from meshflow.protocol.records import Batch
 from meshflow.protocol.requests import WriteOutput
 
-_MAX_WATCHES = 1_000
+_MAX_WATCHES = 10_000
+"""Beyond this number, the oldest watch ends. Most are of runs that have ended."""
 _MAX_SECONDS = 600.0
 """The maximum duration of a watch. A client that wants to see more must renew it, so a forgotten watch ends."""
 
@@ -25,27 +27,37 @@ class Watchers:
     """Watches by peer. A watch of the empty run includes all runs. A watch ends if it is not renewed."""
 
     def __init__(self) -> None:
-        self._until: dict[_Key, float] = {}
+        self._until: OrderedDict[_Key, float] = OrderedDict()
+        """The watch that was renewed last is at the end."""
+        self._by_run: dict[RunId, dict[_Key, None]] = {}
 
     def watch(self, peer: NodeId, watch: Watch, now: float) -> None:
         """Start or renew a watch of `peer`."""
-        self._until = {key: until for key, until in self._until.items() if until > now}
         key = (peer, watch.run, watch.with_tasks)
-        if key in self._until or len(self._until) < _MAX_WATCHES:
-            self._until[key] = now + min(watch.seconds, _MAX_SECONDS)
+        self._until[key] = now + min(watch.seconds, _MAX_SECONDS)
+        self._until.move_to_end(key)
+        self._by_run.setdefault(watch.run, {})[key] = None
+        while (oldest := next(iter(self._until))) != key:
+            if self._until[oldest] > now and len(self._until) <= _MAX_WATCHES:
+                break
+            self._end(oldest)
 
     def forget(self, peer: NodeId) -> None:
         """Remove the watches of `peer`, which is gone."""
-        self._until = {key: until for key, until in self._until.items() if key[0] != peer}
+        for key in [key for key in self._until if key[0] == peer]:
+            self._end(key)
+
+    def _end(self, key: _Key) -> None:
+        run = key[1]
+        del self._until[key], self._by_run[run][key]
+        if not self._by_run[run]:
+            del self._by_run[run]
 
     def of(self, run: RunId, now: float) -> list[NodeId]:
         """The peers that follow `run`, a workflow run or a dag run with its tasks; each peer once."""
         workflow = workflow_of(run)
-        wanted = [
-            peer
-            for (peer, of, with_tasks), until in self._until.items()
-            if until > now and of in ("", workflow) and (with_tasks or run == workflow)
-        ]
+        keys = [*self._by_run.get(workflow, ()), *self._by_run.get(RunId(""), ())]
+        wanted = [key[0] for key in keys if self._until[key] > now and (key[2] or run == workflow)]
         return list(dict.fromkeys(wanted))
 
     def tell(self, run: RunId, batch: Batch | None, output: Sequence[WriteOutput], now: float) -> list[Send]:

@@ -58,6 +58,9 @@ _LONG_US, _OTHERS_MS = 500_000, 100
 """If a request has taken longer than the first value, further requests of its client wait for the second one, so that
 other clients have their turn."""
 
+_QUICK_US = 1000
+"""If the slow log wants requests that take less than this, the time of each request is measured."""
+
 _AT_ONCE = {"exec", "discard", "multi", "watch", "quit", "reset"}
 """The commands that run at once, even in a transaction."""
 
@@ -69,6 +72,25 @@ def _nobody() -> bool:
 _RUNS = b"meshflow:run:"
 OWN = (_RUNS, b"lightflow:")
 """The prefixes of keys with a possible meaning for the mesh."""
+
+
+def _got_all(client: Client, requests: Sequence[list[bytes]]) -> bool:
+    """Answer a pipeline that only reads strings, in a fifth of the usual time. False: it does something else, and
+    nothing was done."""
+    word, database = requests[0][0], client.database
+    if word not in (b"GET", b"get"):
+        return False
+    keys = [request[1] for request in requests if len(request) == 2 and request[0] == word]
+    joined = b"".join(keys)
+    if len(keys) < len(requests) or OWN[0] in joined or OWN[1] in joined:
+        return False
+    try:
+        values = list(map(database.string, keys))
+    except CommandError:
+        return False
+    nothing = write(None, client.protocol)
+    client.output += [nothing if value is None else b"$%d\r\n%b\r\n" % (len(value), value) for value in values]
+    return True
 
 
 class Engine:
@@ -146,9 +168,12 @@ class Engine:
         self.statistics["total_commands_processed"] += len(requests)
         if requests:
             client.last_request, client.spoke_at_ms = requests[-1], now_ms
-        clock_ns = self.host.clock_ns
-        began_ns = clock_ns()
         slow_us = self.settings.slow_us
+        is_free = is_plain_here and not client.guarded and client.waiting is None
+        if len(requests) > 1 and is_free and not 0 <= slow_us < _QUICK_US and _got_all(client, requests):
+            return
+        clock_ns, waiting = self.host.clock_ns, self._waiting
+        began_ns = clock_ns()
         slow_ns = slow_us * 1000 if 0 <= slow_us < _LONG_US else _LONG_US * 1000
         for request in requests:
             command = PLAIN.get(request[0])
@@ -184,7 +209,7 @@ class Engine:
                     self._waiting.add(client, reply, now_ms)
                 else:
                     output.append(write(reply, client.protocol))
-            if self._waiting.ready and not self._serving:
+            if waiting.ready and not self._serving:
                 self._serve_waiting()
             ended_ns = clock_ns()
             if ended_ns - began_ns > slow_ns:

@@ -42,6 +42,8 @@ _MAX_STRANGE_BYTES = 64 * 1024
 _PASSWORD_S = 10.0
 """The time in which a client must log in, in seconds."""
 
+_NO_BYTES = struct.pack("i", 0)
+
 _LISTS, _BYTES = {list}, {bytes}
 
 _OF_BROWSERS = {b"post ", b"host:"}
@@ -128,10 +130,10 @@ def now_ms() -> int:
 def has_arrived(sock: socket.socket, poll: select.poll) -> bool | None:
     """Whether the other host has received all sent data; None: not yet. `poll` watches the socket for errors.
     `SO_ERROR` would clear an error, and then the next read would look as if the client had read everything and left."""
-    if any(events & select.POLLERR for _, events in poll.poll(0)):
-        return False
-    (waiting,) = struct.unpack("i", ioctl(sock, TIOCOUTQ, bytes(4)))
-    return not waiting or None
+    for _, events in poll.poll(0):
+        if events & select.POLLERR:
+            return False
+    return ioctl(sock, TIOCOUTQ, _NO_BYTES) == _NO_BYTES or None
 
 
 class Connection(asyncio.Protocol):
@@ -177,19 +179,20 @@ class Connection(asyncio.Protocol):
         port = self._port
         if self.client.leaving:
             return
+        at_ms = now_ms()
         if self.client.is_owed and self._have_answers_arrived():
             # The client has sent another request, so it has read the answers. A client that does not wait for answers
             # may do this before they arrive.
             self.client.is_owed = False
-            port.member.endings.got_all(self.client, now_ms())
+            port.member.endings.got_all(self.client, at_ms)
         try:
-            port.engine.run(self.client, self._requests(data), now_ms())
+            port.engine.run(self.client, self._requests(data), at_ms)
         except (hiredis.ProtocolError, ValueError) as error:
             self._refuse(f"ERR Protocol error: {error}")
         engine = port.engine
         if engine.is_direct and not engine.keeps_log:
             self.flush()  # All keys are here, and there are no copies, so there is nothing to wait for.
-            if engine.spoken or engine.handed or engine.channels.published or self.client.waiting is not None:
+            if engine.spoken or engine.channels.published or self.client.waiting is not None:
                 port.have_turn()
         else:
             engine.spoken[self.client] = None

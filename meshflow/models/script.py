@@ -17,15 +17,18 @@ import sys
 import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import lru_cache
 from importlib.machinery import SourceFileLoader
 from importlib.util import module_from_spec, spec_from_loader
 from itertools import islice, takewhile
+from operator import is_
 from pathlib import Path
-from types import ModuleType
+from types import CodeType, ModuleType
 
 from meshflow.config.document import path_of
 from meshflow.config.texts import to_source
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
+from meshflow.models import circumstances
 from meshflow.models.entering import Origin
 from meshflow.models.importing import printing, script_at
 from meshflow.models.neighbours import Neighbours
@@ -106,10 +109,10 @@ class Script:
         """The folder to which the script has changed, and in which its tasks start; empty: it has not changed the
         folder."""
         with self.at_home():
-            before = os.environ.copy()
+            before = circumstances.environment().copy()
             self.module = self._imported()
-            changed = {name: text for name, text in os.environ.items() if before.get(name) != text}
-            self.environment = {name: text for name, text in changed.items() if not name.startswith(_OWN)}
+            changed = [map(os.fsdecode, each) for each in sorted(circumstances.environment().items() - before.items())]
+            self.environment = {name: text for name, text in changed if not name.startswith(_OWN)}
 
     def _imported(self) -> ModuleType:
         name, path = self.name, self.path
@@ -121,7 +124,7 @@ class Script:
         sys.modules[name] = module
         try:
             with script_at(str(path)):
-                exec(loader.source_to_code(to_source(loader.get_data(str(path))), str(path)), vars(module))
+                exec(_compiled(loader.get_data(str(path)), str(path)), vars(module))
         except InvalidGraph:
             raise
         except (Exception, SystemExit) as exc:
@@ -148,7 +151,7 @@ class Script:
             importlib.invalidate_caches()
             # Otherwise, a script that reads its arguments would get those of the program that imports it.
             arguments, sys.argv = sys.argv, [str(self.path)]
-            path, environment = list(sys.path), os.environ.copy()
+            path, environment = list(sys.path), circumstances.environment().copy()
             place = (*self.folders, "", *path)
             hidden = _take_neighbours(self.folders, _strangers.get(place, {}))
             hidden |= set_aside(str(self.path), self.folders)
@@ -172,9 +175,9 @@ class Script:
                     self.working_folder = now
                     os.chdir(here)
                 sys.path[:] = path
-                if os.environ != environment:
-                    os.environ.clear()
-                    os.environ.update(environment)
+                if circumstances.environment() != environment:
+                    os.environb.clear()
+                    os.environb.update(environment)
                 sys.meta_path.remove(self.neighbours)
                 self.neighbours.modules = _take_neighbours(self.folders, others)
                 _strangers.clear()
@@ -191,6 +194,12 @@ class Script:
         changes = self.neighbours.changes()
         left_out, installed = snapshot.left_out, snapshot.installed
         return snapshot, Origin(snapshot.name, snapshot.roots, packages, self.name, file, changes, left_out, installed)
+
+
+@lru_cache(maxsize=8)
+def _compiled(source: bytes, path: str) -> CodeType:
+    """The code of a script. Programs submit the same script again and again."""
+    return compile(to_source(source), path, "exec", dont_inherit=True)
 
 
 def current_folder() -> str:
@@ -228,6 +237,8 @@ def _take_neighbours(folders: Sequence[str], others: Mapping[str, ModuleType]) -
     # Texts, because a program has hundreds of modules and may submit hundreds of workflows.
     inside = tuple(os.path.join(folder, "") for folder in folders if os.path.basename(folder) not in INSTALLED)
     loaded = dict(sys.modules)  # In one step, because other threads may import modules.
+    if len(loaded) == len(others) and all(map(is_, loaded.values(), others.values())):
+        return {}
     if others:
         loaded = {name: module for name, module in loaded.items() if others.get(name) is not module}
     tops = {name: None for name, module in loaded.items() if "." not in name and _is_neighbour(name, module, inside)}

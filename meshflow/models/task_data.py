@@ -54,9 +54,8 @@ class TaskData:
             DataMergeConflict: one value is a dictionary and the other one is not. Everything before it was merged.
         """
         _merge(dataset.data, self._data, "")
-        for name in dataset.task_history:
-            if name not in self._task_history:
-                self._task_history.append(name)
+        known = set(self._task_history)
+        self._task_history += [name for name in dict.fromkeys(dataset.task_history) if name not in known]
 
     @property
     def _is_flat(self) -> bool:
@@ -191,9 +190,10 @@ class MultiTaskData:
         if in_place and len(self._datasets) == 1 and self._datasets[0]._is_flat:
             return None
         default = self.default_dataset
-        merged = TaskData()
-        for dataset in [*(other for other in self._datasets if other is not default), default]:
-            merged.merge(dataset)
+        datasets = [*(other for other in self._datasets if other is not default), default]
+        merged = TaskData(task_history=list({name: None for each in datasets for name in each.task_history}))
+        for dataset in datasets:
+            _merge(dataset.data, merged.data, "")
         if not in_place:
             return MultiTaskData(dataset=merged, aliases=list(self._aliases))
         self._datasets = [merged]

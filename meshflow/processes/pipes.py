@@ -124,6 +124,8 @@ _KINDS: tuple[type, ...] = (RunTask, Answered, StopAsked, TaskEnded, Signalled, 
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
 
 
+_FIRST_BYTES = 4096
+
 _RENEW_BYTES = 1024 * 1024
 """After this amount of data, an empty reader starts with a new buffer. The old one may have grown with a large frame,
 and would keep its size."""
@@ -176,7 +178,11 @@ class FrameReader:
             self._renew()
 
     def _renew(self) -> None:
-        self._unpacker = msgpack.Unpacker(strict_map_key=True, max_buffer_size=self._max_frame_bytes)
+        # The buffer grows as needed. By default it begins with a megabyte.
+        first_bytes = min(_FIRST_BYTES, self._max_frame_bytes)
+        self._unpacker = msgpack.Unpacker(
+            strict_map_key=True, read_size=first_bytes, max_buffer_size=self._max_frame_bytes
+        )
         self._fed_bytes = 0
         self._cut_bytes = 0
         """The end of the last complete frame. The unpacker itself may already be within the next frame."""

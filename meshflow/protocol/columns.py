@@ -13,24 +13,31 @@ Invariants:
 """
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, groupby, repeat
+from operator import itemgetter
 from typing import NamedTuple, TypeVar, cast
 
+from meshflow.protocol.graph import Tasks, TaskSpec, shapes_of
 from meshflow.protocol.native import refuse
 
 Row = TypeVar("Row", bound=NamedTuple)
+
+_MANY = 1024
+"""From this number on, tasks share their shapes (`graph.Tasks`)."""
 
 _REPEATED = ("queue", "payload", "made_of")
 """Fields in which thousands of values contain the same text. The text is sent only once."""
 
 
-def to_columns(cls: type[Row], values: tuple[Row, ...]) -> list[object]:
+def to_columns(cls: type[Row], values: Sequence[Row]) -> list[object]:
     """The values as columns, for sending.
 
     Raises:
         ValueError: the values are not all of the class `cls`.
     """
+    if isinstance(values, Tasks) and len(values) > 1:
+        return [len(values), list(values.names), *_columns_of(values)]
     if type(values) is not tuple or set(map(type, values)) - {cls}:
         refuse(f"a tuple of {cls.__name__}", values)
     if not values:
@@ -40,6 +47,13 @@ def to_columns(cls: type[Row], values: tuple[Row, ...]) -> list[object]:
     if all(len(each) == 1 for each in columns):
         columns[0] = columns[0] * len(values)
     return [len(values), *columns]
+
+
+def _columns_of(tasks: Tasks) -> Iterator[list[object]]:
+    """All columns except the names."""
+    for index, (name, *kinds) in list(enumerate(zip(TaskSpec._fields, *tasks.kinds(), strict=True)))[1:]:
+        common = _shortened(name, kinds)
+        yield common if common == kinds[:1] else _shortened(name, list(map(itemgetter(index), tasks.shapes)))
 
 
 def _shortened(name: str, column: list[object]) -> list[object]:
@@ -52,7 +66,7 @@ def _shortened(name: str, column: list[object]) -> list[object]:
     return column
 
 
-def from_columns(cls: type[Row], plain: object, read: Callable[[str, list[object]], list[object]]) -> tuple[Row, ...]:
+def from_columns(cls: type[Row], plain: object, read: Callable[[str, list[object]], list[object]]) -> Sequence[Row]:
     """The values. `read` checks the content of the column of a field. If columns at the end are missing, their fields
     have the defaults.
 
@@ -93,9 +107,12 @@ def _repeated(
     return list(chain.from_iterable(map(repeat, kept, counts)) if counts else kept)
 
 
-def put_together(cls: type[Row], count: int, columns: Mapping[str, Sequence[object]]) -> tuple[Row, ...]:
+def put_together(cls: type[Row], count: int, columns: Mapping[str, Sequence[object]]) -> Sequence[Row]:
     """`count` objects of `cls`, from a column for each field. This is several times as fast as a call of `cls` for each
     object."""
-    cells = (columns[name] for name in cls._fields)
-    rows = zip(*(each if len(each) == count else repeat(each[0], count) for each in cells), strict=True)
-    return tuple(map(tuple.__new__, repeat(cls), rows))
+    given = (columns[name] for name in cls._fields)
+    cells = [each if len(each) == count else repeat(each[0], count) for each in given]
+    if cls is TaskSpec and count >= _MANY:
+        tasks = Tasks(cast(list[str], list(cells[0])), shapes_of(zip(*cells[1:], strict=True)))
+        return cast(Sequence[Row], tasks)
+    return tuple(map(tuple.__new__, repeat(cls), zip(*cells, strict=True)))

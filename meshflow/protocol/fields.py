@@ -7,7 +7,7 @@ decoding it checks that each value matches its annotation. For these annotations
     int  float                      64 bits, and finite
     object                          a native value (see `native.py`)
     a union of Structs              `[tag, fields]`
-    tuple[TaskSpec, ...]  Edge      columns (see `columns.py`)
+    many TaskSpec or Edge           columns (see `columns.py`)
     an answer in StoreAnswers       `[nil, native value]`, `[tag, fields]`, or for a tuple `[true, [answer, ...]]`
 
 Invariants:
@@ -22,7 +22,7 @@ import sys
 import threading
 import types
 import typing
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Annotated, Any, NamedTuple
 
@@ -167,7 +167,7 @@ def _way(hint: Any) -> Way:
         return _optional(arguments)
     if origin is tuple and arguments[-1] is not Ellipsis:
         return Way(tuple[tuple(_way(each).kind for each in arguments)])  # type: ignore[misc]
-    if origin is tuple and arguments[0] in (graph.TaskSpec, graph.Edge):
+    if origin in (tuple, Sequence) and arguments[0] in (graph.TaskSpec, graph.Edge):
         return _columns(arguments[0])
     if origin is tuple and type(arguments[0]) is types.UnionType:
         return _tagged(typing.get_args(arguments[0]))

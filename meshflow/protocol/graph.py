@@ -9,8 +9,8 @@ Invariants:
 """
 
 from collections import Counter
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple, Self, overload
 
 from meshflow.errors import InvalidGraph
 from meshflow.protocol.structs import Struct, tagged
@@ -18,7 +18,7 @@ from meshflow.protocol.structs import Struct, tagged
 
 @tagged(80)
 class TaskSpec(NamedTuple):
-    """One task of a dag as the mesh sees it. As a tuple, a loop in C can create a hundred thousand of them."""
+    """One task of a dag as the mesh sees it."""
 
     name: str
     queue: str
@@ -57,6 +57,69 @@ class TaskSpec(NamedTuple):
     """Whether the task would do the same with a different name."""
 
 
+class Tasks(Sequence[TaskSpec]):
+    """The tasks of a large dag, in a fifth of the memory of a tuple: their names, and for each its *shape*. This is a
+    TaskSpec without a name, which all tasks share that differ only in their names. It equals a tuple of the same
+    tasks."""
+
+    __slots__ = ("names", "shapes")
+
+    def __init__(self, names: Sequence[str], shapes: Sequence[TaskSpec]) -> None:
+        self.names = names
+        self.shapes = shapes
+
+    @classmethod
+    def of(cls, tasks: Sequence[TaskSpec]) -> Self:
+        """These tasks in this form."""
+        if isinstance(tasks, cls):
+            return tasks
+        return cls([task.name for task in tasks], shapes_of([task[1:] for task in tasks]))
+
+    def __len__(self) -> int:
+        return len(self.names)
+
+    @overload
+    def __getitem__(self, index: int) -> TaskSpec: ...
+    @overload
+    def __getitem__(self, index: slice) -> "Tasks": ...
+    def __getitem__(self, index: int | slice) -> "TaskSpec | Tasks":
+        if isinstance(index, slice):
+            return Tasks(self.names[index], self.shapes[index])
+        return _named(self.names[index], self.shapes[index])
+
+    def __iter__(self) -> Iterator[TaskSpec]:
+        return map(_named, self.names, self.shapes)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Tasks | tuple) and tuple(self) == tuple(other)
+
+    def __hash__(self) -> int:
+        return hash(tuple(self))
+
+    def __repr__(self) -> str:
+        return f"<{len(self)} tasks>"
+
+    def kinds(self) -> list[TaskSpec]:
+        """Each shape once."""
+        return list(dict(zip(map(id, self.shapes), self.shapes, strict=True)).values())
+
+
+def _named(name: str, shape: TaskSpec) -> TaskSpec:
+    return tuple.__new__(TaskSpec, (name, *shape[1:]))
+
+
+def shapes_of(rows: Iterable[tuple[object, ...]]) -> list[TaskSpec]:
+    """The shapes of tasks, from all their fields except the name. Equal shapes are one object."""
+    known: dict[tuple[object, ...], TaskSpec] = {}
+    shapes: list[TaskSpec] = []
+    last = None
+    for row in rows:
+        if row != last:
+            last, shape = row, known.get(row) or known.setdefault(row, tuple.__new__(TaskSpec, ("", *row)))
+        shapes.append(shape)
+    return shapes
+
+
 @tagged(81)
 class Edge(NamedTuple):
     """`child` runs after `parent` (indices of tasks), and also gets its data under the name `slot` (None: no slot)."""
@@ -72,7 +135,8 @@ class DagSpec(Struct, tag=82):
     name: str
     autostart: bool
     queue: str
-    tasks: tuple[TaskSpec, ...]
+    tasks: Sequence[TaskSpec]
+    """A tuple, or `Tasks`."""
     edges: tuple[Edge, ...]
     result: str = ""
     """The task whose result is the result of the dag; empty: none."""
@@ -127,8 +191,9 @@ def check(spec: DagSpec) -> None:
     Raises:
         InvalidGraph: a duplicate task name, an edge out of range, or a cycle (which is named).
     """
-    mapped = [task.name for task in spec.tasks if task.splits is not None]
-    check_graph(spec.name, [task.name for task in spec.tasks], mapped, spec.edges)
+    tasks = Tasks.of(spec.tasks)
+    mapped = [name for name, shape in zip(tasks.names, tasks.shapes, strict=True) if shape.splits is not None]
+    check_graph(spec.name, tasks.names, mapped, spec.edges)
 
 
 def check_graph(dag: str, names: Sequence[str], mapped: Sequence[str], edges: Sequence[Edge]) -> None:

@@ -8,7 +8,7 @@ All other values are plain already, and are only checked, in both directions.
 
 import reprlib
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from types import NoneType
 from typing import Any, NoReturn
 
@@ -22,6 +22,7 @@ INT_MIN, INT_MAX = -(2**63), 2**63 - 1
 
 _EXT_DATETIME, _EXT_PICKLED = 1, 2
 _EPOCH = datetime(1970, 1, 1)
+_UTC_EPOCH = _EPOCH.replace(tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
 _INT64_BYTES = 8
 
@@ -105,6 +106,8 @@ def from_extension(code: int, data: memoryview) -> object:
 
 
 def _milliseconds(at: datetime) -> int:
+    if type(at) is datetime and (at.tzinfo is None or at.tzinfo is UTC):  # This takes a fifth of the time.
+        return (at - (_EPOCH if at.tzinfo is None else _UTC_EPOCH)) // _MILLISECOND
     try:
         return (at.replace(tzinfo=None) - (at.utcoffset() or timedelta()) - _EPOCH) // _MILLISECOND
     except OverflowError:

@@ -31,13 +31,9 @@ class State(Enum):
     LOST = "lost"
     """Only for attempts: the node has died or does not know it. The job itself is queued again, or has failed."""
 
-    @property
-    def is_final(self) -> bool:
+    def __init__(self, value: str) -> None:
+        self.is_final = value not in ("waiting", "queued", "running")
         """Whether the state can no longer change."""
-        return self not in _OPEN
-
-
-_OPEN = (State.WAITING, State.QUEUED, State.RUNNING)
 
 
 class Stop(Enum):

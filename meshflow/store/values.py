@@ -6,7 +6,7 @@ Invariants:
    below MongoDB's limit of 100. So no change can create a document that other stores accept and MongoDB does not.
 """
 
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 
 from meshflow.protocol.requests import Pickled
 from meshflow.protocol.structs import Struct
@@ -14,6 +14,9 @@ from meshflow.store.rules import MAX_BYTES, spelled_out
 
 MAX_VALUE_LEVELS = 64
 """The maximum number of nested lists and dicts in a value."""
+
+_EPOCH, _UTC_EPOCH = datetime(1970, 1, 1), datetime(1970, 1, 1, tzinfo=UTC)
+_MILLISECOND = timedelta(milliseconds=1)
 
 _INT_MIN, _INT_MAX = -(2**63), 2**63 - 1
 
@@ -76,6 +79,8 @@ def _native(value: object, level: int) -> object:
 
 
 def _utc(value: datetime) -> datetime:
+    if type(value) is datetime and value.tzinfo is UTC:  # The timings of each task are such.
+        return _EPOCH + (value - _UTC_EPOCH) // _MILLISECOND * _MILLISECOND
     try:
         utc = value.replace(tzinfo=None) - (value.utcoffset() or timedelta())
     except OverflowError:

@@ -187,6 +187,18 @@ def test_missing_output_is_read_while_the_run_goes_on(store: MemoryStore) -> Non
     assert told(follower.take()) == ["one", "two"]
 
 
+def test_output_that_was_on_its_way_into_the_store_when_following_began_is_read_later(store: MemoryStore) -> None:
+    """It was pushed before this follower was known, and no later output shows a gap."""
+    store.perform([creation(), Append(workflow_log()[0])])
+    follower = Follower(RUN, node_name=node_name)
+    ask(follower, store, 0.0)
+    follower.take()
+    store.perform([printed("put", "one\n")])
+    ask(follower, store, 1.0)
+    assert told(follower.take()) == ["one"]
+    assert ReadOutput(RUN) not in follower.requests(5.0)
+
+
 def test_a_dag_run_that_was_never_driven_does_not_keep_the_follower(store: MemoryStore) -> None:
     begin = batch(RUN, 0, DagStarted("main_dag:1", "main_dag", "k"))
     end = batch(RUN, 1, DagEnded("main_dag:1", State.CANCELLED, "no"), RunEnded(State.CANCELLED, "no"))

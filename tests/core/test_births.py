@@ -9,8 +9,8 @@ from meshflow.core.owner.births import birth_of
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.records import Batch, Claimed, DagStarted, State, Stop
-from meshflow.protocol.requests import Append, CreateRun, LoadRun, ReadLog, Request
-from tests.core.builders import ANN, ME, RUN, WF, dag, member, workflow_record
+from meshflow.protocol.requests import Append, CreateRun, LoadRun, ReadLog, Request, SetFields
+from tests.core.builders import ANN, ME, RUN, WF, dag, finished, member, workflow_record
 from tests.core.noding import Noding
 from tests.core.owning import Blueprints
 
@@ -111,3 +111,16 @@ def test_a_run_without_the_definition_of_its_dag_is_left_to_who_says_so() -> Non
     whole = CreateRun(workflow_record(), blueprints.blobs)
     assert birth_of(whole, ME, blueprints, lambda *_: True, 0.0) is not None
     assert birth_of(replace(whole, blobs={"workflow": b""}), ME, blueprints, lambda *_: True, 0.0) is None
+
+
+@pytest.mark.parametrize(("state", "has_timings"), [(State.COMPLETED, False), (State.FAILED, True)])
+def test_timings_are_not_written_into_a_document_that_is_about_to_be_removed(state: State, has_timings: bool) -> None:
+    noding = handed_over(blueprints=Blueprints(dag("a")))
+    noding.settle()
+    noding.node.reported(finished(noding.starts[0].job.attempt, state), 0.0)
+    noding.do(noding.node.flush(0.0))
+
+    requests = [request for ask in noding.asks for request in ask.requests]
+    assert any(isinstance(request, SetFields) and "log.d:1" in request.items for request in requests) == has_timings
+    noding.settle()
+    assert noding.store.perform([LoadRun(WF)])[0].state is state

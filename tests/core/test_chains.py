@@ -124,7 +124,7 @@ def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:
     driven.write()
     driven.owner.node_gone(ANN)
     assert told(driven) == [("lost", 0)]
-    assert driven.fold.losses == [1, 0, 0]
+    assert driven.fold.losses == {0: 1}
     assert driven.queued() == [0]
 
 

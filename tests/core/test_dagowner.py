@@ -712,3 +712,11 @@ def test_the_log_does_not_wait_for_more_when_something_waits_for_it() -> None:
     answer = Send(ANN, ReportsAck(RUN, 1))
     driven.log.add(then=[answer])
     assert driven.write(1.001).released == [answer]
+
+
+def test_a_stopped_run_leaves_nothing_in_the_queue_however_many_tasks_waited() -> None:
+    driven = DrivenDag(dag(" ".join(f"t{number}" for number in range(10_000))))
+    driven.begin()
+    assert driven.dispatcher.waiting == {"task": 10_000}
+    driven.owner.ask_stop(Stop.STOP, "enough")
+    assert driven.dispatcher.waiting == {}

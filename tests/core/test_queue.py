@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.core.dispatch.queue import JobQueue, Waiting
-from meshflow.ids import NO_NODE
+from meshflow.ids import NO_NODE, RunId
 from tests.core.builders import ANN, BOB, RUN
 
 HOMES = (NO_NODE, ANN, BOB)
@@ -124,3 +124,27 @@ def test_any_history_gives_what_a_sorted_list_gives(history: list[tuple[str, int
                 model.sort()
                 assert queue.pop() == (model.pop(0)[2] if model else None)
         assert len(queue) == len(model)
+
+
+def test_tasks_behind_the_front_keep_their_order_and_their_priority() -> None:
+    queue = JobQueue()
+    other = RunId("other/d:1")
+    queue.push_tasks(other, [7], 0)
+    queue.push_tasks(RUN, range(10_000), 1)
+    queue.push_tasks(other, [5, 3], 1)
+    assert (len(queue), len(queue._live)) == (10_003, 4097)
+    found = [job for _ in range(11) for job in queue.pop_for([ANN, BOB] * 500)]
+    assert found == [*jobs(10_000), Waiting(other, 5), Waiting(other, 3), Waiting(other, 7)]
+    assert len(queue) == 0
+
+
+def test_a_run_that_is_removed_leaves_the_blocks_of_others() -> None:
+    queue = JobQueue()
+    other = RunId("other/d:1")
+    queue.push_tasks(RUN, range(10_000), 0)
+    queue.push_tasks(other, [1, 2], 0)
+    queue.drop_blocks(RUN)
+    for job in jobs(10_000):
+        queue.remove(job)
+    assert len(queue) == 2
+    assert queue.pop_for([ANN] * 3) == [Waiting(other, 1), Waiting(other, 2)]

@@ -56,16 +56,13 @@ def test_nobody_watches_for_ever() -> None:
     assert watchers.tell(RUN, BATCH, (), 3600.0) == []
 
 
-def test_there_is_room_for_so_many_watches_and_those_may_be_renewed() -> None:
+def test_a_new_watch_replaces_the_one_that_was_not_renewed_for_longest() -> None:
+    """A program that waits for many short runs in a row must hear of the last as quickly as of the first."""
     watchers = Watchers()
-    for number in range(1_000):
+    for number in (*range(10_000), 0, 10_000):
         watchers.watch(ANN, Watch(RunId(f"run {number}"), 5.0), now=0.0)
-    watchers.watch(BOB, Watch(ALL, 5.0), now=0.0)
-    assert watchers.tell(RunId("run 7"), BATCH, (), 1.0) == [Send(ANN, Watched(BATCH))]
-    watchers.watch(ANN, Watch(RunId("run 7"), 5.0), now=4.0)
-    assert watchers.tell(RunId("run 7"), BATCH, (), 8.0) == [Send(ANN, Watched(BATCH))]
-    watchers.watch(BOB, Watch(ALL, 5.0), now=8.0)
-    assert watchers.tell(RunId("run 8"), BATCH, (), 8.0) == [Send(BOB, Watched(BATCH))]
+    told = [number for number in range(10_001) if watchers.tell(RunId(f"run {number}"), BATCH, (), 1.0)]
+    assert told == [0, *range(2, 10_001)]
 
 
 def test_who_does_not_want_the_tasks_is_told_of_the_workflow_run_alone() -> None:

@@ -2,8 +2,10 @@
 
 import time
 
+import pytest
 from hypothesis import strategies as st
 
+from meshflow.keyspace.engine import Engine
 from tests.keyspace.oracle import Both, Redis, line, same_for_any
 
 KEYS = st.sampled_from(["a", "b", "list"])
@@ -46,3 +48,21 @@ def test_a_key_expires(both: Both) -> None:
     both("SET a x PX 1", "SET b x PXAT 1")
     time.sleep(0.002)
     both("GET a", "GET b", "SET a y XX", "SET a y NX", "GET a")
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize(
+    "last", [b"GET a", b"GET none", b"GET old", b"GET bits", b"GET list", b"GET", b"GET a b", b"get a", b"DEL a"]
+)
+def test_a_pipeline_of_reads_is_answered_as_its_requests_one_by_one(protocol: int, last: bytes) -> None:
+    def answers(*pipelines: list[bytes]) -> list[bytes]:
+        engine = Engine()
+        client = engine.connect()
+        engine.run(client, [each.split() for each in (b"SET a 1", b"SET old 2 PX 5", b"SETBIT bits 1 1")], 0)
+        engine.run(client, [b"RPUSH list 1".split()], 0)
+        client.protocol = protocol
+        for pipeline in pipelines:
+            engine.run(client, [each.split() for each in pipeline], 10)
+        return client.output
+
+    assert answers([b"GET a", last, b"GET a"]) == answers([b"GET a"], [last], [b"GET a"])

@@ -68,7 +68,7 @@ def variants(hint: object, data: bytes) -> list[object]:
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (types.UnionType, typing.Union):
         return [value for each in arguments for value in variants(each, data) if each is not types.NoneType]
-    if origin is tuple and arguments[-1] is Ellipsis:
+    if origin is Sequence or (origin is tuple and arguments[-1] is Ellipsis):
         return [tuple(variants(arguments[0], data))]
     if origin is tuple:
         return _rows([variants(each, data) for each in arguments])

@@ -1,5 +1,6 @@
 """Tasks and edges as columns; that all that travels comes back is tested in `test_wire_properties.py`."""
 
+import pickle
 from dataclasses import replace
 from typing import Any
 
@@ -8,7 +9,7 @@ import pytest
 
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol import wire
-from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
+from meshflow.protocol.graph import DagSpec, Edge, Tasks, TaskSpec
 from meshflow.protocol.structs import TAG_OF
 
 TASKS = tuple(TaskSpec(f"task_{number}", "task", "digest") for number in range(100))
@@ -101,3 +102,18 @@ def test_what_only_equals_a_right_value_is_refused_where_it_is_encoded(retries: 
 def test_what_is_no_task_is_refused_where_it_is_encoded() -> None:
     with pytest.raises(UsageError, match=r"DagSpec\.tasks: expected a tuple of TaskSpec"):
         wire.encode(replace(SPEC, tasks=(TASKS[0], None)))  # type: ignore[arg-type]
+
+
+def test_the_tasks_of_a_large_dag_share_their_shapes_and_are_written_as_a_tuple_is() -> None:
+    tasks = tuple(
+        TaskSpec(f"t{number}", "q", f"d{number // 700}", retries=number % 2, files=("a",) * (number == 5))
+        for number in range(2000)
+    )
+    data = wire.encode(replace(SPEC, tasks=tasks))
+    found = wire.decode(DagSpec, data)
+
+    assert isinstance(found.tasks, Tasks)
+    assert len(found.tasks.kinds()) == 7
+    assert (found.tasks, found.tasks[5], found.tasks[-3:]) == (tasks, tasks[5], tasks[-3:])
+    assert pickle.loads(pickle.dumps(found)) == found
+    assert wire.encode(found) == data

@@ -21,7 +21,7 @@ import math
 from collections.abc import Container, Sequence
 
 from meshflow.core.dispatch.queue import JobQueue, Waiting
-from meshflow.ids import NO_NODE, NodeId
+from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct, field
 
@@ -150,12 +150,19 @@ class Dispatcher:
 
     def push(self, jobs: Sequence[Waiting], queue: str, priority: int, home: NodeId = NO_NODE) -> None:
         """Add jobs that wait for slots. They run best at their `home`, which has their large inputs."""
+        self._line_for(queue, len(jobs)).jobs.push(jobs, priority, home)
+
+    def push_tasks(self, run: RunId, tasks: Sequence[int], queue: str, priority: int, home: NodeId = NO_NODE) -> None:
+        """The same for any number of tasks of one run."""
+        self._line_for(queue, len(tasks)).jobs.push_tasks(run, tasks, priority, home)
+
+    def _line_for(self, queue: str, new_count: int) -> _Line:
         line = self._lines.get(queue)
         if line is None:
             line = self._emptied.pop(queue, None) or _Line(self.settings.spread_s)
             self._lines[queue] = line
-        line.jobs.push(jobs, priority, home)
-        line.new_count += len(jobs)
+        line.new_count += new_count
+        return line
 
     def remove(self, job: Waiting) -> None:
         """The job no longer waits."""
@@ -165,6 +172,13 @@ class Dispatcher:
                 if not len(line.jobs):
                     self._close(name)
                 return
+
+    def drop_blocks(self, run: RunId) -> None:
+        """No task of the run waits any more. `remove` only finds those at the front of a queue."""
+        for name, line in list(self._lines.items()):
+            line.jobs.drop_blocks(run)
+            if not len(line.jobs):
+                self._close(name)
 
     def _close(self, name: str) -> None:
         line = self._lines.pop(name)
@@ -234,7 +248,7 @@ class Dispatcher:
         while takers and len(queue):
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            dealt = [job for taker in (takers * rounds)[: len(queue)] if (job := queue.pop(taker))]
+            dealt = queue.pop_for((takers * rounds)[: len(queue)])
             for place, taker in enumerate(takers[: len(dealt)]):
                 given = dealt[place :: len(takers)]
                 jobs.setdefault(taker, []).extend(given)

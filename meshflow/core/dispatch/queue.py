@@ -5,6 +5,10 @@ first gets jobs with their home on it, and other nodes first get jobs without a 
 `_WINDOW` times.
 
 Removed jobs stay in the queue until it is their turn, or until they outnumber the others.
+
+Behind `_FRONT` jobs of a priority, further tasks wait in *blocks*, and become jobs when the line is empty. So a million
+waiting tasks need almost no memory. Tasks in blocks can only be removed with their whole run, so the owner must check
+whether a job that it gets is still needed.
 """
 
 from collections import deque
@@ -21,6 +25,9 @@ _WINDOW = 32
 """The number of jobs among which one that suits a node is searched."""
 
 
+_FRONT = 4096
+
+
 class Waiting(NamedTuple):
     """A task of a dag run that waits to be sent to a node."""
 
@@ -32,6 +39,14 @@ def waiting(run: RunId, tasks: Sequence[int]) -> list[Waiting]:
     """These tasks of a run. A loop in C creates them, because there may be a hundred thousand."""
     count = len(tasks)
     return list(map(tuple.__new__, [Waiting] * count, zip([run] * count, tasks, strict=True)))
+
+
+class _Block(NamedTuple):
+    """Tasks of one run that have arrived together."""
+
+    run: RunId
+    tasks: Sequence[int]
+    home: NodeId
 
 
 class JobQueue:
@@ -46,11 +61,15 @@ class JobQueue:
         """The number of invalid entries for each priority and job. They come before the valid entry of the job."""
         self._removed_count = 0
         self._homes: dict[Waiting, NodeId] = {}
+        self._blocks: dict[int, deque[_Block]] = {}
+        """By priority. No queue in it is empty, and each has a line in front of it."""
+        self._block_count = 0
+        """The number of tasks in blocks."""
         self._passed_count = 0
         """How often the first job was passed over."""
 
     def __len__(self) -> int:
-        return len(self._live)
+        return len(self._live) + self._block_count
 
     def __contains__(self, job: Waiting) -> bool:
         return job in self._live
@@ -69,12 +88,48 @@ class JobQueue:
             self._lines[priority] = deque()
         self._lines[priority].extend(added)
 
+    def push_tasks(self, run: RunId, tasks: Sequence[int], priority: int, home: NodeId = NO_NODE) -> None:
+        """Add any number of tasks of one run."""
+        room = 0 if priority in self._blocks else max(0, _FRONT - len(self._lines.get(priority, ())))
+        self.push(waiting(run, tasks[:room]), priority, home)
+        for start in range(room, len(tasks), _FRONT):
+            part = list(tasks[start : start + _FRONT])
+            row = range(part[0], part[0] + len(part))
+            self._blocks.setdefault(priority, deque()).append(_Block(run, row if part == [*row] else part, home))
+            self._block_count += len(part)
+        self._move_up(priority)
+
+    def _move_up(self, priority: int) -> None:
+        """Fill an empty line from the next block."""
+        while priority in self._blocks and priority not in self._lines:
+            run, tasks, home = self._blocks[priority].popleft()
+            if not self._blocks[priority]:
+                del self._blocks[priority]
+            self._block_count -= len(tasks)
+            self.push(waiting(run, tasks), priority, home)
+
+    def drop_blocks(self, run: RunId) -> None:
+        """Remove the tasks of a run that wait in blocks."""
+        left = {priority: deque(each for each in line if each.run != run) for priority, line in self._blocks.items()}
+        self._blocks = {priority: line for priority, line in left.items() if line}
+        self._block_count = sum(len(each.tasks) for line in left.values() for each in line)
+
     def homes(self) -> dict[NodeId, None]:
         """The homes of the next jobs."""
         if not self._homes:
             return {}
         line = self._lines[max(self._lines)]
         return {home: None for job, _ in zip(line, range(_WINDOW), strict=False) if (home := self._homes.get(job))}
+
+    def pop_for(self, takers: Sequence[NodeId]) -> list[Waiting]:
+        """The next job for each of these takers, as long as there are any."""
+        line = self._lines[max(self._lines)] if self._lines else deque()
+        if self._homes or self._removed or len(line) <= len(takers):
+            return [job for taker in takers if (job := self.pop(taker))]
+        jobs = [line.popleft() for _ in takers]
+        for job in jobs:
+            del self._live[job]
+        return jobs
 
     def pop(self, taker: NodeId = NO_NODE) -> Waiting | None:
         """The next job for `taker`, or None if none waits."""
@@ -86,9 +141,13 @@ class JobQueue:
             job = line.popleft()
             if not line:
                 del self._lines[priority]
-            if not self._removed or not self._was_removed((priority, job)):
+            is_valid = not self._removed or not self._was_removed((priority, job))
+            if is_valid:
                 del self._live[job]
                 self._homes.pop(job, None)
+            if not line:
+                self._move_up(priority)
+            if is_valid:
                 return job
         return None
 
@@ -131,3 +190,4 @@ class JobQueue:
                 self._lines[priority] = left
             else:
                 del self._lines[priority]
+                self._move_up(priority)

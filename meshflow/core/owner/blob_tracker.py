@@ -75,11 +75,16 @@ class BlobTracker:
                 self._nodes[item.value.holder] = self._nodes[to] = None
                 self._copies.setdefault(item.value.blob, {})[to] = None
 
+    @property
+    def has_homes(self) -> bool:
+        """Whether tasks of the same shape may have different homes."""
+        return bool(self._fold.held) or self._fold.total_count <= _FEW
+
     def home(self, task: int) -> NodeId:
         """The node that has most of the task's large inputs and files, by size. If there are none, a small run stays on
         the node with its last job. NO_NODE: any node. This also applies to a task that has already been started,
         because it may have failed due to its node."""
-        files = self._fold.tasks[task].files
+        files = self._fold.tasks.shapes[task].files
         if not self._fold.held and not files:
             return self._last if self._fold.total_count <= _FEW and not self._fold.attempts[task] else NO_NODE
         sizes = self.files.sizes(files)

@@ -18,7 +18,7 @@ from typing import assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.dispatch.dispatch import Dispatcher
-from meshflow.core.dispatch.queue import Waiting, waiting
+from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.handouts import Handouts
 from meshflow.core.owner.inquiry import Inquiry
@@ -144,12 +144,13 @@ class DagOwner:
             self._push(tasks)
 
     def _push(self, tasks: Sequence[int]) -> None:
-        for alike in packs(tasks, self._place, len(tasks)):
-            self._dispatcher.push(waiting(self.run, alike), *self._place(alike[0]))
+        kind = self._place if self.blobs.has_homes else self.fold.tasks.shapes.__getitem__
+        for alike in packs(tasks, kind, len(tasks)):
+            self._dispatcher.push_tasks(self.run, alike, *self._place(alike[0]))
 
     def _place(self, task: int) -> tuple[str, int, NodeId]:
         """The queue on which the task waits, its priority, and the node that suits it best."""
-        spec = self.fold.tasks[task]
+        spec = self.fold.tasks.shapes[task]
         return spec.queue, spec.priority, self.blobs.home(task)
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
@@ -258,6 +259,8 @@ class DagOwner:
         return told_to_stop(self.run, self.fold.stop, self.handouts) if self.fold.stop is not was else []
 
     def _follow(self, step: Step) -> None:
+        if step.ended and self.fold.stop is not Stop.NONE:
+            self._dispatcher.drop_blocks(self.run)
         for end in step.ended:
             self._dispatcher.remove(Waiting(self.run, end.task))
             self.log.add(end, size_bytes=_ENTRY_BYTES)
@@ -369,13 +372,14 @@ class DagOwner:
         tree = dag_provenance(self.fold, self._record.queue, started_at, wall_at, running)
         self.log.add(requests=[SetFields(self.parent, "meta", {f"log.{dag_run_name(self.run)}": tree})])
 
-    def _end(self, wall_at: float) -> None:
+    def _end(self, wall_at: float, *, is_last: bool) -> None:
         self._is_ending = True
         state, reason = self.fold.outcome()
         # Not together with the append, because such a request is performed even if the append is refused.
         last = [self.log.last_words(self._tally.update(state, reason, wall_at)), *self.blobs.drop_all()]
         self._record_entry(RunEnded(state, reason), then=last)
-        self.write_provenance(wall_at)
+        if not (is_last and state is State.COMPLETED):
+            self.write_provenance(wall_at)
 
     # --- time ---
 
@@ -394,8 +398,9 @@ class DagOwner:
         silent_at = self.handouts.earliest_heard_at + self._settings.silent_s
         return max(silent_at, self._asked_at + self._settings.resend_s)
 
-    def flush(self, now: float, wall_at: float) -> list[Effect]:
-        """End the run if it is complete, and send the next batch of the log."""
+    def flush(self, now: float, wall_at: float, *, is_last: bool = False) -> list[Effect]:
+        """End the run if it is complete, and send the next batch of the log. `is_last`: if it completes, the document
+        of the workflow run is removed, so nobody can read its timings."""
         self._offset_s = wall_at - now
         self._is_gathering = now < self._gathers_until()
         if self._is_gathering:
@@ -410,7 +415,7 @@ class DagOwner:
         if self.fold.is_done and not self._is_ending and not self.handouts:
             effects = self.blobs.keep(self._dispatcher.members, now)
             if self.blobs.is_kept:
-                self._end(wall_at)
+                self._end(wall_at, is_last=is_last)
         elif not self._is_ending and (counts := self._tally.due(now)):
             self.log.add(requests=counts)
         if not self.log.is_appending:

@@ -5,7 +5,7 @@ from typing import Protocol
 
 from meshflow.errors import InvalidGraph, PeerError
 from meshflow.ids import RunId, dag_run_name
-from meshflow.protocol.graph import DagDefinition, WorkflowSpec, check
+from meshflow.protocol.graph import DagDefinition, Tasks, WorkflowSpec, check
 
 
 class Definitions(Protocol):
@@ -36,9 +36,10 @@ def _checked_dag(definition: DagDefinition) -> DagDefinition:
         check(definition.spec)
     except InvalidGraph as problem:
         raise PeerError(str(problem)) from problem
-    users = {task.payload: task.name for task in definition.spec.tasks}
-    for payload, user in users.items():
+    tasks = Tasks.of(definition.spec.tasks)
+    for payload in dict.fromkeys([shape.payload for shape in tasks.shapes]):
         if payload not in definition.payloads:
+            user = next(task.name for task in tasks if task.payload == payload)
             raise PeerError(f"dag {definition.spec.name!r} lacks the code {payload!r} of its task {user!r}")
     return definition
 

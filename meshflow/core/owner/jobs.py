@@ -8,7 +8,6 @@ from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.packs import packs
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Input, Job
@@ -46,11 +45,11 @@ class Jobs:
     ) -> Iterator[Made]:
         """The jobs for the next attempts at `tasks`, in packs of up to `pack_size`. `members` are alive.
         `knows_chains`: whether the node that gets the jobs can run a task together with the tasks that follow it."""
-        for pack in packs(tasks, self._run.kind, pack_size):
+        for pack in self._run.packs(tasks, pack_size):
             given = self._blobs.inputs(pack[0], members)
             inputs = self._large.fit(given)
             initial = None if self._run.has_parents(pack[0]) else self._initial
-            waits = self._run.tasks[pack[0]].at_most_once or inputs != given
+            waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != given
             has_blobs = any(item.value.blob for item in inputs) or (initial is not None and bool(initial.blob))
             chain: tuple[int, ...] = ()
             if knows_chains and len(pack) == 1 and not (waits or has_blobs):
@@ -60,7 +59,8 @@ class Jobs:
 
     def _job(self, pack: Sequence[int], inputs: tuple[Input, ...], initial: Value | None, *, is_chain: bool) -> Job:
         run, (task, *more) = self._run, pack
-        spec = run.tasks[task]
+        spec, names, shapes = run.tasks[task], run.tasks.names, run.tasks.shapes
+        persist = any(shapes[each].persist for each in pack) if is_chain else spec.persist
         return Job(
             attempt=Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             name=spec.name,
@@ -72,8 +72,8 @@ class Jobs:
             timeout_s=spec.timeout_s,
             mapped=run.mapped_name(task),
             # A result that cannot be created again must not only be on a node.
-            persist=any(run.tasks[each].persist for each in pack) or spec.at_most_once or spec.splits is not None,
+            persist=persist or spec.at_most_once or spec.splits is not None,
             more=tuple(more),
-            more_names=tuple([run.tasks[each].name for each in more]),
-            more_payloads=tuple([run.tasks[each].payload for each in more]) if is_chain else (),
+            more_names=tuple([names[each] for each in more]),
+            more_payloads=tuple([shapes[each].payload for each in more]) if is_chain else (),
         )

@@ -411,6 +411,7 @@ class Owner:
     def _drop(self, run: RunId) -> None:
         dag = self._dags.pop(run, None)
         if dag is not None and not dag.fold.is_done:
+            self.dispatcher.drop_blocks(run)
             for task, state in enumerate(dag.fold.states):
                 if not state.is_final:
                     self.dispatcher.remove(Waiting(run, task))
@@ -469,7 +470,9 @@ class Owner:
         if dag is None:
             return []
         relay = self._relays[run]
-        effects = dag.flush(now, wall_at) + relay.flush(run in self._closed, now)
+        parent = self._workflows.get(dag.parent) if dag.fold.is_done and relay.parent_owner == self.me else None
+        is_last = parent is not None and parent.fold.clears_after(dag_run_name(run))
+        effects = dag.flush(now, wall_at, is_last=is_last) + relay.flush(run in self._closed, now)
         if relay.is_done and dag.log.is_idle:
             self._drop(run)
             return effects

@@ -45,11 +45,11 @@ class ChainLength:
 def followers(run: DagRun, task: int, most: int) -> tuple[int, ...]:
     """Up to `most` tasks that can follow `task` in a chain. `task` is about to be sent."""
     found: list[int] = []
-    first, number, last = run.tasks[task], run.attempts[task], task
+    first, number, last = run.tasks.shapes[task], run.attempts[task], task
     if not _is_plain(first):
         return ()
     while len(found) < most and (child := run.only_heir(last)) is not None:
-        spec = run.tasks[child]
+        spec = run.tasks.shapes[child]
         is_alike = (spec.queue, spec.priority) == (first.queue, first.priority)
         if not (is_alike and _is_plain(spec) and run.states[child] is State.WAITING and run.attempts[child] == number):
             break

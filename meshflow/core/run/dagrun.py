@@ -21,13 +21,13 @@ Source: the behaviour of Lightflow 1.11, except that a failed task fails the run
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from typing import assert_never
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import TypeVar, assert_never
 
 from meshflow.core.run.outcome import is_graver
-from meshflow.core.run.packs import ends_of, kind_of
+from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import DagSpec, TaskSpec, instance_name
+from meshflow.protocol.graph import DagSpec, Tasks, instance_name
 from meshflow.protocol.messages import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -49,6 +49,8 @@ from meshflow.protocol.records import (
     ValuesLost,
 )
 from meshflow.protocol.structs import Struct, replace
+
+T = TypeVar("T")
 
 _UNLOCKS = (State.COMPLETED, State.SKIPPED, State.STOPPED)
 _ENDS_RUN = (State.FAILED, State.ABORTED)
@@ -78,23 +80,36 @@ def joined(steps: Sequence[Step]) -> Step:
     return Step(tuple(sorted(ready)), tuple(ended), tuple([name for step in steps for name in step.unknown_limits]))
 
 
+def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
+    """The same as a list. Tasks without an entry share one empty tuple."""
+    every: list[Sequence[T]] = [()] * count
+    for task, own in some.items():
+        every[task] = own
+    return every
+
+
 class DagRun:
     """The state of one dag run. Tasks are identified by their index in the dag; instances have higher numbers.
     `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more."""
 
     def __init__(self, spec: DagSpec, *, keeps_ends: bool = True) -> None:
         count = len(spec.tasks)
-        # Splitting lists calls no code of the task, so it may be repeated with the same result.
-        self.tasks: list[TaskSpec] = [
-            task if task.splits is None else task._replace(retries=0, at_most_once=False) for task in spec.tasks
-        ]
+        self.tasks = given = Tasks.of(spec.tasks)
+        if any(shape.splits is not None for shape in given.shapes):
+            # Splitting lists calls no code of the task, so it may be repeated with the same result.
+            self._names = list(given.names)
+            self._shapes = [
+                shape if shape.splits is None else shape._replace(retries=0, at_most_once=False)
+                for shape in given.shapes
+            ]
+            self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
         """The number of the last attempt that was started; 0: none."""
-        self.failures: list[int] = [0] * count
+        self.failures: Counter[int] = Counter()
         """The number of attempts that failed and were repeated."""
-        self.losses: list[int] = [0] * count
+        self.losses: Counter[int] = Counter()
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
         self.ends: dict[int, TaskEnded] = {}
@@ -110,9 +125,8 @@ class DagRun:
         for edge in spec.edges:
             parents.setdefault(edge.child, []).append((edge.parent, edge.slot))
             children.setdefault(edge.parent, []).append(edge.child)
-        # Tasks without any share one empty tuple.
-        self._parents: list[Sequence[tuple[int, str | None]]] = list(map(parents.get, range(count), [()] * count))
-        self._children: list[Sequence[int]] = list(map(children.get, range(count), [()] * count))
+        self._parents: list[Sequence[tuple[int, str | None]]] = _by_task(parents, count)
+        self._children: list[Sequence[int]] = _by_task(children, count)
         self._undone = list(map(len, self._parents))
         self._unserved = list(map(len, self._children))
         """The number of children that may still need the value of the task."""
@@ -157,11 +171,23 @@ class DagRun:
 
     def mapped_name(self, task: int) -> str:
         """The name of the mapped task to which this instance belongs; empty if the task is not an instance."""
-        return self.tasks[self._mapped[task]].name if task in self._mapped else ""
+        return self.tasks.names[self._mapped[task]] if task in self._mapped else ""
 
     def kind(self, task: int) -> object:
         """The properties that all tasks of a pack have in common."""
-        return task if task in self._mapped else kind_of(self.tasks[task], self.attempts[task], self._parents[task])
+        return (None if task in self._mapped else self._kind(task)) or task
+
+    def _kind(self, task: int) -> object:
+        return kind_of(self.tasks.shapes[task], self.attempts[task], self._parents[task])
+
+    def packs(self, tasks: Sequence[int], size: int) -> Iterable[Sequence[int]]:
+        """Divide the tasks into packs of up to `size`. Most often all of them are of one kind, which is found out
+        without a call for each."""
+        if size > 1 and tasks and not self._mapped and self._kind(tasks[0]) is not None:
+            columns: tuple[Sequence[object], ...] = (self.tasks.shapes, self.attempts, self._parents)
+            if all([each[task] for task in tasks].count(each[tasks[0]]) == len(tasks) for each in columns):
+                return [tasks[start : start + size] for start in range(0, len(tasks), size)]
+        return packs(tasks, self.kind, size)
 
     def only_heir(self, task: int) -> int | None:
         """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
@@ -179,8 +205,8 @@ class DagRun:
 
     def ready(self) -> tuple[int, ...]:
         """All tasks that may run now and have no running attempt, in definition order."""
-        waits = (State.WAITING, State.QUEUED) if self.stop is Stop.NONE else ()
-        return tuple([task for task, undone in enumerate(self._undone) if not undone and self.states[task] in waits])
+        waits, states = (State.WAITING, State.QUEUED) if self.stop is Stop.NONE else (), self.states
+        return tuple([task for task, undone in enumerate(self._undone) if not undone and states[task] in waits])
 
     def inputs(self, task: int) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
@@ -190,9 +216,9 @@ class DagRun:
         for parent, slot in self._parents[task]:
             if self.states[parent] is State.SKIPPED:
                 continue
-            inputs.append(Input(self.tasks[parent].name, slot, self.ends[parent].value))
+            inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value))
             items = self.instances(parent)
-            inputs += [Input(self.tasks[item].name, None, self.ends[item].value, is_item=True) for item in items]
+            inputs += [Input(self.tasks.names[item], None, self.ends[item].value, is_item=True) for item in items]
         return tuple(inputs)
 
     def apply(self, entry: Entry) -> Step:
@@ -215,9 +241,10 @@ class DagRun:
                     self._reopen(task)
                 return Step(ready=tuple(sorted(task for task in tasks if self.is_open(task))))
             case TasksQueued(tasks=tasks):
-                states, waiting = self.states, State.WAITING
-                for task in [task for task in tasks if states[task] is waiting]:
-                    states[task] = State.QUEUED
+                states, waiting, queued = self.states, State.WAITING, State.QUEUED
+                for task in tasks:
+                    if states[task] is waiting:
+                        states[task] = queued
             case Claimed() | Noted() | DagStarted() | DagRefused() | DagEnded():
                 pass
             case _:
@@ -225,11 +252,12 @@ class DagRun:
         return NOTHING
 
     def _start(self, tasks: Sequence[int], attempt: int, epoch: int, node: NodeId) -> None:
-        where = (attempt, epoch, node)
+        where, states, attempts, running = (attempt, epoch, node), self.states, self.attempts, State.RUNNING
         for task in tasks:
-            if not self.states[task].is_final:
-                self.states[task] = State.RUNNING
-                self.attempts[task] = max(self.attempts[task], attempt)
+            if not states[task].is_final:
+                states[task] = running
+                if attempts[task] < attempt:
+                    attempts[task] = attempt
                 self.started_on[task] = where
 
     def _end(self, entry: TaskEnded) -> Step:
@@ -247,7 +275,7 @@ class DagRun:
             entry = replace(entry, rows=None)
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
-            name = self.tasks[task].name
+            name = self.tasks.names[task]
             return self._stop(Stop.STOP, entry.state, f"task {name!r} {entry.state.value}: {entry.reason}")
         if entry.state not in _UNLOCKS or self.stop is not Stop.NONE:
             return NOTHING
@@ -256,14 +284,16 @@ class DagRun:
     def _are_lonely(self, tasks: Sequence[int]) -> bool:
         """Note that these tasks completed, if they have no parents and children, like most tasks of a large dag.
         Returns whether this was possible."""
-        ended = dict.fromkeys(tasks)
-        kin = (self._children[task] or self._parents[task] for task in ended)
-        are_lonely = not self._keeps_ends and self.started_on.keys() >= ended.keys() and not any(kin)
-        for task in ended if are_lonely else ():
+        ended, states, completed = dict.fromkeys(tasks), self.states, State.COMPLETED
+        if self._keeps_ends or not self.started_on.keys() >= ended.keys():
+            return False
+        if any(map(self._children.__getitem__, ended)) or any(map(self._parents.__getitem__, ended)):
+            return False
+        for task in ended:
             del self.started_on[task]
-            self.states[task] = State.COMPLETED
-            self.done_count += 1
-        return are_lonely
+            states[task] = completed
+        self.done_count += len(ended)
+        return True
 
     def _await_retry(self, entry: TaskEnded) -> None:
         if entry.state is State.LOST:
@@ -323,16 +353,17 @@ class DagRun:
     def _add_instances(self, task: int, rows: Sequence[Value]) -> None:
         spec, count = self.spec.tasks[task], len(rows)
         splits = spec.splits or ()
-        shared = tuple(edge for edge in self._parents[task] if self.tasks[edge[0]].name not in splits)
+        shared = tuple(edge for edge in self._parents[task] if self.tasks.names[edge[0]] not in splits)
         for parent, _ in shared:
             self._unserved[parent] += count
         added = self._instances[task] = range(self.total_count, self.total_count + count)
         self._unended[task] = count
         self._mapped.update(dict.fromkeys(added, task))
         self._rows.update(zip(added, rows, strict=True))
-        self.tasks += [spec._replace(name=instance_name(spec.name, index), splits=None) for index in range(count)]
+        self._names += [instance_name(spec.name, index) for index in range(count)]
+        self._shapes += [spec._replace(name="", splits=None)] * count
         self.states += [State.WAITING] * count
-        for counts in (self.attempts, self.failures, self.losses, self._unserved):
+        for counts in (self.attempts, self._unserved):
             counts += [0] * count
         self._undone += [self._undone[task]] * count  # a parent may run again just now
         self._parents += [shared] * count
@@ -403,21 +434,21 @@ class DagRun:
         return Step(tuple(sorted(ready)), tuple(skipped), self._unknown_limits(parent, entry))
 
     def _may_run(self, task: int) -> bool:
-        spec = self.tasks[task]
-        if spec.force_run:
+        name = self.tasks.names[task]
+        if self.tasks.shapes[task].force_run:
             return True
         for parent, _ in self._parents[task]:
             if self.states[parent] is State.SKIPPED:
-                if not self.tasks[parent].propagate_skip:
+                if not self.tasks.shapes[parent].propagate_skip:
                     return True
-            elif any(spec.name in self._limits.get(each, (spec.name,)) for each in self.instances(parent) or (parent,)):
+            elif any(name in self._limits.get(each, (name,)) for each in self.instances(parent) or (parent,)):
                 return True
         return False
 
     def _unknown_limits(self, parent: int, entry: TaskEnded) -> tuple[str, ...]:
         if not entry.limit:
             return ()
-        names = {self.tasks[child].name for child in self._children[parent]}
+        names = {self.tasks.names[child] for child in self._children[parent]}
         return tuple(name for name in entry.limit if name not in names)
 
     def _stop(self, stop: Stop, state: State, reason: str) -> Step:

@@ -19,8 +19,8 @@ def ended_as(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
         state = State.CANCELLED
     elif state is State.FAILED and fold.stop is Stop.NONE:
-        retry = fold.failures[task] < fold.tasks[task].retries
-    elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks[task].splits is not None:
+        retry = fold.failures[task] < fold.tasks.shapes[task].retries
+    elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
     times = (report.started_at, report.ended_at)
     return TaskEnded(task, attempt, state, report.value, report.limit, report.reason, *times, node, retry, rows)

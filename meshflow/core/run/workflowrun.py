@@ -70,6 +70,11 @@ class WorkflowRun:
         """Whether no dag run is open, so that the run can be ended."""
         return not self._open
 
+    def clears_after(self, name: str) -> bool:
+        """Whether the run completes, and its document is removed, when this dag run completes."""
+        is_last = len(self._open) == 1 and name in self._open
+        return is_last and self.spec.clear_data_store and self.stop is Stop.NONE and self.end_state is State.COMPLETED
+
     def outcome(self) -> tuple[State, str]:
         """The final state the run has, or would have if it ended now, and the reason."""
         return self.end_state, self.reason

@@ -26,7 +26,11 @@ class Endings:
 
     def got_all(self, client: Client, now_ms: int) -> None:
         """A client has received its answers."""
-        self._tell(client, now_ms, has_got_all=True, is_gone=False)
+        led = self._holdings.led
+        if led is not None and (self._me, client.number) not in led.leader.shard.handed:
+            client.engine.handed.pop(client, None)  # No other keeper knows of these values.
+        else:
+            self._tell(client, now_ms, has_got_all=True, is_gone=False)
 
     def arrived(self, client: Client, now_ms: int) -> None:
         """The answers to a client have reached its host."""
