@@ -42,7 +42,7 @@ def _of(size: int) -> list[Figure]:
             "a run by the beginning of its id": lambda: client.run(known[:8]),
             "what a node looks for": lambda: client.ask(ListRuns(is_open=True, starts_before=now + 4.0)),
         }
-        return [Figure(f"{name}, {size:,} runs", "ms", repeat(ask, RUNS)) for name, ask in asked.items()]
+        return [Figure(f"{name}, {size} runs", "ms", repeat(ask, RUNS)) for name, ask in asked.items()]
 
 
 def _filled(folder: Path, size: int, now: float) -> SqliteStore:
