@@ -100,7 +100,10 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "nbformat": ("notebooks/kernel_session.py",),
     "starlette": ("web/",),
     "textual": ("cli/top_screen",),
-    "rich": ("cli/top_screen",),
+    "rich": ("cli/",),
+    "prometheus_client": ("web/metrics.py",),
+    "opentelemetry": ("client/telemetry.py", "node/telemetry.py", "processes/telemetry.py"),
+    "IPython": ("client/notebook_view.py",),
     "uvicorn": ("cli/web.py",),
 }
 """Where each may be imported; a path that ends in a slash stands for all files below it."""

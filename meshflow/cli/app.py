@@ -38,6 +38,8 @@ COMMANDS = {
     "schedule": Entry("schedule:schedule", "Run workflows regularly, at the times of a cron expression.", WORK),
     "retry": Entry("retry:retry", "Run the failed and changed tasks of a run again, as a new run.", WORK),
     "stop": Entry("stop:stop", "Stop runs (running tasks finish), or drain nodes.", WORK),
+    "pause": Entry("pause:pause", "Let runs start no further task for now.", WORK),
+    "resume": Entry("pause:resume", "Let paused runs continue.", WORK),
     "cancel": Entry("stop:cancel", "End runs at once, and kill their running tasks.", WORK),
     "gc": Entry("gc:gc", "Remove old runs, their output, and data that belong to no run.", WORK),
     "status": Entry("status:status", "Show the mesh, or one run in detail.", SEE),

@@ -131,6 +131,8 @@ def run_table(records: Sequence[RunRecord], node_name: Callable[[NodeId], str], 
 
 def _origin(record: RunRecord, time_format: str) -> str:
     """The reason why a run exists or has not started yet; empty if a user has submitted it to start at once."""
+    if record.paused_at is not None and not record.state.is_final:
+        return f"paused since {local_time(record.paused_at, time_format)}"
     if record.scheduled_by is not None:
         return f"by schedule {record.scheduled_by}"
     if record.start_at is not None and record.state is State.QUEUED:

@@ -119,6 +119,14 @@ class AsyncRunHandle:
         """End the run at once; as `RunHandle.cancel`."""
         return await self._client.perform(partial(self._handle.cancel, reason))
 
+    async def pause(self) -> bool:
+        """Start no further task; as `RunHandle.pause`."""
+        return await self._client.perform(self._handle.pause)
+
+    async def resume(self) -> bool:
+        """Let a paused run continue; as `RunHandle.resume`."""
+        return await self._client.perform(self._handle.resume)
+
     async def retry(
         self,
         arguments: Mapping[str, Any] | None = None,

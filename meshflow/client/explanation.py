@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from meshflow.client.node_report import NodeReport
 from meshflow.client.references import NotFound, check_task
 from meshflow.client.run_view import RunView
-from meshflow.core.reasons import Dag, Node, Reason, of_run, of_task
+from meshflow.core.reasons import Dag, Node, Reason, of_run, of_task, within
 from meshflow.protocol.records import State
 
 if TYPE_CHECKING:
@@ -31,7 +31,8 @@ def explained(
     for dag in view.dags.values():
         for index, each in enumerate(dag.tasks):
             if task in (each.name, f"{dag.name}/{each.name}"):
-                return of_task(each, nodes) if dag.spec is None else Dag(dag.spec, dag.tasks).why(index, nodes)
+                own = of_task(each, nodes) if dag.spec is None else Dag(dag.spec, dag.tasks).why(index, nodes)
+                return within(view, own)
     check_task(task, _names(view), run.id)
     raise NotFound(f"run {run.id} has no task yet: {of_run(view, nodes, time.time())}")
 
@@ -44,7 +45,7 @@ def what_tasks_wait_for(view: RunView, reports: Sequence[NodeReport]) -> dict[tu
         behind = None if dag.spec is None else Dag(dag.spec, dag.tasks)
         for index, task in enumerate(dag.tasks):
             if task.state is State.QUEUED:
-                found[dag.name, task.name] = of_task(task, nodes).text
+                found[dag.name, task.name] = within(view, of_task(task, nodes)).text
             elif task.state is State.WAITING and behind is not None and (names := behind.waits_for(index)):
                 found[dag.name, task.name] = f"waits for {names}"
     return found

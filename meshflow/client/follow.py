@@ -198,8 +198,8 @@ class Follower:
         return [self._logs[self.run], *(self._logs[dag.run] for dag in dags)]
 
     def _wants_output(self, now: float) -> bool:
-        """Whether output must be read: twice at the beginning, every `_QUIET_S` while bytes are missing, and when all logs
-        have ended."""
+        """Whether output must be read: twice at the beginning, every `_QUIET_S` while bytes are missing, and when all
+        logs have ended."""
         if not self._with_output or not self._has_record:
             return False
         is_missing = self._output_reads > 0 or self._printed.has_gaps

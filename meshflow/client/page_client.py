@@ -185,6 +185,14 @@ class PageRun:
         """End the run at once, and kill its running tasks."""
         self._client.ask(f"/runs/{self.id}/cancel", {})
 
+    def pause(self) -> None:
+        """Start no further task until `resume`."""
+        self._client.ask(f"/runs/{self.id}/pause", {})
+
+    def resume(self) -> None:
+        """Let a paused run continue."""
+        self._client.ask(f"/runs/{self.id}/resume", {})
+
 
 def _line(item: Mapping[str, Any]) -> Line:
     at = datetime.fromisoformat(item["at"]).timestamp()

@@ -1,5 +1,6 @@
 """One workflow run, for programs: its state, its end, its events, its output, and the results of its tasks."""
 
+import time
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -19,7 +20,7 @@ from meshflow.ids import RunId, dag_run_id, flow_run_id
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
-from meshflow.protocol.requests import AskStop, LoadRun, ReadOutput
+from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadOutput
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.store.remote import TooLargeForMesh
@@ -263,6 +264,15 @@ class RunHandle:
         """End the run at once, and kill its running tasks. Returns False if the run has already ended."""
         return self._end(Stop.CANCEL, reason)
 
+    def pause(self) -> bool:
+        """Start no further task until `resume`. Tasks that nodes already have still run. Returns False if the run has
+        already ended."""
+        return self._pause(time.time())
+
+    def resume(self) -> bool:
+        """Let a paused run continue. Returns False if the run has already ended."""
+        return self._pause(None)
+
     def retry(
         self,
         arguments: Mapping[str, Any] | None = None,
@@ -304,12 +314,22 @@ class RunHandle:
             self._client.load(self.id), arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once
         )
 
+    def _pause(self, at: float | None) -> bool:
+        accepted = self._client.ask(PauseRun(self.id, at)) is True
+        self._client.mesh.hint(RunOpen(self.id))
+        for part in self._parts() if accepted else ():
+            part._pause(at)
+        return accepted
+
+    def _parts(self) -> list["RunHandle"]:
+        """The open runs that a run of flows has started."""
+        records = self._client.runs(is_open=True) if self._record.has_parts else ()
+        return [RunHandle(self._client, record) for record in records if record.part_of == self.id]
+
     def _end(self, stop: Stop, reason: str) -> bool:
         accepted = self._client.ask(AskStop(self.id, stop, reason)) is True
         self._client.mesh.hint(RunOpen(self.id))
-        if accepted and self._record.has_parts:
-            # The tasks that wait for these runs also end them, except when their node has just died.
-            for record in self._client.runs(is_open=True):
-                if record.part_of == self.id:
-                    RunHandle(self._client, record)._end(stop, reason or f"{self.name} was asked to end")
+        # The tasks that wait for these runs also end them, except when their node has just died.
+        for part in self._parts() if accepted else ():
+            part._end(stop, reason or f"{self.name} was asked to end")
         return accepted

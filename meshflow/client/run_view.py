@@ -141,6 +141,8 @@ class RunView:
         self.arguments: dict[str, object] = {}
         self.start_at: float | None = None
         """The wall clock time before which the run does not start; None: it starts at once."""
+        self.paused_at: float | None = None
+        """Since when the run is paused; None: it is not."""
         self.retry_of: RunId | None = None
         """The run that this one retries; None: it is not a retry."""
         self.reused = 0
@@ -158,7 +160,7 @@ class RunView:
         queued."""
         is_new = self.created_at is None
         self.name, self.queue, self.arguments = record.name, record.queue, record.arguments
-        self.created_at, self.start_at = record.created_at, record.start_at
+        self.created_at, self.start_at, self.paused_at = record.created_at, record.start_at, record.paused_at
         self.retry_of, self.reused = record.retry_of, record.reused
         if not is_new:
             return []

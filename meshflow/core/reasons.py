@@ -9,15 +9,17 @@ Invariant: a run with many tasks has few reasons. Tasks that wait for the same t
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from meshflow.ids import RunId
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.records import State
-from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.structs import Struct, field, replace
 
 CODES = {
     "scheduled_later": "The run starts at a later time.",
     "no_node_for_queue": "No node serves the queue.",
     "node_draining": "The only nodes that serve the queue are draining.",
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
+    "paused_run": "The run is paused, so no task starts.",
     "starting": "A node is about to take it.",
     "store_unreachable": "The store does not answer. All runs pause until it does.",
     "upstream_pending": "Tasks before it have not ended.",
@@ -34,6 +36,8 @@ CODES = {
 """Every code with its meaning."""
 
 _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed", "ended_early")
+
+_OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "starting")
 
 _MOST_NAMED = 3
 
@@ -218,11 +222,13 @@ class DagRun(Protocol):
 class Run(Protocol):
     """The state of a workflow run in the logs; `client.run_view.RunView` is one."""
 
+    run: RunId
     name: str
     queue: str
     state: State
     reason: str
     created_at: float | None
+    paused_at: float | None
     start_at: float | None
     started_at: float | None
     ended_at: float | None
@@ -234,6 +240,19 @@ class Run(Protocol):
     @property
     def tasks(self) -> Sequence[Task]:
         """The tasks of all dag runs."""
+
+
+def within(run: Run, reason: Reason) -> Reason:
+    """The reason of a task, if the state of its run is considered too: in a paused run, no task waits for a slot."""
+    if run.paused_at is None or run.state.is_final:
+        return reason
+    if reason.code in _OF_QUEUES:
+        return _paused(run, reason.subject, "waits: its run is paused")
+    return replace(reason, because=tuple(within(run, each) for each in reason.because))
+
+
+def _paused(run: Run, subject: str, text: str, because: tuple[Reason, ...] = ()) -> Reason:
+    return Reason("paused_run", subject, text, run.paused_at, fix=f"meshflow resume {run.run}", because=because)
 
 
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:
@@ -250,6 +269,9 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
         return Reason("ended_early", subject, f"was {run.state.value}: {summary}", run.ended_at, because=because)
     if store_error:
         return Reason("store_unreachable", subject, f"pauses: the store does not answer: {store_error}")
+    if run.paused_at is not None:
+        running = [task for task in run.tasks if task.state is State.RUNNING]
+        return _paused(run, subject, "is paused", tuple(of_tasks(running, nodes)))
     if run.state is State.QUEUED and run.start_at is not None and run.start_at > now:
         return Reason("scheduled_later", subject, "starts later", run.created_at, run.start_at)
     if run.state is State.QUEUED:

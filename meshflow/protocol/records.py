@@ -125,6 +125,8 @@ class RunRecord(Struct, tag=69):
     """The snapshot that its code imports from (`core/upkeep/code.py`); empty: none."""
     source: str = ""
     """The path of the script that it was submitted from; empty: it was not from a script."""
+    paused_at: float | None = None
+    """Since when no task of this workflow run may start (`PauseRun`); None: it is not paused."""
 
 
 class Claimed(Struct, tag=60):

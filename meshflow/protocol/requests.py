@@ -95,6 +95,14 @@ class AskStop(Struct, tag=94):
     reason: str
 
 
+class PauseRun(Struct, tag=118):
+    """Set `paused_at` in the record; None: the run continues. If it is already paused, the first time stays. Answer:
+    bool, False if the run is unknown or final."""
+
+    run: RunId
+    at: float | None
+
+
 class Append(Struct, tag=95):
     """Write a batch at `(run, seq)` if there is none yet. Answer: bool, True if the batch there is this one (according
     to its token), False if it is another one."""
@@ -285,6 +293,7 @@ Request = (
     | ListRuns
     | UpdateRun
     | AskStop
+    | PauseRun
     | Append
     | ReadLog
     | PutBlob

@@ -24,6 +24,7 @@ from meshflow.protocol.requests import (
     ListNodes,
     ListRuns,
     LoadRun,
+    PauseRun,
     PutBlob,
     ReadLog,
     ReadOutput,
@@ -53,7 +54,7 @@ from meshflow.store.document import (
     sections_to_create,
     values_to_add,
 )
-from meshflow.store.rules import TOKENS_KEPT, VALUE_BLOBS, is_waiting, order_of_output, outranked_by
+from meshflow.store.rules import TOKENS_KEPT, VALUE_BLOBS, is_waiting, order_of_output, outranked_by, paused
 from meshflow.store.values import Refusal, copied
 
 T = TypeVar("T")
@@ -134,6 +135,8 @@ class MemoryStore:
                 return self._list(request)
             case AskStop():
                 return self._ask_stop(request)
+            case PauseRun():
+                return self._pause(request)
             case RemoveDocument(run):
                 blobs, (low, high) = self._blobs.get(run, {}), VALUE_BLOBS
                 for name in [name for name in blobs if low <= name < high]:
@@ -214,6 +217,13 @@ class MemoryStore:
             total=record.total if request.total is None else request.total,
             done=record.done if request.done is None else request.done,
         )
+        return True
+
+    def _pause(self, request: PauseRun) -> bool:
+        record = self._runs.get(request.run)
+        if record is None or record.state.is_final:
+            return False
+        self._runs[request.run] = paused(record, request.at)
         return True
 
     def _ask_stop(self, request: AskStop) -> bool:

@@ -37,6 +37,7 @@ from meshflow.protocol.requests import (
     ListNodes,
     ListRuns,
     LoadRun,
+    PauseRun,
     PutBlob,
     ReadLog,
     ReadOutput,
@@ -58,7 +59,7 @@ from meshflow.store.mongo_document import DocumentId, MongoDocuments
 from meshflow.store.mongo_forms import run_changes, run_form, run_record
 from meshflow.store.mongo_removals import MongoRemovals, ids_of
 from meshflow.store.mongo_table import TOUCH, Files, Form, Table
-from meshflow.store.rules import OPEN_STATES, VALUE_BLOBS, order_of_output, outranked_by, spelled_out
+from meshflow.store.rules import OPEN_STATES, VALUE_BLOBS, order_of_output, outranked_by, paused, spelled_out
 from meshflow.store.values import Refusal, check_blob
 
 _INLINE_BYTES = 8 * 1024 * 1024
@@ -127,6 +128,8 @@ class MongoRequests:
                 return self._list(request)
             case AskStop():
                 return self._ask_stop(request)
+            case PauseRun():
+                return self._pause(request)
             case RemoveDocument(run):
                 return self._remove_document(run)
             case ReadOutput():
@@ -211,6 +214,14 @@ class MongoRequests:
             if self._runs.change({**query, "started_at": None}, first) is not None:
                 return True
         return self._runs.change(query, {"$set": changes, **TOUCH}) is not None
+
+    def _pause(self, request: PauseRun) -> bool:
+        query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
+        form = self._runs.read(query, ["created"])
+        if form is None:
+            return False
+        changed = wire.encode(paused(wire.decode(RunRecord, form["created"]), request.at))
+        return self._runs.change(query, {"$set": {"created": changed}, **TOUCH}) is not None
 
     def _ask_stop(self, request: AskStop) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}

@@ -1,8 +1,9 @@
 """Rules for all stores, in addition to the layout of documents (`document.py`)."""
 
 from meshflow.ids import RunId, workflow_of
-from meshflow.protocol.records import State, Stop
+from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.structs import replace
 
 OPEN_STATES = tuple(state.value for state in State if not state.is_final)
 """The stored states of runs that have not ended."""
@@ -53,6 +54,11 @@ def is_waiting(start_at: float | None, stop: str, owner: str | None, until: floa
 def order_of_output(chunk: WriteOutput) -> tuple[object, ...]:
     """The sort key of ReadOutput: time, then offset. The remaining parts make the order the same in every store."""
     return (chunk.at, chunk.offset, chunk.run, chunk.task, chunk.attempt, chunk.stream)
+
+
+def paused(record: RunRecord, at: float | None) -> RunRecord:
+    """The record after a `PauseRun`."""
+    return record if at is not None and record.paused_at is not None else replace(record, paused_at=at)
 
 
 def spelled_out(text: str) -> str:

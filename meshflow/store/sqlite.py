@@ -34,6 +34,7 @@ from meshflow.protocol.requests import (
     ListNodes,
     ListRuns,
     LoadRun,
+    PauseRun,
     PutBlob,
     ReadLog,
     ReadOutput,
@@ -58,6 +59,7 @@ from meshflow.store.rules import (
     is_waiting,
     order_of_output,
     outranked_by,
+    paused,
     spelled_out,
 )
 from meshflow.store.sqlite_document import SqliteDocuments
@@ -237,6 +239,8 @@ class _Session:
                 return self._list(request)
             case AskStop():
                 return self._ask_stop(request)
+            case PauseRun():
+                return self._pause(request)
             case RemoveDocument(run):
                 self._change("DELETE FROM blobs WHERE run = ? AND key >= ? AND key < ?", run, *VALUE_BLOBS)
                 return self._documents.remove(run)
@@ -334,6 +338,13 @@ class _Session:
             *(request.owner, request.started_at, request.ended_at, request.total, request.done),
             *(request.run, request.epoch),
         )
+
+    def _pause(self, request: PauseRun) -> bool:
+        """The time is in the encoded record. With a new column, nodes of earlier builds could not share the file."""
+        for (created,) in self._select(f"SELECT created FROM runs WHERE run = ? AND {IS_OPEN}", request.run):
+            changed = wire.encode(paused(wire.decode(RunRecord, created), request.at))
+            return self._change("UPDATE runs SET created = ? WHERE run = ?", changed, request.run)
+        return False
 
     def _ask_stop(self, request: AskStop) -> bool:
         lower = outranked_by(request.stop)

@@ -191,6 +191,14 @@ def _ending(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
     return _seen(end)
 
 
+def _pausing(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
+    def change(site: Site, asked: Asked) -> Document:
+        run = site.client.run(asked.path_params["run"])
+        return document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)())
+
+    return _seen(change)
+
+
 _OF_RUN = {"limit": "the most to be listed"}
 
 DOORS = (
@@ -212,6 +220,8 @@ DOORS = (
          body={"dry_run": "only tell what would run again", "arguments": "changed arguments"}),
     Door("POST", "/runs/{run}/stop", _ending("stop"), "Start nothing new, and let running tasks end."),
     Door("POST", "/runs/{run}/cancel", _ending("cancel"), "End a run at once."),
+    Door("POST", "/runs/{run}/pause", _pausing("pause"), "Start no further task until the run is resumed."),
+    Door("POST", "/runs/{run}/resume", _pausing("resume"), "Let a paused run continue."),
     Door("GET", "/schedules", _seen(looks.schedules), "The schedules, and when each runs next."),
     Door("GET", "/workflows", _workflows, "The workflows that can be submitted, with their parameters."),
     Door("GET", "/events", _events, "Server-sent events that name the runs that have changed."),

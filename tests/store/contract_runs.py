@@ -1,5 +1,7 @@
 """The contract, part one: run records, the registry of nodes, and what a batch is."""
 
+from dataclasses import replace
+
 import pytest
 
 from meshflow.ids import NodeId, RunId
@@ -13,6 +15,7 @@ from meshflow.protocol.requests import (
     ListNodes,
     ListRuns,
     LoadRun,
+    PauseRun,
     Pickled,
     PutBlob,
     Refused,
@@ -224,6 +227,19 @@ class RunContract(ContractPart):
 
     def test_an_unknown_run_cannot_be_stopped(self, store: Store) -> None:
         assert store.perform([AskStop(RUN, Stop.STOP, ""), LoadRun(RUN)]) == [False, None]
+
+    def test_a_pause_keeps_its_first_time_until_the_run_continues(self, store: Store) -> None:
+        store.perform([create(), UpdateRun(RUN, 1, state=State.RUNNING)])
+        before = load(store)
+        for at, then in ((5.0, 5.0), (6.0, 5.0), (None, None), (None, None), (0.0, 0.0)):
+            assert ask(store, PauseRun(RUN, at)) is True
+            assert load(store) == replace(before, paused_at=then)
+
+    def test_only_an_open_run_can_be_paused(self, store: Store) -> None:
+        assert ask(store, PauseRun(RUN, 5.0)) is False
+        ask(store, create(state=State.COMPLETED))
+        assert ask(store, PauseRun(RUN, 5.0)) is False
+        assert load(store).paused_at is None
 
     # --- nodes ---
 

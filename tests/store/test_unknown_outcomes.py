@@ -35,6 +35,7 @@ from meshflow.protocol.requests import (
     ListNodes,
     ListRuns,
     LoadRun,
+    PauseRun,
     PutBlob,
     ReadLog,
     ReadOutput,
@@ -66,7 +67,7 @@ def writes(request: Request) -> bool:
     match request:
         case CreateRun() | UpdateRun() | AskStop() | Append() | PutBlob() | SetFields() | ExtendField():
             return True
-        case RemoveDocument() | WriteOutput() | RegisterNode() | ForgetNode() | RemoveRun():
+        case RemoveDocument() | WriteOutput() | RegisterNode() | ForgetNode() | RemoveRun() | PauseRun():
             return True
         case CreateScheduled() | CopyBlob() | CopyDocument() | RemoveOrphans() | RemoveNodes() | Sweep():
             return True

@@ -180,6 +180,14 @@ class Dispatcher:
             if not len(line.jobs):
                 self._close(name)
 
+    def take_out(self, run: RunId) -> list[int]:
+        """Remove and return all waiting tasks of a run."""
+        tasks = [task for line in self._lines.values() for task in line.jobs.tasks_of(run)]
+        self.drop_blocks(run)
+        for task in tasks:
+            self.remove(Waiting(run, task))
+        return tasks
+
     def _close(self, name: str) -> None:
         line = self._lines.pop(name)
         if line.told_at:

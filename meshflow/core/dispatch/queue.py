@@ -108,6 +108,11 @@ class JobQueue:
             self._block_count -= len(tasks)
             self.push(waiting(run, tasks), priority, home)
 
+    def tasks_of(self, run: RunId) -> list[int]:
+        """The waiting tasks of a run, in the order of their arrival for each priority."""
+        blocks = [block for line in self._blocks.values() for block in line if block.run == run]
+        return [job.task for job in self._live if job.run == run] + [task for each in blocks for task in each.tasks]
+
     def drop_blocks(self, run: RunId) -> None:
         """Remove the tasks of a run that wait in blocks."""
         left = {priority: deque(each for each in line if each.run != run) for priority, line in self._blocks.items()}

@@ -10,6 +10,7 @@ Invariants:
 5. Instances of a mapped task are sent only when they are in the log, so that a later owner gives them the same numbers.
 6. The later tasks of a chain (`chains.py`) are on their node before they start. Such a task counts as started when the
    end of the previous one is known. If it is returned or lost earlier, nothing has happened.
+7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 """
 
 import math
@@ -105,6 +106,8 @@ class DagOwner:
         self._settings = settings
         self._names = names
         self._delayed: Deadlines[int] = Deadlines()
+        self._parked: list[int] | None = None
+        """The ready tasks while the run is paused; None: it is not."""
         self._receipts = Receipts()
         self._inquiry = Inquiry()
         self._doomed: dict[Attempt, None] = {}
@@ -144,9 +147,20 @@ class DagOwner:
             self._push(tasks)
 
     def _push(self, tasks: Sequence[int]) -> None:
+        if self._parked is not None:
+            self._parked += tasks
+            return
         kind = self._place if self.blobs.has_homes else self.fold.tasks.shapes.__getitem__
         for alike in packs(tasks, kind, len(tasks)):
             self._dispatcher.push_tasks(self.run, alike, *self._place(alike[0]))
+
+    def pause(self, is_paused: bool) -> None:
+        """Send no more jobs, or continue. Repeating this changes nothing."""
+        if is_paused and self._parked is None:
+            self._parked = self._dispatcher.take_out(self.run)
+        elif not is_paused and self._parked is not None:
+            parked, self._parked = self._parked, None
+            self._push([task for task in parked if self.is_waiting(task)])
 
     def _place(self, task: int) -> tuple[str, int, NodeId]:
         """The queue on which the task waits, its priority, and the node that suits it best."""

@@ -84,6 +84,8 @@ class Owner:
         self._look_again: dict[RunId, NodeId] = {}
         self._behind: dict[RunId, None] = {}
         """Dag runs that send no jobs until the store has written more of their entries."""
+        self._paused: dict[RunId, None] = {}
+        """All paused workflow runs of the mesh, because this node may claim one of their dag runs at any time."""
         self._agenda = Agenda()
         self._scan_at = started_at
         self._wall = wall
@@ -290,7 +292,9 @@ class Owner:
         for record in records if isinstance(records, tuple) else ():
             if isinstance(record, RunRecord):
                 open_runs[record.run] = None
+                self._note_pause(record)
                 effects += self._consider(record, None, now)
+        self._paused = {run: None for run in self._paused if run in open_runs or not isinstance(records, tuple)}
         missing = [run for run in self.runs if run not in open_runs]
         for workflow in self._workflows.values():
             missing += [dag_run_id(workflow.run, name) for name in workflow.missing_dags(open_runs)]
@@ -300,6 +304,9 @@ class Owner:
         hinted_by, again_by = self._hinted_by.pop(run, None), self._look_again.pop(run, None)
         effects = [] if again_by is None else self.run_open(again_by, run)
         if isinstance(record, RunRecord) and not record.state.is_final:
+            others = [member.id for member in self._members if member.id != self.me]
+            if self._note_pause(record) and hinted_by not in (None, self.me, *others):  # A client has told only us.
+                effects += [Send(other, RunOpen(run)) for other in others]
             return effects + self._consider(record, hinted_by, now)
         owner = self._owner_of(run)
         if owner is not None and owner.fold.ended is None:
@@ -310,6 +317,21 @@ class Owner:
             self._agenda.touch(workflow.run)
             workflow.dag_ended(record.name, record.state, record.reason, record.total, record.done)
         return effects
+
+    def _note_pause(self, record: RunRecord) -> bool:
+        """Pause the dag runs of a workflow run, or let them continue. Returns whether this is news."""
+        is_paused = record.paused_at is not None
+        if is_paused == (record.run in self._paused):
+            return False
+        if is_paused:
+            self._paused[record.run] = None
+        else:
+            del self._paused[record.run]
+        for run, dag in self._dags.items():
+            if dag.parent == record.run:
+                self._agenda.touch(run)
+                dag.pause(is_paused)
+        return True
 
     def _owner_of(self, run: RunId) -> DagOwner | WorkflowOwner | None:
         return self._dags.get(run) or self._workflows.get(run)
@@ -369,6 +391,7 @@ class Owner:
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names)
+        dag.pause(dag.parent in self._paused)
         relay = Relay(dag, self._asks, self._settings.resend_s)
         self._dags[load.run], self._relays[load.run] = dag, relay
         parent = self._workflows.get(dag.parent)

@@ -1,0 +1,45 @@
+"""`meshflow pause` and `meshflow resume`: hold runs without ending them."""
+
+import click
+
+from .base import command, mesh_options, open_client, output_option
+from .completion import runs
+from .output import document, listing, print_json
+
+_references = click.argument("references", nargs=-1, required=True, metavar="RUN...", shell_complete=runs)
+
+
+@command("pause")
+@_references
+@output_option
+@mesh_options
+def pause(references: tuple[str, ...], output: str) -> None:
+    """Pause runs: running tasks finish, and no further task starts until `meshflow resume`.
+
+    RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
+    """
+    _change(references, "pause", "is paused", output)
+
+
+@command("resume")
+@_references
+@output_option
+@mesh_options
+def resume(references: tuple[str, ...], output: str) -> None:
+    """Let paused runs continue.
+
+    RUN is an id, the beginning of one, @last, or the name of a workflow (all its open runs).
+    """
+    _change(references, "resume", "continues", output)
+
+
+def _change(references: tuple[str, ...], verb: str, outcome: str, output: str) -> None:
+    with open_client() as client:
+        found = [client.runs(is_open=True, workflow=each) or [client.run(each).record] for each in references]
+        handles = [client.handle(record) for records in found for record in records]
+        told = [document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)()) for run in handles]
+    if output == "json":
+        print_json(listing("pauses", told))
+        return
+    for each in told:
+        click.echo(f"{each['id']}  {each['name']}  {outcome if each['accepted'] else 'has ended already'}")
