@@ -23,7 +23,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.processes import process_tree
+from meshflow.processes import out_of_memory, process_tree
 from meshflow.processes.orders import ORDER, REPORT, Order, Report
 
 if TYPE_CHECKING:
@@ -272,6 +272,8 @@ class Launcher:
                 self._refuse(number, (), OSError(detail, os.strerror(detail)))
             case Report.EXITED:
                 self._end(number, process_tree.describe_exit_code(os.waitstatus_to_exitcode(detail)))
+            case Report.OUT_OF_MEMORY:
+                self._end(number, out_of_memory.describe(detail))
 
     def _refuse(self, number: int, filenos: Sequence[int], problem: OSError) -> None:
         _close(filenos)

@@ -50,6 +50,8 @@ class Report(IntEnum):
     """The process could not be forked; the detail is an errno."""
     EXITED = 2
     """The process and all its child processes are dead. The detail is its wait status."""
+    OUT_OF_MEMORY = 3
+    """As `EXITED`, if the kernel has killed the process for lack of memory. The detail is its peak in MiB."""
 
 
 ORDER = struct.Struct("=BI")

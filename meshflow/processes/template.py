@@ -39,7 +39,7 @@ from contextlib import ExitStack, suppress
 
 from meshflow.ids import RunId
 from meshflow.models import bundles
-from meshflow.processes import child, process_tree, segments, traces
+from meshflow.processes import child, out_of_memory, process_tree, segments, traces
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.exit import ALONE
 from meshflow.processes.node_line import NodeLink
@@ -116,8 +116,9 @@ class Template:
         self._numbers: dict[int, int] = {}
         """`{process id: number}` for the same processes."""
         self._retiring: dict[int, None] = {}
-        self._ended: list[tuple[int, int]] = []
-        """The numbers and wait statuses of reaped processes that were not reported yet."""
+        self._ended: list[tuple[Report, int, int]] = []
+        """The reports of reaped processes that were not sent yet."""
+        self._victims = out_of_memory.Victims()
         self._left_alone: dict[int, None] = {}
         """The process ids of strays that may continue."""
         self._wake_reader, self._wake_writer = os.pipe()
@@ -213,15 +214,18 @@ class Template:
             # processes die.
             if ended.si_code != os.CLD_EXITED or ended.si_status != ALONE:
                 self._spare_strays(dead)
-            _, status = os.waitpid(dead, 0)
+            _, status, usage = os.wait4(dead, 0)
             number = self._numbers.pop(dead)
             del self._pids[number]
-            self._ended.append((number, status))
-        if died := [number for number, _ in self._ended if number not in self._retiring]:
+            if ended.si_code == os.CLD_KILLED and ended.si_status == signal.SIGKILL and self._victims.take():
+                self._ended.append((Report.OUT_OF_MEMORY, number, usage.ru_maxrss // 1024))
+            else:
+                self._ended.append((Report.EXITED, number, status))
+        if died := [number for _, number, _ in self._ended if number not in self._retiring]:
             self._kill_strays(died)
-        for number, status in self._ended:
+        for report, number, detail in self._ended:
             self._retiring.pop(number, None)
-            self._report(Report.EXITED, number, status)
+            self._report(report, number, detail)
         self._ended.clear()
 
     def _next_dead(self) -> os.waitid_result | None:
@@ -240,7 +244,7 @@ class Template:
         if self._numbers[dead] not in self._retiring:
             return
         strays = self._strays(process_tree.children_by_parent())
-        ended = [number for number, _ in self._ended]
+        ended = [number for _, number, _ in self._ended]
         ended += [number for pid, number in self._numbers.items() if process_tree.has_ended(pid)]
         if any(number not in self._retiring for number in ended):
             strays = [pid for pid in strays if process_tree.session_of(pid) == dead]

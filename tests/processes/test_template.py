@@ -21,6 +21,7 @@ from tests.processes.executor_bench import PATIENCE_S, is_alive
 PROGRAM = """
 import os, select, signal, socket, subprocess, sys
 from meshflow.processes import process_tree
+from meshflow.processes import out_of_memory
 from meshflow.processes.template import Template
 
 class Late(Template):
@@ -34,14 +35,17 @@ class Late(Template):
             self.first, self.second = self._pids[1], self._pids.get(2)
         super()._reap()
 
-def waitpid(pid, options, waitpid=os.waitpid):
-    reaped = waitpid(pid, options)
+def wait4(pid, options, wait4=os.wait4):
+    reaped = wait4(pid, options)
     if pid == template.first and template.second in template._numbers:
         os.kill(template.second, signal.SIGKILL)
         os.waitid(os.P_PID, template.second, os.WEXITED | os.WNOWAIT)
     return reaped
 
-os.waitpid = waitpid
+if "out of memory" in sys.argv:
+    counts = iter([0, 1])
+    out_of_memory._count = lambda root: next(counts)
+os.wait4 = wait4
 template = Late(socket.socket(fileno=int(sys.argv[1])))
 birth = template.serve()
 if birth is not None:
@@ -51,6 +55,9 @@ if birth is not None:
     stray = subprocess.Popen(["sleep", "60"], start_new_session="own session" in sys.argv)
     os.write(birth.endpoints.stdout, b"%d" % stray.pid)
     os.read(birth.endpoints.jobs, 1)
+    if "out of memory" in sys.argv:
+        used = b"x" * (64 << 20)
+        os.kill(os.getpid(), signal.SIGKILL)
     os._exit(0)
 """
 
@@ -165,3 +172,13 @@ def test_by_session_or_mark_what_a_retired_process_left_is_told_from_what_anothe
         assert {template.report()[1], template.report()[1]} == {1, 2}
         assert is_alive(stray)
         assert not is_alive(of_killed)
+
+
+def test_a_process_that_the_kernel_killed_for_lack_of_memory_is_reported_with_its_peak() -> None:
+    with ExitStack() as opened:
+        template = LateTemplate(opened, "out of memory")
+        template.stray_of_process()
+        template.order(Order.KILL, 2)  # Any order lets it go on.
+        report, number, peak_mib = template.report()
+    assert (report, number) == (Report.OUT_OF_MEMORY, 1)
+    assert 64 <= peak_mib < 1024

@@ -1,0 +1,44 @@
+"""Telling a death for lack of memory from other kills, with files like those of the kernel."""
+
+from pathlib import Path
+
+import pytest
+
+from meshflow.processes.out_of_memory import Victims, describe
+
+
+def write(root: Path, name: str, text: str) -> None:
+    (root / name).parent.mkdir(parents=True, exist_ok=True)
+    (root / name).write_text(text)
+
+
+@pytest.mark.parametrize(
+    ("groups", "counter"),
+    [
+        ("0::/lab/node\n", "sys/fs/cgroup/lab/node/memory.events"),
+        ("5:cpu:/other\n4:memory:/lab\n0::/\n", "sys/fs/cgroup/memory/lab/memory.oom_control"),
+        ("4:memory:/docker/not-mounted\n", "sys/fs/cgroup/memory/memory.oom_control"),
+        ("0::/\n", "proc/vmstat"),
+    ],
+)
+def test_each_new_victim_explains_one_death(tmp_path: Path, groups: str, counter: str) -> None:
+    write(tmp_path, "proc/self/cgroup", groups)
+    write(tmp_path, counter, "oom_kill_disable 0\noom_kill 3\n")
+    victims = Victims(str(tmp_path))
+    assert not victims.take()
+    write(tmp_path, counter, "oom_kill_disable 0\noom_kill 5\n")
+    assert [victims.take() for _ in range(3)] == [True, True, False]
+
+
+def test_without_the_files_no_death_is_explained(tmp_path: Path) -> None:
+    assert not Victims(str(tmp_path)).take()
+    assert "its peak was 1,200 MiB, and the host has " in describe(1200, str(tmp_path))
+
+
+def test_the_limit_is_the_lowest_of_the_groups_above(tmp_path: Path) -> None:
+    write(tmp_path, "proc/self/cgroup", "0::/lab/node\n")
+    write(tmp_path, "sys/fs/cgroup/lab/node/memory.max", "max\n")
+    write(tmp_path, "sys/fs/cgroup/lab/memory.max", f"{100 * 2**20}\n")
+    assert describe(97, str(tmp_path)) == (
+        "ran out of memory and was killed: its peak was 97 MiB, and the limit of the node's control group is 100 MiB"
+    )
