@@ -10,6 +10,7 @@ import click
 from meshflow.rare_collection import rarely_collected
 
 from .base import hint, open_client
+from .completion import workflows
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config
@@ -25,7 +26,7 @@ _NEEDED_NEXT = ("meshflow.client.client", "meshflow.network.line")
 def workflow_arguments(function: F) -> F:
     """`WORKFLOW [NAME=VALUE]... [--arg NAME=VALUE]... [-q QUEUE]`."""
     for decorate in (
-        click.argument("workflow"),
+        click.argument("workflow", shell_complete=workflows),
         click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]..."),
         click.option("--arg", "-a", "more", multiple=True, metavar="NAME=VALUE", help="An argument of the workflow."),
         click.option("-q", "--queue", default="workflow", show_default=True, help="Queue of the workflow run."),

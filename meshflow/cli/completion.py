@@ -1,8 +1,9 @@
-"""Completions for the Tab key of the shell: the current runs of the mesh with their tasks, and its nodes.
+"""Completions for the Tab key of the shell: workflows, the current runs of the mesh with their tasks, and its nodes.
 
 Errors are not shown at the prompt. In this case, there are no completions.
 """
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
@@ -14,6 +15,7 @@ if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
 _MOST = 50
+_WORKFLOW = re.compile(rb"Dag\(|@[\w.]*workflow\b|from_flowserv")
 
 
 def runs(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> "list[CompletionItem]":
@@ -33,6 +35,29 @@ def runs(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> "li
         offered |= {record.run[:8]: f"{record.name}, {record.state.value}" for record in found}
         return [CompletionItem(value, help=text) for value, text in offered.items() if value.startswith(incomplete)]
     return []
+
+
+def workflows(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> "list[CompletionItem]":
+    """Names of scripts that look like workflows. None of them is imported. If no name fits, the shell offers files."""
+    from click.shell_completion import CompletionItem
+
+    from meshflow.config.config import Config, workflow_folders
+    from meshflow.models.script import list_scripts
+
+    names: dict[str, None] = {}
+    with suppress(MeshflowError):
+        for path in list_scripts(workflow_folders(Config.from_file(None, strict=False).settings)):
+            with suppress(OSError):
+                if path.stem.startswith(incomplete) and _WORKFLOW.search(path.read_bytes()):
+                    names[path.stem] = None
+    return [CompletionItem(name, help="a workflow") for name in names] or [CompletionItem(incomplete, type="file")]
+
+
+def workflows_and_runs(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> "list[CompletionItem]":
+    """As `workflows` and `runs`."""
+    found = workflows(ctx, parameter, incomplete)
+    named = {item.value: item for item in (*runs(ctx, parameter, incomplete), *found) if item.type == "plain"}
+    return list(named.values()) or found
 
 
 def runs_and_nodes(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> "list[CompletionItem]":

@@ -1,20 +1,19 @@
 """`meshflow explain`: why a run or a task is in its state."""
 
 import time
-from typing import TYPE_CHECKING
+from collections.abc import Sequence
 
 import click
 
+from meshflow.client.explanation import store_error_of
+from meshflow.client.mesh import NoMesh
 from meshflow.client.references import LAST
+from meshflow.core.reasons import Reason, of_store
+from meshflow.errors import StoreUnavailable
 
-from .base import command, load_config, mesh_options, open_client, output_option
+from .base import command, mesh_options, open_client, output_option
 from .completion import runs
-from .output import document, instant, local_time, print_json, seconds
-
-if TYPE_CHECKING:
-    from .output import Document
-
-from meshflow.core.reasons import Reason
+from .output import Document, document, instant, print_json, seconds, wrapped
 
 
 @command("explain")
@@ -27,18 +26,21 @@ def explain(reference: str, output: str) -> None:
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). TASK is the name of a task. If
     several dag runs have one, name the dag run, too: @last/main:1/fit.
     """
-    config = load_config()
     name, _, task = reference.partition("/")
-    with open_client(config) as client:
-        run = client.run(name)
-        reason = run.explain(task or None)
+    with open_client() as client:
+        try:
+            run = client.run(name)
+        except (StoreUnavailable, NoMesh) as problem:
+            shown, reason = None, of_store(f"run {name!r}", store_error_of(client.nodes(), problem))
+        else:
+            shown, reason = f"{run.id}/{task}" if task else run.id, run.explain(task or None)
     if output == "json":
-        print_json(document("explanation", run.id if not task else f"{run.id}/{task}", **reason_document(reason)))
+        print_json(document("explanation", shown, **reason_document(reason)))
     else:
-        _show(reason, time.time(), config.settings.cli.time_format)
+        show_reason(reason, time.time())
 
 
-def reason_document(reason: Reason) -> "Document":
+def reason_document(reason: Reason) -> Document:
     """A reason in JSON."""
     return {
         "code": reason.code,
@@ -48,18 +50,28 @@ def reason_document(reason: Reason) -> "Document":
         "until": instant(reason.until),
         "fix": reason.fix or None,
         "because": [reason_document(each) for each in reason.because],
+        "traceback": reason.traceback or None,
+        "last_output": list(reason.last_output),
     }
 
 
-def _show(reason: Reason, now: float, time_format: str, indent: str = "") -> None:
+def show_reason(reason: Reason, now: float, indent: str = "", *, with_details: bool = True) -> None:
+    """Print a reason with its causes. The details are tracebacks and last output."""
     when = ""
     if reason.until is not None:
-        when = f"  (until {local_time(reason.until, time_format)}, in {seconds(max(0.0, reason.until - now))})"
+        when = f"  (in {seconds(max(0.0, reason.until - now))})"
     elif reason.since is not None:
         word = "ago" if reason.is_over else "so far"
         when = f"  ({seconds(max(0.0, now - reason.since))} {word})"
-    click.echo(f"{indent}{reason}{when}")
+    click.echo(wrapped(f"{reason}{when}", indent))
+    for line in failure_lines(reason.traceback, reason.last_output) if with_details else ():
+        click.echo(f"{indent}  {line}")
+    for each in reason.because:
+        show_reason(each, now, f"{indent}  ", with_details=with_details)
     if reason.fix:
         click.echo(f"{indent}  to go on: {click.style(reason.fix, bold=True)}")
-    for each in reason.because:
-        _show(each, now, time_format, f"{indent}  ")
+
+
+def failure_lines(traceback: str, last_output: Sequence[str]) -> list[str]:
+    """The details of a failed attempt."""
+    return traceback.splitlines() + (["last output:", *(f"  | {line}" for line in last_output)] if last_output else [])

@@ -4,6 +4,7 @@ import sys
 import time
 from typing import IO, TYPE_CHECKING
 
+from meshflow.client.explanation import Explainer
 from meshflow.client.references import WaitTimeout
 from meshflow.protocol.records import State
 
@@ -12,6 +13,7 @@ from .progress import JsonLines, Progress
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle
+    from meshflow.client.subscriptions import Following
 
 _REDRAW_S = 0.2
 
@@ -34,25 +36,31 @@ def follow_run(
     """
     started_at = time.monotonic()
     following = run.follow()
-    shown: Progress | JsonLines
-    if output == "json":
-        shown = JsonLines(run.id)
-    else:
-        shown = Progress(following.view, out or sys.stdout, err or sys.stderr, started_at=started_at)
+    out, err = out or sys.stdout, err or sys.stderr
+    shown = JsonLines(run.id) if output == "json" else progress_of(run, following, out, err)
     problem = ""
-    while not following.is_done:
-        for news in following.step(_REDRAW_S):
-            shown.tell(news, time.monotonic())
-        if bool(following.problem) != bool(problem):
-            problem = following.problem
-            shown.trouble(problem, time.monotonic())
-        if not following.is_done:
-            shown.tick(time.monotonic(), following.bars())
-        if timeout_s is not None and time.monotonic() - started_at > timeout_s:
-            raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
+    try:
+        while not following.is_done:
+            for news in following.step(_REDRAW_S):
+                shown.tell(news, time.monotonic())
+            if bool(following.problem) != bool(problem):
+                problem = following.problem
+                shown.trouble(problem, time.monotonic())
+            if not following.is_done:
+                shown.tick(time.monotonic(), following.bars())
+            if timeout_s is not None and time.monotonic() - started_at > timeout_s:
+                raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
+    finally:
+        shown.clear()
     run.ended_as(following.view)
     if output == "json":
         print_json(run_document(run.record), is_stream=True)
     else:
         shown.finish(time.monotonic())
     return following.view.state
+
+
+def progress_of(run: "RunHandle", following: "Following", out: IO[str], err: IO[str]) -> Progress:
+    """The progress of a followed run from now on, with the reasons why it waits."""
+    explainer = Explainer(following.view, run.session.nodes)
+    return Progress(following.view, out, err, started_at=time.monotonic(), why=explainer.reason)

@@ -14,8 +14,8 @@ from meshflow.client.run_view import TaskView
 
 from .arguments import load_submission
 from .base import command, load_config, mesh_options, open_client
-from .completion import runs
-from .output import colored
+from .completion import workflows_and_runs
+from .output import cells, colored, padded
 
 _RUN = re.compile(r"@.*|[0-9a-f]{6,24}")
 """These texts can only name a run, because names of workflows have another form."""
@@ -24,7 +24,7 @@ _WIDTH, _HEIGHT, _RIGHT, _BELOW = 170, 40, 50, 14
 
 
 @command("graph")
-@click.argument("reference", metavar="WORKFLOW|RUN", default=LAST, shell_complete=runs)
+@click.argument("reference", metavar="WORKFLOW|RUN", default=LAST, shell_complete=workflows_and_runs)
 @click.argument("pairs", nargs=-1, metavar="[NAME=VALUE]...")
 @click.option(
     "-f",
@@ -71,7 +71,7 @@ def as_text(drawings: Mapping[str, Drawing]) -> str:
     lines: list[str] = []
     for name, drawing in drawings.items():
         lines += ["", name] if lines else [name]
-        width = max(len(_label(box)) for box in drawing.boxes)
+        width = max(cells(_label(box)) for box in drawing.boxes)
         for place in sorted(range(len(drawing.boxes)), key=lambda each: (drawing.boxes[each].layer, each)):
             box = drawing.boxes[place]
             before = [_label(drawing.boxes[parent]) for parent, child in drawing.arrows if child == place]
@@ -81,7 +81,7 @@ def as_text(drawings: Mapping[str, Drawing]) -> str:
             )
             shown = "" if set(box.states) == {"waiting"} else f"  {states}"
             after = f"  after {', '.join(before)}" if before else ""
-            lines.append(f"  {_label(box):{width}}{after}{shown}".rstrip())
+            lines.append(f"  {padded(_label(box), width)}{after}{shown}".rstrip())
     return "\n".join(lines)
 
 

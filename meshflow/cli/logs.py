@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.client.explanation import last_words
 from meshflow.client.printed_output import Line
 from meshflow.client.references import LAST, check_task
 from meshflow.protocol.records import RunRecord, State
@@ -16,8 +17,9 @@ from meshflow.queue.const import JobType
 from .base import command, hint, mesh_options, open_client, output_option
 from .completion import runs
 from .exit_codes import of_state
+from .explain import failure_lines
+from .follow import progress_of
 from .output import colored, event_document, line_document, listing, print_json
-from .progress import Progress
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle
@@ -28,10 +30,10 @@ _REDRAW_S = 0.2
 @command("logs")
 @click.argument("reference", metavar="RUN[/TASK]", default=LAST, shell_complete=runs)
 @click.option("-f", "--follow", is_flag=True, help="Continue until the run ends; the exit code tells how it ended.")
-@click.option("-t", "--task", metavar="NAME", help="Only this task; DAG/TASK if several dags have one.")
+@click.option("-t", "--task", metavar="NAME", help="Only this task or dag run; DAG/TASK if several dags have one.")
 @click.option("--attempt", type=click.IntRange(min=1), metavar="N", help="Only this attempt.")
 @click.option("--timestamps", is_flag=True, help="Show the time of each line, and the node of its task.")
-@click.option("--errors", is_flag=True, help="Show why tasks failed, with tracebacks, instead of their output.")
+@click.option("--errors", is_flag=True, help="Show why tasks failed: node, traceback and last output.")
 @output_option
 @mesh_options
 @click.pass_context
@@ -54,11 +56,11 @@ def logs(
             _show_errors(handle, task, attempt, output)
             return
         nodes = _nodes_of(handle) if timestamps else {}
-        lines = _followed(handle, task, attempt) if follow else handle.logs(task=task, attempt=attempt)
+        lines = _followed(handle, task, attempt, output, nodes) if follow else _stored(handle, task, attempt)
         if output == "json" and not follow:
             items = [line_document(handle.id, line) for line in lines]
             if task is not None and not items:
-                check_task(task, handle.task_names(), handle.id)
+                _check(handle, task)
             print_json(listing("lines", items))
             return
         has_printed = False
@@ -71,11 +73,37 @@ def logs(
                 shown = text if task in (line.task, f"{line.dag}/{line.task}") else f"{line.place} | {text}"
                 click.echo(f"{_stamp(line, nodes)}{shown}" if timestamps else shown)
         if task is not None and not has_printed:
-            check_task(task, handle.task_names(), handle.id)
+            _check(handle, task)
         if not has_printed and output != "json":
             hint(_silence(handle.record, task, attempt))
         if follow:
             ctx.exit(of_state(handle.state))
+
+
+def _is_within(name: str | None, dag: str, task: str) -> bool:
+    """Whether `name` is the dag run of a task, or the mapped task of which it is an instance."""
+    return name == dag or (task.endswith("]") and name in (mapped := task.rpartition("[")[0], f"{dag}/{mapped}"))
+
+
+def _is_wanted(line: Line, task: str | None, attempt: int | None) -> bool:
+    return line.is_of(None if _is_within(task, line.dag, line.task) else task, attempt)
+
+
+def _stored(run: "RunHandle", task: str | None, attempt: int | None) -> Iterator[Line]:
+    """The output so far. All output of the run is read only if `task` stands for several tasks."""
+    has_lines = False
+    for line in run.logs(task=task, attempt=attempt):
+        has_lines = True
+        yield line
+    if task is None or has_lines:
+        return
+    if any(_is_within(task, dag.name, each.name) for dag in run.view().dags.values() for each in dag.tasks):
+        yield from (line for line in run.logs(attempt=attempt) if _is_wanted(line, task, attempt))
+
+
+def _check(run: "RunHandle", task: str) -> None:
+    if task not in run.view().dags:
+        check_task(task, run.task_names(), run.id)
 
 
 def _nodes_of(run: "RunHandle") -> dict[tuple[str, str, int], str]:
@@ -90,39 +118,59 @@ def _stamp(line: Line, nodes: Mapping[tuple[str, str, int], str]) -> str:
 
 
 def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output: str) -> None:
-    """Print each failed attempt, with its node and the reason."""
+    """Print each failed attempt, with its node, the reason, the traceback and its last output."""
     failed = [
         event
         for event in run.events(follow=False)
         if event.type == JobType.Task
         and event.word in ("failed", "aborted", "lost")
         and attempt in (None, event.attempt)
-        if task in (None, event.name, f"{event.dag}/{event.name}")
+        if task in (None, event.name, f"{event.dag}/{event.name}") or _is_within(task, event.dag, event.name)
     ]
+    if task is not None and not failed:
+        _check(run, task)
+    words = (last_words(run, f"{event.dag}/{event.name}", event.attempt) for event in failed)
     if output == "json":
-        print_json(listing("events", map(event_document, failed)))
+        items = [
+            event_document(event) | {"traceback": event.reason.partition("\n")[2] or crash or None, "last_output": last}
+            for event, (crash, last) in zip(failed, words, strict=True)
+        ]
+        print_json(listing("events", items))
         return
-    for event in failed:
+    for event, (crash, last) in zip(failed, words, strict=True):
         at = event.event_time.astimezone().isoformat(" ", "seconds")
         number = f" (attempt {event.attempt})" if event.attempt > 1 else ""
         click.echo(f"{event.dag}/{event.name}{number} {colored(event.word)} on {event.hostname} at {at}")
-        click.echo(event.reason.partition("\n")[2] or event.reason)
+        click.echo("\n".join(failure_lines(event.reason.partition("\n")[2] or f"{event.reason}\n{crash}", last)))
     if not failed:
         hint(f"no task of run {run.id} has failed")
 
 
-def _followed(run: "RunHandle", task: str | None, attempt: int | None) -> Iterator[Line]:
-    """The output until the run ends. Meanwhile, progress bars are updated."""
+def _followed(
+    run: "RunHandle", task: str | None, attempt: int | None, output: str, nodes: dict[tuple[str, str, int], str]
+) -> Iterator[Line]:
+    """The output until the run ends. Meanwhile, progress bars and the reasons why the run waits are shown, and new
+    attempts are added to `nodes`."""
     following = run.follow()
-    bars = Progress(following.view, sys.stdout, sys.stderr, started_at=time.monotonic())
-    while not following.is_done:
-        for news in following.step(_REDRAW_S):
-            if isinstance(news, Line) and news.is_of(task, attempt):
-                bars.clear()
-                yield news
-        if moving := [bar for bar in following.bars() if bar.is_of(task, attempt)]:
-            bars.tick(time.monotonic(), moving)
-    bars.clear()
+    shown = progress_of(run, following, sys.stdout, sys.stderr)
+    problem = ""
+    try:
+        while not following.is_done:
+            for news in following.step(_REDRAW_S):
+                if not isinstance(news, Line):
+                    if news.word == "started":
+                        nodes[news.dag, news.name, news.attempt] = news.hostname
+                elif _is_wanted(news, task, attempt):
+                    shown.make_room(time.monotonic())
+                    yield news
+            if output == "json" or following.is_done:
+                continue
+            if bool(following.problem) != bool(problem):
+                problem = following.problem
+                shown.trouble(problem, time.monotonic())
+            shown.tick(time.monotonic(), [bar for bar in following.bars() if _is_wanted(bar, task, attempt)])
+    finally:
+        shown.clear()
     run.ended_as(following.view)
 
 

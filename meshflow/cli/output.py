@@ -1,4 +1,4 @@
-"""The output of commands: JSON documents with stable keys, and plain tables.
+"""The output of commands: JSON documents with stable keys, and tables.
 
 JSON: every object has `kind`, `v` and `id`. `v` changes only with an incompatible change. Unknown values are null,
 never missing. Times are RFC 3339 in UTC with milliseconds, durations are float seconds with the suffix `_s`, and lists
@@ -32,6 +32,10 @@ Document = dict[str, Any]
 _ID = re.compile("[0-9a-f]{24}")
 _SHORT_ID = 8
 _KIB = 1024.0
+_COLOR = re.compile(r"\x1b\[[0-9;]*m")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_MOST_DRAWN = 500
+"""Tables with more rows are plain in a terminal too, because rich needs about a millisecond for a row."""
 
 STATE_COLORS = {
     "running": "blue",
@@ -312,21 +316,67 @@ def terminal_width() -> float:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else math.inf
 
 
-def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print rows under headers. Each column is as wide as its widest cell, and state words are coloured. If a cell has
-    several lines, for example a reason with its traceback, only the first is shown. If a terminal is too narrow, ids
-    are shortened; their beginnings also name the runs."""
-    lines = [[cell.partition("\n")[0] for cell in line] for line in (headers, *rows)]
-    if sum(_widths(lines)) + len("  ") * (len(headers) - 1) > terminal_width():
-        lines = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in line] for line in lines]
-    widths = _widths(lines)
-    for line in lines:
-        cells = [colored(cell) + " " * (width - len(cell)) for cell, width in zip(line, widths, strict=True)]
-        click.echo("  ".join(cells).rstrip())
+def cells(text: str) -> int:
+    """The number of columns that a text takes in a terminal. Chinese characters take two, accents none."""
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
 
 
-def _widths(lines: Sequence[Sequence[str]]) -> list[int]:
-    return [max(map(len, column)) for column in zip(*lines, strict=True)]
+def padded(text: str, width: int) -> str:
+    """The text with spaces after it, up to this number of columns."""
+    return text + " " * (width - cells(text))
+
+
+def one_line(text: str) -> str:
+    """The first line of a text, without characters that would move the cursor or change colours."""
+    return text if text.isprintable() else _CONTROL.sub(" ", _COLOR.sub("", (text.splitlines() or [""])[0]))
+
+
+def wrapped(text: str, indent: str = "") -> str:
+    """A sentence after `indent`. In a terminal, it is broken between words, and its further lines are indented more."""
+    room = terminal_width()
+    if cells(indent + text) <= room:
+        return indent + text
+    from .terminal import broken
+
+    further = f"{indent}    "
+    return indent + f"\n{further}".join(broken(text, int(room) - len(further)))
+
+
+def table(headers: Sequence[str], rows: Sequence[Sequence[str]], *, has_notes: bool = False) -> None:
+    """Print rows under headers. If a cell has several lines, for example a reason with its traceback, only the first
+    is shown. Pipes and files get one plain line for each row. In a terminal, the table fits the width: ids are
+    shortened, because their beginnings also name the runs, and long cells continue on the next line. With `has_notes`,
+    the last column holds sentences, which go below their rows if they have no room beside them."""
+    columns = [_plain_cells(column) for column in zip(headers, *rows, strict=True)]
+    widths = [_width(column) for column in columns]
+    room = terminal_width()
+    if room == math.inf or len(rows) > _MOST_DRAWN:
+        filled = [_padded_cells(column, width) for column, width in zip(columns, widths, strict=True)]
+        click.echo("\n".join(["  ".join(line).rstrip() for line in zip(*filled, strict=True)]))
+        return
+    from .terminal import fitted_table
+
+    if sum(widths) + len("  ") * (len(headers) - 1) > room:
+        columns = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in column] for column in columns]
+    click.echo(fitted_table(list(zip(*columns, strict=True)), int(room), STATE_COLORS, has_notes=has_notes))
+
+
+def _plain_cells(column: Sequence[str]) -> Sequence[str]:
+    return column if "".join(column).isprintable() else [one_line(cell) for cell in column]
+
+
+def _width(column: Sequence[str]) -> int:
+    return max(map(len if "".join(column).isascii() else cells, column))
+
+
+def _padded_cells(column: Sequence[str], width: int) -> list[str]:
+    if "".join(column).isascii():
+        return [cell.ljust(width) for cell in column]
+    return [padded(cell, width) for cell in column]
 
 
 def local_time(at: float | None, form: str) -> str:

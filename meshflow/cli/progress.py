@@ -1,25 +1,27 @@
 """Shows a run in a terminal: the output of its tasks, the running tasks with their nodes, and the progress.
 
-The output of tasks goes to `out`, everything else to `err`. On a terminal, one line at the bottom is redrawn, with the
-state of the run or the progress bars of tasks. Elsewhere each event is a separate line, and waiting times and progress
-bars are reported after some seconds, then less and less often.
+The output of tasks goes to `out`, everything else to `err`. On a terminal, some lines at the bottom are redrawn, with
+the state of the run or the progress bars of tasks. Elsewhere each event is a separate line, and waiting times and
+progress bars are reported after some seconds, then less and less often.
 """
 
-import shutil
-from collections.abc import Sequence
-from typing import IO
+import os
+from collections.abc import Callable, Sequence
+from typing import IO, TYPE_CHECKING
 
 import click
 
 from meshflow.client.follow import News
 from meshflow.client.printed_output import Line
 from meshflow.client.run_view import RunView
-from meshflow.protocol.records import State
+from meshflow.core.reasons import Reason, sentences
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 
-from .output import colored, event_document, line_document, print_json, seconds
-from .waits import some, what_waits
+from .output import colored, event_document, line_document, one_line, print_json, seconds
+
+if TYPE_CHECKING:
+    from .terminal import Footer
 
 _STILL_S = 2.0
 """Longer waits are explained, because users begin to wonder."""
@@ -28,31 +30,47 @@ _BAR_S = 0.5
 """The minimum time between the first two printed states of a progress bar, if the output cannot be redrawn."""
 
 _REDRAW_S = 0.1
-"""The minimum time between two updates of the line at the bottom. Faster updates are not visible, and runs with many
+"""The minimum time between two updates of the lines at the bottom. Faster updates are not visible, and runs with many
 tasks take time to sum up."""
 
-_CLEAR_LINE = "\r\x1b[2K"
+_REDRAW_TASK_S = 5e-6
+"""The same time for each task of a large run."""
+
+_FIRST_DRAW_S = 0.5
+"""Shorter runs draw nothing, so they do not wait for the import of rich."""
 
 _TOLD_EVENTS = ("started", "succeeded", "stopped", "aborted", "failed", "skipped", "lost", "cancelled", "noted")
 _WORDS = {"succeeded": "completed", "noted": "note:"}
 
 
 class Progress:
-    """Prints the news of one run. `now` is monotonic seconds."""
+    """Prints the news of one run. `now` is monotonic seconds. `why` returns the reason for the state of the run, as
+    `Explainer.reason` does."""
 
-    def __init__(self, view: RunView, out: IO[str], err: IO[str], *, started_at: float) -> None:
+    def __init__(
+        self,
+        view: RunView,
+        out: IO[str],
+        err: IO[str],
+        *,
+        started_at: float,
+        why: Callable[[str], Reason | None] = lambda _: None,
+    ) -> None:
         self._view = view
+        self._why = why
+        self._trouble = ""
+        """The sentence for the problem of the follower; empty: it has none."""
         self._out = out
         self._err = err
-        self._is_live = err.isatty()
+        self._is_live = err.isatty() and os.environ.get("TERM", "").lower() not in ("dumb", "unknown")
         self._started_at = started_at
         self._still_s = _STILL_S
         self._told_at = started_at
         self._bar_s = _BAR_S
         self._bar_at = started_at
         """The time from which the next state of a progress bar may be printed."""
-        self._is_drawn = False
-        self._drawn_at = -_REDRAW_S
+        self._footer: Footer | None = None
+        self._draw_at = started_at + _FIRST_DRAW_S
         self._told_ends: set[tuple[str, str]] = set()
         """The ended tasks that were printed, by the names of their dag runs and their own."""
 
@@ -72,19 +90,13 @@ class Progress:
             self._say(f"{news.type} {news.name} {self._outcome(news)}", now)
 
     def tick(self, now: float, bars: Sequence[Line] = ()) -> None:
-        """Update the line at the bottom, or print that the run takes long. Call this a few times a second. `bars` are
+        """Update the lines at the bottom, or print that the run takes long. Call this a few times a second. `bars` are
         the current progress bars of tasks."""
         moving = [f"{self._label(bar)} | {bar.text}" for bar in bars if bar.text.strip()]
         if self._is_live:
-            if now - self._drawn_at < _REDRAW_S:
-                return
-            self._drawn_at = now
-            self.clear()
-            columns = shutil.get_terminal_size().columns
-            shown = "  ".join(moving) or self.summary(now)
-            self._err.write(shown[: columns - 1])  # A line that wraps could not be removed.
-            self._err.flush()
-            self._is_drawn = True
+            if now >= self._draw_at:
+                self._draw_at = now + max(_REDRAW_S, _REDRAW_TASK_S * self._view.task_count)
+                self._draw(moving, now)
         elif moving:
             if now >= self._bar_at:
                 self._bar_at, self._bar_s = now + self._bar_s, 2 * self._bar_s
@@ -93,16 +105,32 @@ class Progress:
             self._still_s *= 2
             self._say(self.summary(now), now)
 
+    def _draw(self, moving: Sequence[str], now: float) -> None:
+        from .terminal import Footer
+
+        self._footer = self._footer or Footer(self._err)
+        if moving:
+            self._footer.show_bars([one_line(each) for each in moving])
+        else:
+            reasons = [one_line(each) for each in self._reasons()]
+            self._footer.show_run(one_line(self._head(now)), self._done(), self._view.task_count, reasons)
+
     def clear(self) -> None:
-        """Remove the line at the bottom, so that other text can be written."""
-        if self._is_drawn:
-            self._err.write(_CLEAR_LINE)
-            self._is_drawn = False
+        """Remove the lines at the bottom, so that other text can be written."""
+        if self._footer is not None:
+            self._footer.clear()
+
+    def make_room(self, now: float) -> None:
+        """The caller prints something itself, so the run does not count as silent."""
+        self.clear()
+        self._told_at = now
 
     def trouble(self, problem: str, now: float) -> None:
-        """Print that the mesh does not answer, and the reason; with an empty text, that it answers again."""
+        """Print that the mesh or its store does not answer, and the reason; with an empty text, that it answers
+        again."""
+        self._trouble = str(self._why(problem) or f"waiting for the mesh: {problem}") if problem else ""
         self.clear()
-        self._say(f"waiting for the mesh: {problem}" if problem else "the mesh answers again", now)
+        self._say(self._trouble or "the mesh answers again", now)
 
     def finish(self, now: float) -> None:
         """Print how the run ended."""
@@ -116,15 +144,18 @@ class Progress:
         )
 
     def summary(self, now: float) -> str:
-        """The state of the run in one line: the number of ended tasks, the running tasks with their nodes, and the
-        waiting ones with the reasons."""
-        tasks = self._view.tasks
-        parts = [f"{self._view.name or 'run'} {self._done()}/{len(tasks)} done", seconds(now - self._started_at)]
-        running = [f"{task.name} on {task.node}" for task in tasks if task.state is State.RUNNING]
-        if running:
-            parts.append("running: " + some(running))
-        parts += what_waits(self._view, self._view.served_queues())
-        return "  ".join(parts)
+        """The state of the run in one line: the number of ended tasks, and why the others run or wait."""
+        return f"{self._head(now)}  {'; '.join(self._reasons())}".rstrip()
+
+    def _head(self, now: float) -> str:
+        view = self._view
+        return f"{view.name or 'run'} {self._done()}/{view.task_count} done  {seconds(now - self._started_at)}"
+
+    def _reasons(self) -> list[str]:
+        if self._trouble:
+            return [self._trouble]
+        reason = self._why("")
+        return [] if reason is None or reason.is_over else sentences(reason)  # `finish` tells the end.
 
     def _done(self) -> int:
         return sum(1 for task in self._view.tasks if task.state.is_final)
@@ -171,6 +202,9 @@ class JsonLines:
 
     def trouble(self, problem: str, now: float) -> None:
         """Print nothing, because the command waits for the mesh."""
+
+    def clear(self) -> None:
+        """Do nothing, because nothing is redrawn."""
 
     def tick(self, now: float, bars: Sequence[Line] = ()) -> None:
         """Print nothing, because readers of JSON wait for the next line."""

@@ -3,11 +3,12 @@
 import click
 
 from .base import command, hint, load_config, mesh_options, open_client, output_option
+from .completion import workflows
 from .output import print_json, registration_document
 
 
 @command("register")
-@click.argument("workflow")
+@click.argument("workflow", shell_complete=workflows)
 @output_option
 @mesh_options
 def register(workflow: str, output: str) -> None:

@@ -11,21 +11,22 @@ from meshflow.client.references import LAST
 
 from .base import command, hint, mesh_options, open_client, output_option
 from .completion import runs
-from .output import document, print_json, table
+from .output import cells, document, padded, print_json, table
 
 
 @command("result")
 @click.argument("reference", metavar="RUN[/TASK]", default=LAST, shell_complete=runs)
+@click.argument("named", metavar="[TASK]", required=False)
 @output_option
 @mesh_options
-def result(reference: str, output: str) -> None:
+def result(reference: str, named: str | None, output: str) -> None:
     """Print the result of a run, or of one of its tasks. Tables are printed as tables.
 
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). Without TASK, the command waits for
     the end of the run, and prints what its last task returned.
     """
     name, _, task = reference.partition("/")
-    dag, _, task = task.rpartition("/")
+    dag, _, task = "/".join(filter(None, (task, named))).rpartition("/")
     with open_client() as client:
         run = client.run(name)
         if not task and not run.state.is_final:
@@ -48,9 +49,9 @@ def show(value: Any) -> None:
             rows = [{str(key): str(cell) for key, cell in row.items()} for row in value]
             table(columns, [[row.get(column, "") for column in columns] for row in rows])
         case Mapping():
-            width = max((len(str(key)) for key in value), default=0)
+            width = max((cells(str(key)) for key in value), default=0)
             for key, each in value.items():
-                click.echo(f"{key!s:{width}}  {each}")
+                click.echo(f"{padded(str(key), width)}  {each}")
         case _:
             to_string = getattr(value, "to_string", None)  # Tables of pandas leave out rows and columns without it.
             click.echo(to_string() if callable(to_string) else str(value))

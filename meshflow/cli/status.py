@@ -1,23 +1,28 @@
 """`meshflow status`: shows the mesh, or one run in detail."""
 
+import heapq
+import math
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.client.explanation import what_tasks_wait_for
+from meshflow.client.explanation import explained, store_error_of, what_tasks_wait_for
+from meshflow.client.mesh import NoMesh
+from meshflow.client.run_view import DagView, RunView, TaskView
+from meshflow.core.reasons import of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
 
 from .base import command, load_config, mesh_options, open_client, output_option
 from .completion import runs
+from .explain import show_reason
 from .nodes import node_table
 from .output import (
     colored,
     document,
-    elapsed,
     listing,
     local_time,
     node_document,
@@ -26,50 +31,58 @@ from .output import (
     run_document,
     seconds,
     table,
+    terminal_width,
     view_document,
+    wrapped,
 )
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.node_report import NodeReport
-from meshflow.client.run_handle import RunHandle
+    from meshflow.client.run_handle import RunHandle
+
+_MOST_SHOWN = 50
+"""The number of tasks that a terminal shows without `--all`."""
+
+_FIRST_SHOWN = (State.FAILED, State.ABORTED, State.LOST, State.RUNNING, State.QUEUED, State.WAITING)
 
 
 @command("status")
 @click.argument("run", required=False, shell_complete=runs)
 @click.option("-l", "--limit", type=click.IntRange(min=1), default=10, show_default=True, help="Ended runs to show.")
+@click.option("-a", "--all", "shows_all", is_flag=True, help="Show every task of a large RUN, as pipes get them.")
 @output_option
 @mesh_options
-def status(run: str | None, limit: int, output: str) -> None:
+def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
     """Show the mesh: its nodes, its runs, and problems that a person must solve.
 
     With RUN (an id, the beginning of one, the name of a workflow, or @last), show its dags and tasks.
     """
     config = load_config()
     with open_client(config) as client:
-        if run is not None:
-            show_run(client.run(run), output, config.settings.cli.time_format, client.nodes)
-        else:
+        if run is None:
             _show_mesh(client, limit, output, config.settings.cli.time_format)
+            return
+        try:
+            show_run(client.run(run), output, config.settings.cli.time_format, client.nodes, shows_all=shows_all)
+        except (StoreUnavailable, NoMesh) as problem:
+            raise StoreUnavailable(str(of_store(f"run {run!r}", store_error_of(client.nodes(), problem)))) from problem
 
 
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:
-    from meshflow.client.mesh import NoMesh
     from meshflow.client.troubles import find_troubles, waiting_by_queue
 
     reports = client.nodes()
     open_jobs, open_runs, ended = [], [], []
-    store_error = _store_error(reports)
+    store_error = store_error_of(reports)  # If there is one, a request to the store would take long.
     try:
         if not store_error:
             now = time.time()
             open_jobs = [record for record in client.open_jobs() if record.start_at is None or record.start_at <= now]
             open_runs = client.runs(is_open=True)
             ended = client.runs(is_open=False, limit=limit)
-    except StoreUnavailable as problem:
-        store_error = str(problem)
-    except NoMesh as problem:  # The nodes have just answered, so they wait for the store.
-        store_error = str(problem.__cause__ or problem)
+    except (StoreUnavailable, NoMesh) as problem:
+        store_error = store_error_of(reports, problem)
     troubles = find_troubles(reports, open_jobs, store_error)
     if output == "json":
         print_json(
@@ -99,18 +112,6 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         click.echo(click.style("! ", fg="yellow") + each.text + (f"      {each.fix}" if each.fix else ""))
 
 
-def _store_error(reports: "Sequence[NodeReport]") -> str:
-    """The reason why the store answers none of the nodes; empty if it answers one. Another request to the store would
-    take long."""
-    errors = [report.status.store_error for report in reports if report.status is not None]
-    if errors and all(errors):
-        return errors[0]
-    holders = [report for report in reports if report.member.has_store]
-    if holders and all(report.status is None for report in holders):
-        return f"no answer from where it is kept: {', '.join(report.member.name for report in holders)}"
-    return ""
-
-
 def run_table(records: Sequence[RunRecord], node_name: Callable[[NodeId], str], time_format: str) -> None:
     """Print workflow runs."""
     rows = [
@@ -126,7 +127,7 @@ def run_table(records: Sequence[RunRecord], node_name: Callable[[NodeId], str], 
         ]
         for record in records
     ]
-    table(["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "REASON"], rows)
+    table(["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "REASON"], rows, has_notes=True)
 
 
 def _origin(record: RunRecord, time_format: str) -> str:
@@ -143,33 +144,73 @@ def _origin(record: RunRecord, time_format: str) -> str:
 
 
 def show_run(
-    run: "RunHandle", output: str, time_format: str, nodes: "Callable[[], Sequence[NodeReport]]" = tuple
+    run: "RunHandle",
+    output: str,
+    time_format: str,
+    nodes: "Callable[[], Sequence[NodeReport]]" = tuple,
+    *,
+    shows_all: bool = False,
 ) -> None:
-    """Print one run with its dags and tasks; for a running one, also the reasons why tasks wait. `nodes` asks the
-    nodes."""
-    view = run.view()
+    """Print one run with its dags and tasks; for an open one, also the reasons why it and its tasks wait. `nodes` asks
+    the nodes. Of a large run, a terminal gets only the tasks that matter most, unless `shows_all` is set."""
+    view, now = run.view(), time.time()
     if output == "json":
         print_json(view_document(view))
         return
-    reason = f": {view.reason}" if view.reason else ""
-    click.echo(f"{view.run}  {view.name}  {colored(view.state.value)}{reason}")
-    if view.start_at is not None and view.state is State.QUEUED:
+    _show_head(view, now, time_format)
+    waits = {}
+    if not view.state.is_final:
+        reports = nodes()
+        show_reason(explained(run, reports, view=view), now, with_details=False)
+        waits = what_tasks_wait_for(view, reports)
+    is_cut = not shows_all and terminal_width() < math.inf and view.task_count > _MOST_SHOWN
+    chosen = _most_urgent(view.tasks) if is_cut else None
+    rows = []
+    for dag in view.dags.values():
+        tasks = dag.tasks if chosen is None else [task for task in dag.tasks if id(task) in chosen]
+        if tasks or chosen is None or not dag.tasks:
+            rows += _rows(dag, tasks, waits, now)
+    if rows:
+        click.echo()
+        table(["DAG / TASK", "STATE", "NODE", "ATTEMPT", "QUEUE", "TOOK", "REASON"], rows, has_notes=True)
+    if is_cut:
+        click.echo(f"and {view.task_count - _MOST_SHOWN} more tasks: meshflow status --all {view.run}")
+
+
+def _show_head(view: RunView, now: float, time_format: str) -> None:
+    summary, _, traceback = view.reason.partition("\n")
+    click.echo(wrapped(f"{view.run}  {view.name}  {colored(view.state.value)}" + (f": {summary}" if summary else "")))
+    if traceback:
+        click.echo(traceback)
+    if view.started_at is not None:
+        took = seconds(max(0.0, (view.ended_at or now) - view.started_at))
+        done = sum(task.state.is_final for task in view.tasks)
+        lasted = f"took {took}" if view.state.is_final else f"{took} so far"
+        click.echo(f"started {local_time(view.started_at, time_format)}, {lasted}, {done}/{view.task_count} tasks done")
+    elif view.start_at is not None and view.state is State.QUEUED:
         click.echo(f"starts {local_time(view.start_at, time_format)}")
     if view.retry_of is not None:
         click.echo(f"a retry of {view.retry_of}; tasks reused: {view.reused} of {view.task_count}")
     if view.arguments:
-        click.echo("arguments: " + " ".join(f"{name}={plain(value)}" for name, value in view.arguments.items()))
-    waits = {} if view.state.is_final else what_tasks_wait_for(view, nodes())
-    now = time.time()
-    rows = []
-    for dag in view.dags.values():
-        took = None if dag.started_at is None or dag.ended_at is None else dag.ended_at - dag.started_at
-        rows.append([dag.name, dag.state.value, dag.owner, "", dag.queue, seconds(took), dag.reason])
-        for task in dag.tasks:
-            attempt = str(task.attempt or "")
-            took = now - (task.started_at or now) if task.state is State.RUNNING else elapsed(task)
-            reason = waits.get((dag.name, task.name)) or task.reason or ("reused" if task.is_reused else "")
-            rows.append([f"  {task.name}", task.state.value, task.node, attempt, task.queue, seconds(took), reason])
-    if rows:
-        click.echo()
-        table(["DAG / TASK", "STATE", "NODE", "ATTEMPT", "QUEUE", "TOOK", "REASON"], rows)
+        given = " ".join(f"{name}={plain(value)}" for name, value in view.arguments.items())
+        click.echo(wrapped(f"arguments: {given}"))
+
+
+def _most_urgent(tasks: Sequence[TaskView]) -> set[int]:
+    """The identities of the tasks that a user looks for first."""
+    ranks = {state.value: rank for rank, state in enumerate(_FIRST_SHOWN)}
+    first = heapq.nsmallest(_MOST_SHOWN, tasks, key=lambda task: ranks.get(task.state._value_, len(ranks)))
+    return set(map(id, first))
+
+
+def _rows(
+    dag: DagView, tasks: Sequence[TaskView], waits: Mapping[tuple[str, str], str], now: float
+) -> list[tuple[str, ...]]:
+    took = None if dag.started_at is None else max(0.0, (dag.ended_at or now) - dag.started_at)
+    rows: list[tuple[str, ...]] = [(dag.name, dag.state.value, dag.owner, "", dag.queue, seconds(took), dag.reason)]
+    for task in tasks:
+        took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
+        reason = (waits and waits.get((dag.name, task.name))) or task.reason or ("reused" if task.is_reused else "")
+        state = task.state._value_  # `value` is a property, which large runs would feel.
+        rows.append((f"  {task.name}", state, task.node, str(task.attempt or ""), task.queue, seconds(took), reason))
+    return rows

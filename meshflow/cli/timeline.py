@@ -13,7 +13,7 @@ from meshflow.client.timeline import Span, lanes, spans_of
 
 from .base import command, hint, mesh_options, open_client
 from .completion import runs
-from .output import seconds, terminal_width
+from .output import cells, padded, seconds, terminal_width
 
 _WIDTH = 100
 _MIN_BAR = 20
@@ -59,7 +59,7 @@ def bars(spans: Sequence[Span], start: float, columns: int) -> list[str]:
     """A line for each attempt, with a bar from its start to its end."""
     names = [_name(span) for span in spans]
     took = [seconds(span.end - span.start) for span in spans]
-    widths = [max(map(len, column)) for column in (names, [span.node for span in spans], took)]
+    widths = [max(map(cells, column)) for column in (names, [span.node for span in spans], took)]
     room = max(_MIN_BAR, columns - sum(widths) - len("  ") * 3 - 1)
     whole_s = max(max(span.end for span in spans) - start, 1e-9)
     lines = []
@@ -68,7 +68,7 @@ def bars(spans: Sequence[Span], start: float, columns: int) -> list[str]:
         last = max(first + 1, math.ceil(room * (span.end - start) / whole_s))
         sign = _RUNNING if span.state == "running" else _BAR
         bar = " " * first + click.style(sign * (last - first), fg=_color(span)) + " " * (room - last)
-        lines.append(f"{name:{widths[0]}}  {span.node:{widths[1]}}  {bar}  {duration:>{widths[2]}}")
+        lines.append(f"{padded(name, widths[0])}  {padded(span.node, widths[1])}  {bar}  {duration:>{widths[2]}}")
     return lines
 
 

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from .base import command, hint, load_config, mesh_options, open_client, output_option
-from .output import Document, document, listing, local_time, print_json, registration_document, table
+from .completion import workflows as workflow_names
+from .output import Document, cells, document, listing, local_time, padded, print_json, registration_document, table
 
 if TYPE_CHECKING:
     from meshflow.models.parameters import Parameters
@@ -15,7 +16,7 @@ if TYPE_CHECKING:
 
 
 @command("workflows")
-@click.argument("name", required=False)
+@click.argument("name", required=False, shell_complete=workflow_names)
 @click.option("--registered", is_flag=True, help="List the workflows that are registered in the mesh.")
 @output_option
 @mesh_options
@@ -46,10 +47,10 @@ def workflows(name: str | None, registered: bool, output: str) -> None:
         items = [_document(workflow, path) for workflow, path in found]
         print_json(listing("workflows", items, warnings=[str(problem) for problem in problems]))
         return
-    width = max((len(workflow.name) for workflow, _ in found), default=0)
+    width = max((cells(workflow.name) for workflow, _ in found), default=0)
     for workflow, _ in found:
         first_line = (workflow.docstring or "").partition("\n")[0]
-        click.echo(f"{workflow.name:{width}}  {first_line}".rstrip())
+        click.echo(f"{padded(workflow.name, width)}  {first_line}".rstrip())
     for problem in problems:
         hint(f"note: {problem}")
 

@@ -30,6 +30,9 @@ class AsyncRunHandle:
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self.name!r}>"
 
+    def _ipython_display_(self) -> None:
+        self._handle._ipython_display_()
+
     @property
     def id(self) -> RunId:
         """The run id: 24 hex digits."""

@@ -58,9 +58,15 @@ class CallFuture(Future[T], Generic[T]):
         raise TypeError("the future of a call cannot be sent to another process; send its result()")
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self.call.function.name!r}: {self._told()}>"
+        return f"<{type(self).__name__} of {self.call.function.name!r}: {self.told()}>"
 
-    def _told(self) -> str:
+    def _ipython_display_(self) -> None:
+        """In a notebook: the state of the call, which is updated in place until its end."""
+        from meshflow.client.notebook_view import show_call
+
+        show_call(self)
+
+    def told(self) -> str:
         """The state of the call, in a word or two."""
         if not self.done():
             return "runs, or is about to" if self.running() else "waits"

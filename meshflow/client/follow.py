@@ -78,7 +78,8 @@ class Follower:
 
     `definitions`, `{dag: definition}`, are known definitions, which need not be fetched. With `from_now`, the follower
     reports no output, and no events that were logged before its first look. With `flow`, it follows the run of this
-    flow as part of a run of flows. Then it reports only output, with the name of the flow.
+    flow as part of a run of flows. Then it reports only output, with the name of the flow. Without
+    `with_events`, it only keeps its view up to date, which is several times as fast.
     """
 
     def __init__(
@@ -88,6 +89,7 @@ class Follower:
         node_name: Callable[[NodeId], str] = str,
         definitions: Mapping[str, DagDefinition] | None = None,
         with_output: bool = True,
+        with_events: bool = True,
         from_now: bool = False,
         flow: str = "",
     ) -> None:
@@ -97,6 +99,7 @@ class Follower:
         """Whether the run does not exist, or no longer exists."""
         self._definitions = dict(definitions or {})
         self._with_output = with_output and not from_now
+        self._with_events = with_events and not flow
         self._flow = flow
         self._news: list[tuple[float, News]] = []
         """The news, with the wall clock times that determine the order of news from different logs."""
@@ -253,7 +256,11 @@ class Follower:
         """Apply all available batches of all logs. The log of the workflow run may name new logs."""
         for log in self._readable_logs():
             while not log.is_ended and (batch := log.pop()) is not None:
-                events = self.view.apply(batch)
+                events: list[JobEvent] = []
+                if self._with_events or log.run == self.run:
+                    events = self.view.apply(batch)
+                else:
+                    self.view.skim(batch)
                 log.is_ended = any(isinstance(entry, RunEnded) for entry in batch.entries)
                 if log.is_ended and log.run == self.run:
                     self._end = events.pop()
@@ -302,7 +309,7 @@ class Follower:
 
     def _tell(self, log: _Log, events: list[JobEvent], at: float) -> None:
         log.at = max(log.at, at)
-        if not log.is_silent and not self._flow:
+        if not log.is_silent and self._with_events:
             self._news += [(log.at, event) for event in events]
 
     def _tell_lines(self, lines: list[Line]) -> None:

@@ -23,6 +23,7 @@ from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadOutput
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
+from meshflow.rare_collection import rarely_collected
 from meshflow.store.remote import TooLargeForMesh
 
 if TYPE_CHECKING:
@@ -52,6 +53,17 @@ class RunHandle:
         with suppress(MeshflowError):  # The mesh may be gone, and the last known state is better than an error.
             self._record = self.record
         printer.text(repr(self))
+
+    def _ipython_display_(self) -> None:
+        """In a notebook: the progress of the run, which is updated in place until its end."""
+        from meshflow.client.notebook_view import show_run
+
+        show_run(self)
+
+    @property
+    def session(self) -> "Session":
+        """The client that the run was found or submitted with."""
+        return self._client
 
     @property
     def id(self) -> RunId:
@@ -88,29 +100,37 @@ class RunHandle:
 
         return DataStoreDocument(self._client.ask, self.id)
 
-    def follow(self, *, with_output: bool = True, mesh: Mesh | None = None) -> Following:
+    def follow(self, *, with_output: bool = True, with_events: bool = True, mesh: Mesh | None = None) -> Following:
         """Follow the run from its beginning, for programs that do something else in the meantime. `mesh` is the
-        connection to use; None: that of the client."""
+        connection to use; None: that of the client. Without events, the view of a large run is ready much sooner."""
         mesh = mesh or self._client.listen()
-        follower = Follower(self.id, node_name=mesh.node_name, definitions=self._definitions, with_output=with_output)
+        follower = Follower(
+            self.id,
+            node_name=mesh.node_name,
+            definitions=self._definitions,
+            with_output=with_output,
+            with_events=with_events,
+        )
         return Following(mesh, follower, has_flows=self._record.has_parts)
 
+    @rarely_collected
     def view(self) -> RunView:
         """The current state of the run from its logs, with its dag runs and tasks."""
-        following = self.follow(with_output=False, mesh=self._client.mesh)
+        following = self.follow(with_output=False, with_events=False, mesh=self._client.mesh)
         following.catch_up()
         return following.view
 
     def explain(self, task: str | None = None) -> "Reason":
         """Explain the state of the run, or of one of its tasks, with the same names as in `logs`. `str()` of the result
-        is a sentence, `fix` a command that helps, and `because` contains the reasons behind it.
+        is a sentence, `fix` a command that helps, and `because` contains the reasons behind it. For a failed task,
+        there are also `traceback` and `last_output`.
 
         Raises:
             NotFound: it has no such task.
         """
         from meshflow.client.explanation import explained
 
-        return explained(self, self._client.nodes(), task)
+        return explained(self, self._client.nodes(), task, with_output=True)
 
     def wait(self, timeout_s: float | None = None) -> State:
         """Wait for the end of the run, and return its final state. With None there is no time limit. If the run waits

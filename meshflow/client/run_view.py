@@ -16,10 +16,11 @@ from collections.abc import Callable, Collection
 from datetime import UTC, datetime
 from typing import assert_never
 
+from meshflow.core.reasons import Stopping
 from meshflow.core.run.packs import singly
 from meshflow.core.run.retries import retry_wait_s
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
-from meshflow.protocol.graph import DagSpec, TaskSpec, WorkflowSpec, instance_name
+from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
     Batch,
     Claimed,
@@ -27,10 +28,13 @@ from meshflow.protocol.records import (
     DagRefused,
     DagStarted,
     Noted,
+    PackEnded,
+    PackStarted,
     RunEnded,
     RunRecord,
     SingleEntry,
     State,
+    Stop,
     StopAsked,
     TaskEnded,
     TasksQueued,
@@ -110,11 +114,14 @@ class DagView(Struct, frozen=False):
     """The task whose result is the result of the dag run; empty: there is none, or `define` was not called."""
     spec: DagSpec | None = None
     """None: `define` was not called."""
+    stopping: Stopping | None = None
+    """Set when one of its tasks has failed, after which it starts no other."""
 
     def define(self, spec: DagSpec) -> None:
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
         self.queue, self.result, self.spec = spec.queue, spec.result, spec
-        self.tasks = [TaskView(task.name, task.queue) for task in spec.tasks]
+        tasks = Tasks.of(spec.tasks)
+        self.tasks = [TaskView(name, shape.queue) for name, shape in zip(tasks.names, tasks.shapes, strict=True)]
 
     def spec_of(self, task: int) -> TaskSpec:
         """The definition of a task. For an instance, this is the definition of its mapped task."""
@@ -143,6 +150,8 @@ class RunView:
         """The wall clock time before which the run does not start; None: it starts at once."""
         self.paused_at: float | None = None
         """Since when the run is paused; None: it is not."""
+        self.stopping: Stopping | None = None
+        """Set when the run was asked to end early."""
         self.retry_of: RunId | None = None
         """The run that this one retries; None: it is not a retry."""
         self.reused = 0
@@ -162,6 +171,8 @@ class RunView:
         self.name, self.queue, self.arguments = record.name, record.queue, record.arguments
         self.created_at, self.start_at, self.paused_at = record.created_at, record.start_at, record.paused_at
         self.retry_of, self.reused = record.retry_of, record.reused
+        if record.stop is not Stop.NONE and self.stopping is None:
+            self.stopping = Stopping(record.stop_reason, None)
         if not is_new:
             return []
         reason = "" if self.retry_of is None else f"a retry of {self.retry_of}; tasks reused: {self.reused}"
@@ -212,6 +223,27 @@ class RunView:
             events += told if dag.started_at is not None else []
         return events
 
+    def skim(self, batch: Batch) -> None:
+        """The same without the events, which take most of the time."""
+        if batch.run == self.run:
+            self.apply(batch)
+            return
+        dag, at = self.dags[dag_run_name(batch.run)], batch.at
+        for entry in batch.entries:
+            match entry:
+                case TasksQueued(tasks=tasks):
+                    _queue([dag.tasks[index] for index in tasks], at)
+                case TaskStarted():
+                    _start([dag.tasks[entry.task]], entry.attempt, self._node_name(entry.node), at)
+                case PackStarted(tasks=tasks):
+                    _start([dag.tasks[index] for index in tasks], entry.attempt, self._node_name(entry.node), at)
+                case TaskEnded() if entry.state is not State.QUEUED:
+                    _end(dag, entry, at)
+                case PackEnded():
+                    _end_pack(dag, entry, at)
+                case _:
+                    self._apply_to_dag(dag, entry, at)
+
     def _apply_to_run(self, entry: SingleEntry, at: float) -> list[JobEvent]:
         match entry:
             case Claimed(node=node):
@@ -229,7 +261,10 @@ class RunView:
                 return [replace(event, reason=reason, duration=_elapsed(self.started_at, at))]
             case Noted(text=text):
                 return [replace(self._of_run(JobNotedEvent, at), reason=text)]
-            case DagRefused() | StopAsked() | TasksQueued() | TaskStarted() | TaskEnded() | ValuesLost():
+            case StopAsked(reason=reason):
+                self.stopping = Stopping(reason, at)
+                return []
+            case DagRefused() | TasksQueued() | TaskStarted() | TaskEnded() | ValuesLost():
                 return []
             case _:
                 assert_never(entry)
@@ -277,14 +312,13 @@ class RunView:
         return [_of_dag(JobStartedEvent, dag, at, self.run)]
 
     def _queue_task(self, dag: DagView, task: TaskView, at: float) -> JobEvent:
-        task.state, task.queued_at, task.next_at = State.QUEUED, at, None
+        _queue([task], at)
         event = self._of_task(JobQueuedEvent, dag, task, at)
         return replace(event, hostname="") if task.node else event
 
     def _start_task(self, dag: DagView, entry: TaskStarted, at: float) -> JobEvent:
         task = dag.tasks[entry.task]
-        task.state, task.attempt, task.node = State.RUNNING, entry.attempt, self._node_name(entry.node)
-        task.started_at, task.ended_at, task.reason = at, None, ""
+        _start([task], entry.attempt, self._node_name(entry.node), at)
         return self._of_task(JobStartedEvent, dag, task, at)
 
     def _give_back(self, task: TaskView) -> None:
@@ -297,26 +331,14 @@ class RunView:
         return self._of_task(JobNotedEvent, dag, task, at, reason=reason)
 
     def _end_task(self, dag: DagView, entry: TaskEnded, at: float) -> JobEvent:
-        task = dag.tasks[entry.task]
-        task.attempt, task.node = entry.attempt or task.attempt, entry.node or task.node
-        task.started_at = entry.started_at or task.started_at
-        task.ended_at = entry.ended_at or at
-        task.reason = entry.reason
-        task.state = State.QUEUED if entry.retry else entry.state
-        if entry.retry and entry.state is State.FAILED:
-            task.failures += 1
-            task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
-        if entry.rows is not None:
-            first, count = len(dag.tasks), len(entry.rows)
-            task.instances = range(first, first + count)
-            dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]
-        task.is_reused = dag.started_at is None
+        task, ended_at = dag.tasks[entry.task], entry.ended_at or at
+        _end(dag, entry, at)
         return self._of_task(
             _END_EVENTS[entry.state],
             dag,
             task,
-            task.ended_at,
-            duration=_elapsed(task.started_at, task.ended_at) if entry.attempt else None,
+            ended_at,
+            duration=_elapsed(task.started_at, ended_at) if entry.attempt else None,
             reason=entry.reason,
             retry=entry.retry,
         )
@@ -365,6 +387,48 @@ class RunView:
             reason=reason,
             retry=retry,
         )
+
+
+def _queue(tasks: list[TaskView], at: float) -> None:
+    state = State.QUEUED
+    for task in tasks:
+        task.state, task.queued_at, task.next_at = state, at, None
+
+
+def _start(tasks: list[TaskView], attempt: int, node: str, at: float) -> None:
+    state = State.RUNNING
+    for task in tasks:
+        task.state, task.attempt, task.node = state, attempt, node
+        task.started_at, task.ended_at, task.reason = at, None, ""
+
+
+def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
+    task = dag.tasks[entry.task]
+    task.attempt, task.node = entry.attempt or task.attempt, entry.node or task.node
+    task.started_at = entry.started_at or task.started_at
+    task.ended_at = entry.ended_at or at
+    task.reason = entry.reason
+    task.state = State.QUEUED if entry.retry else entry.state
+    if entry.retry and entry.state is State.FAILED:
+        task.failures += 1
+        task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
+    if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None:
+        dag.stopping = Stopping(f"task {task.name!r} {task.state.value}: {task.reason}", task.ended_at)
+    if entry.rows is not None:
+        first, count = len(dag.tasks), len(entry.rows)
+        task.instances = range(first, first + count)
+        dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]
+    task.is_reused = dag.started_at is None
+
+
+def _end_pack(dag: DagView, entry: PackEnded, at: float) -> None:
+    """The same as `_end` for each of its tasks."""
+    state, is_reused = State.COMPLETED, dag.started_at is None
+    for index, started_at, ended_at in zip(entry.tasks, entry.started_at, entry.ended_at, strict=False):
+        task = dag.tasks[index]
+        task.attempt, task.node = entry.attempt or task.attempt, entry.node or task.node
+        task.started_at, task.ended_at = started_at or task.started_at, ended_at or at
+        task.state, task.reason, task.is_reused = state, "", is_reused
 
 
 def _of_dag(event: type[JobEvent], dag: DagView, at: float, workflow_run: RunId) -> JobEvent:

@@ -86,6 +86,17 @@ class Session:
             raise UsageError("this client was closed; make a new one, and use it within its `with` block")
         return self._own.get(threading.get_ident(), self._shared)
 
+    @property
+    def shared_mesh(self) -> Mesh:
+        """A connection for requests that any thread may use. It receives no events."""
+        return self._shared
+
+    def _ipython_display_(self) -> None:
+        """In a notebook: the nodes and the open runs, which are updated in place."""
+        from meshflow.client.notebook_view import show_client
+
+        show_client(self)
+
     def listen(self) -> Mesh:
         """The connection on which this thread can receive events. Raises as `mesh`."""
         if self.mesh is self._shared:

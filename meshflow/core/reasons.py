@@ -7,7 +7,8 @@ Invariant: a run with many tasks has few reasons. Tasks that wait for the same t
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol
+from datetime import datetime
+from typing import NamedTuple, Protocol, TypeVar
 
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagSpec
@@ -26,7 +27,7 @@ CODES = {
     "upstream_failed": "A task before it has failed, so it did not start.",
     "skipped_by_branch": "The tasks before it chose other successors.",
     "retry_backoff": "An attempt has failed, and the next one starts after a pause.",
-    "stopping": "The run was asked to end, and waits for tasks that still run.",
+    "stopping": "The run was asked to end, or a task has failed. It waits for tasks that still run.",
     "running": "It runs.",
     "completed": "It has completed.",
     "reused": "It completed in the run that this one retries, and its result still holds.",
@@ -59,6 +60,10 @@ class Reason(Struct):
     """A command that helps; empty: there is none, or it depends on other things."""
     because: tuple["Reason", ...] = ()
     """The causes of this reason."""
+    traceback: str = ""
+    """For a task whose last attempt has failed: the lines of the user's code that led to the error."""
+    last_output: tuple[str, ...] = ()
+    """The last lines that this attempt has printed, if the view has read them."""
 
     def __str__(self) -> str:
         return f"{self.subject} {self.text}"
@@ -67,6 +72,13 @@ class Reason(Struct):
     def is_over(self) -> bool:
         """Whether nothing more will happen without a user. Then `since` is the time of the end."""
         return self.code in _ENDS
+
+
+class Stopping(NamedTuple):
+    """Why a run starts no more tasks, and since when; None: its owner does not know it yet."""
+
+    reason: str
+    since: float | None
 
 
 class Task(Protocol):
@@ -82,6 +94,10 @@ class Task(Protocol):
     ended_at: float | None
     next_at: float | None
     is_reused: bool
+    instances: range | None
+
+
+T = TypeVar("T", bound=Task)
 
 
 class Node(NamedTuple):
@@ -93,6 +109,11 @@ class Node(NamedTuple):
     running: tuple[str, ...]
     """The names of the tasks that it runs."""
     is_draining: bool = False
+
+
+def of_store(subject: str, error: str) -> Reason:
+    """The store does not answer, with this error."""
+    return Reason("store_unreachable", subject, f"pauses: the store does not answer: {error}")
 
 
 def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | None = None) -> Reason:
@@ -117,11 +138,12 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
     """Why a task that does not wait for other tasks is in its state. `subject` is the name for the message, if the task
     represents several."""
     subject = subject or f"task {task.name!r}"
-    summary = task.reason.partition("\n")[0]
+    summary, _, traceback = task.reason.partition("\n")
     match task.state:
         case State.QUEUED if task.next_at is not None:
-            text = f"waits for its next attempt after: {summary}" if summary else "waits for its next attempt"
-            return Reason("retry_backoff", subject, text, task.ended_at, task.next_at)
+            after = f" after: {summary}" if summary else ""
+            text = f"waits for its next attempt at {_moment(task.next_at, task.ended_at)}{after}"
+            return Reason("retry_backoff", subject, text, task.ended_at, task.next_at, traceback=traceback)
         case State.QUEUED | State.WAITING:
             return of_queue(task.queue, subject, nodes, task.queued_at)
         case State.RUNNING:
@@ -134,43 +156,62 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
             return Reason("skipped_by_branch", subject, f"was skipped: {summary}", task.ended_at)
         case State.FAILED | State.LOST:
             on = f" on {task.node}" if task.node else ""
-            return Reason("failed", subject, f"failed{on}: {summary}", task.ended_at)
+            return Reason("failed", subject, f"failed{on}: {summary}", task.ended_at, traceback=traceback)
         case _:
             code = "upstream_failed" if task.started_at is None and "failed" in summary else "ended_early"
-            return Reason(code, subject, f"was {task.state.value}: {summary}", task.ended_at)
+            return Reason(code, subject, _ended(task.state, summary), task.ended_at)
+
+
+def _ended(state: State, summary: str) -> str:
+    return f"was {state.value}" + (f": {summary}" if summary else "")
+
+
+def _moment(at: float, seen_from: float | None) -> str:
+    """A wall clock time in the local time zone, with its date unless it is on the same day as `seen_from`."""
+    try:
+        moment = datetime.fromtimestamp(at)
+    except (OverflowError, ValueError, OSError):  # Delays that grow with each attempt have no upper limit.
+        return "a time after the year 9999"
+    is_same_day = seen_from is not None and datetime.fromtimestamp(seen_from).date() == moment.date()
+    return f"{moment:%H:%M:%S}" if is_same_day else f"{moment:%Y-%m-%d %H:%M:%S}"
 
 
 class Dag:
-    """The tasks of a dag run, with the tasks for which each one waits. Instances of a mapped task wait for the same
-    tasks as the mapped task."""
+    """The tasks of a dag run, with the tasks for which each one waits. A mapped task that was split waits for its
+    instances, and so do the tasks after it."""
 
     def __init__(self, spec: DagSpec, tasks: Sequence[Task]) -> None:
         self._tasks = tasks
         self._parents: dict[int, list[int]] = {}
         for edge in spec.edges:
-            self._parents.setdefault(edge.child, []).append(edge.parent)
+            self._parents.setdefault(edge.child, []).extend(tasks[edge.parent].instances or (edge.parent,))
 
     def why(self, index: int, nodes: Sequence[Node]) -> Reason:
         """Why a task is in its state. If it waits for other tasks, the reasons include those of the first tasks in the
         chain, which wait for something else."""
         task = self._tasks[index]
-        blockers = list(self._blockers(index)) if task.state is State.WAITING else []
+        parents = self._parents.get(index, []) if task.state is State.WAITING else []
+        blockers = sorted(self._blockers(task.instances or parents))
+        if not blockers and (failed := failed_tasks([self._tasks[each] for each in task.instances or ()])):
+            text, because = f"failed in its instance {failed[0].name!r}", tuple(of_task(each, nodes) for each in failed)
+            return Reason("failed", f"task {task.name!r}", text, failed[0].ended_at, because=because)
         if not blockers:
             return of_task(task, nodes)
         names = named([repr(self._tasks[each].name) for each in blockers])
         because = tuple(of_task(self._tasks[each], nodes) for each in blockers[:_MOST_NAMED])
+        since = min((each.since for each in because if each.since is not None), default=None)
         text = f"waits for {'task' if len(blockers) == 1 else 'tasks'} {names}"
-        return Reason("upstream_pending", f"task {task.name!r}", text, because=because)
+        return Reason("upstream_pending", f"task {task.name!r}", text, since, because=because)
 
     def waits_for(self, index: int) -> str:
         """The tasks whose results it needs, and that have not ended; empty: there are none."""
         parents = [self._tasks[each] for each in self._parents.get(index, ())]
         return named([repr(parent.name) for parent in parents if not parent.state.is_final])
 
-    def _blockers(self, index: int) -> Iterator[int]:
-        """The tasks before it that have not ended, and do not wait for other tasks themselves."""
+    def _blockers(self, before: Sequence[int]) -> Iterator[int]:
+        """Those of these tasks and their ancestors that have not ended, and do not wait for other tasks themselves."""
         seen: dict[int, None] = {}
-        waiting = list(self._parents.get(index, ()))
+        waiting = list(before)
         while waiting:
             parent = waiting.pop()
             if parent in seen or self._tasks[parent].state.is_final:
@@ -191,12 +232,27 @@ class _Group(Struct, frozen=False):
 
 def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     """Why the tasks have not ended that do not wait for another task. Equal reasons appear only once."""
-    groups: dict[tuple[object, ...], _Group] = {}
+    groups: dict[tuple[bool, str], _Group] = {}
+    delayed = []
+    queued, running = State.QUEUED, State.RUNNING
     for task in tasks:
-        if task.state in (State.QUEUED, State.RUNNING):
-            key = task.state, task.queue, task.node if task.state is State.RUNNING else task.next_at is not None
-            groups.setdefault(key, _Group(task)).names.append(task.name)
-    return [of_task(group.first, nodes, _called(group.names)) for group in groups.values()]
+        if task.state is queued and task.next_at is not None:
+            delayed.append(task)
+        elif task.state is queued or task.state is running:
+            key = (True, task.node) if task.state is running else (False, task.queue)
+            (groups.get(key) or groups.setdefault(key, _Group(task))).names.append(task.name)
+    found = [of_task(group.first, nodes, _called(group.names)) for group in groups.values()]
+    return found + _of_delayed(delayed)
+
+
+def _of_delayed(tasks: Sequence[Task]) -> list[Reason]:
+    """Each task has its own error, and its own time for the next attempt. These are told for the earliest ones."""
+    ordered = sorted(tasks, key=lambda task: task.next_at or 0.0)
+    found = [of_task(task, ()) for task in ordered[:_MOST_NAMED]]
+    if later := [task.name for task in ordered[_MOST_NAMED:]]:
+        since = ordered[_MOST_NAMED].ended_at
+        found.append(Reason("retry_backoff", _called(later), "waits for its next attempt after these", since))
+    return found
 
 
 def _called(names: Sequence[str]) -> str:
@@ -217,6 +273,7 @@ class DagRun(Protocol):
     state: State
     reason: str
     created_at: float
+    stopping: Stopping | None
 
 
 class Run(Protocol):
@@ -229,6 +286,7 @@ class Run(Protocol):
     reason: str
     created_at: float | None
     paused_at: float | None
+    stopping: Stopping | None
     start_at: float | None
     started_at: float | None
     ended_at: float | None
@@ -255,6 +313,12 @@ def _paused(run: Run, subject: str, text: str, because: tuple[Reason, ...] = ())
     return Reason("paused_run", subject, text, run.paused_at, fix=f"meshflow resume {run.run}", because=because)
 
 
+def failed_tasks(tasks: Sequence[T]) -> list[T]:
+    """The tasks that the reason of an ended run names as its causes."""
+    states = (State.FAILED, State.LOST, State.ABORTED)
+    return [task for task in tasks if task.state in states][:_MOST_NAMED]
+
+
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:
     """The reason for the state of a workflow run; while it is running, also the reasons why its dag runs and tasks
     wait. `store_error` is the reason why the store does not answer."""
@@ -262,21 +326,26 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     if run.state is State.COMPLETED:
         return Reason("completed", subject, "has completed", run.ended_at)
     if run.state.is_final:
-        failed = [task for task in run.tasks if task.state in (State.FAILED, State.LOST, State.ABORTED)]
-        because = tuple(of_task(task, nodes) for task in failed[:_MOST_NAMED])
+        because = tuple(of_task(task, nodes) for task in failed_tasks(run.tasks))
         if run.state is State.FAILED:
-            return Reason("failed", subject, f"failed: {summary}", run.ended_at, because=because)
-        return Reason("ended_early", subject, f"was {run.state.value}: {summary}", run.ended_at, because=because)
+            fix = f"meshflow retry {run.run}"
+            return Reason("failed", subject, f"failed: {summary}", run.ended_at, fix=fix, because=because)
+        return Reason("ended_early", subject, _ended(run.state, summary), run.ended_at, because=because)
     if store_error:
-        return Reason("store_unreachable", subject, f"pauses: the store does not answer: {store_error}")
+        return of_store(subject, store_error)
+    if run.stopping is not None:
+        return replace(_stopping(run, subject, run.stopping), because=_of_running(run))
     if run.paused_at is not None:
-        running = [task for task in run.tasks if task.state is State.RUNNING]
-        return _paused(run, subject, "is paused", tuple(of_tasks(running, nodes)))
+        return _paused(run, subject, "is paused", _of_running(run))
     if run.state is State.QUEUED and run.start_at is not None and run.start_at > now:
-        return Reason("scheduled_later", subject, "starts later", run.created_at, run.start_at)
+        text = f"starts at {_moment(run.start_at, now)}"
+        return Reason("scheduled_later", subject, text, run.created_at, run.start_at)
     if run.state is State.QUEUED:
         return of_queue(run.queue, subject, [node._replace(running=()) for node in nodes], run.created_at)
     because = (*_of_dags(run, nodes), *of_tasks(run.tasks, nodes))
+    stops = [dag.stopping for dag in run.dags.values() if not dag.state.is_final]
+    if len(stops) == 1 and stops[0] is not None:
+        return replace(_stopping(run, subject, stops[0]), because=_of_running(run))
     if because and not any(each.code in ("running", "starting") for each in because):
         return Reason(because[0].code, subject, "waits", because[0].since, because=because)
     return Reason("running", subject, "is running", run.started_at, because=because)
@@ -287,3 +356,21 @@ def _of_dags(run: Run, nodes: Sequence[Node]) -> Iterator[Reason]:
     for dag in run.dags.values():
         if dag.state is State.QUEUED:
             yield of_queue(dag.queue, f"dag run {dag.name!r}", idle, dag.created_at)
+        elif dag.stopping is not None and not dag.state.is_final:
+            yield _stopping(run, f"dag run {dag.name!r}", dag.stopping)
+
+
+def _stopping(run: Run, subject: str, stopping: Stopping) -> Reason:
+    summary = stopping.reason.partition("\n")[0]
+    text = "is stopping, and ends when its running tasks have ended" + (f": {summary}" if summary else "")
+    return Reason("stopping", subject, text, stopping.since, fix=f"meshflow cancel {run.run}")
+
+
+def _of_running(run: Run) -> tuple[Reason, ...]:
+    return tuple(of_tasks([task for task in run.tasks if task.state is State.RUNNING], ()))
+
+
+def sentences(reason: Reason) -> list[str]:
+    """The reason of a run for views with little room: its causes, and itself unless it only sums them up."""
+    is_sum = reason.code == "running" or any(each.code == reason.code for each in reason.because)
+    return [str(each) for each in (reason.because if is_sum and reason.because else (reason, *reason.because))]

@@ -66,7 +66,7 @@ def test_ctrl_c_while_a_command_is_imported_ends_it_without_a_traceback(module: 
 
 def test_help_imports_nothing_but_click() -> None:
     """Start-up time is felt; measuring it here would be flaky, so what costs the time is looked for instead."""
-    heavy = ("zmq", "yaml", "msgpack", "cloudpickle", "pymongo", "networkx", "asyncio", "multiprocessing")
+    heavy = ("zmq", "yaml", "msgpack", "cloudpickle", "pymongo", "networkx", "asyncio", "multiprocessing", "rich")
     script = (
         "import sys\nfrom meshflow.cli import main\nsys.argv = ['meshflow', '--help']\n"
         "try:\n    main()\nexcept SystemExit:\n    pass\n"

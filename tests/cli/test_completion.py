@@ -1,5 +1,7 @@
 """What the shell offers."""
 
+from pathlib import Path
+
 import click
 import pytest
 
@@ -24,3 +26,15 @@ def test_runs_their_tasks_and_nodes_are_offered(mesh: FakeMesh) -> None:
 def test_a_shell_can_ask(run: Run) -> None:
     told = run("", env={"_MESHFLOW_COMPLETE": "bash_source"})
     assert "_MESHFLOW_COMPLETE=bash_complete" in told.stdout
+
+
+def test_workflows_are_offered_without_running_them_and_otherwise_files(run: Run) -> None:
+    Path("scan.py").write_text("raise SystemExit\nDag('d')")
+    Path("scratch.py").write_text("print(1)")
+
+    def offered(begun: str) -> str:
+        asked = {"_MESHFLOW_COMPLETE": "bash_complete", "COMP_WORDS": f"meshflow submit {begun}", "COMP_CWORD": "2"}
+        return run("", env=asked).stdout
+
+    assert offered("sc") == "plain,scan\n"
+    assert offered("./sc") == "file,./sc\n"

@@ -4,13 +4,14 @@ import io
 from collections.abc import Sequence
 from dataclasses import replace
 
+import click
 import pytest
 
 from meshflow.cli.progress import Progress
-from meshflow.cli.waits import what_waits
 from meshflow.client.follow import News
 from meshflow.client.printed_output import Line
 from meshflow.client.run_view import RunView
+from meshflow.core.reasons import Node, Reason, of_run
 from meshflow.protocol.records import Batch, Claimed, RunEnded, State, TaskEnded, TasksQueued, TaskStarted, ValuesLost
 from tests.client.run_stories import (
     DAG,
@@ -39,7 +40,8 @@ class Watching:
     def __init__(self, err: io.StringIO) -> None:
         self.out, self.err = io.StringIO(), err
         self.view = RunView(RUN, node_name)
-        self.progress = Progress(self.view, self.out, err, started_at=0.0)
+        self.nodes = [Node("bob", ("dag", "task"), 1, ("scan",))]
+        self.progress = Progress(self.view, self.out, err, started_at=0.0, why=self._why)
         self._tell(self.view.describe(RECORD), 0.0)
         self.view.define(WORKFLOW)
 
@@ -49,9 +51,17 @@ class Watching:
             if not dag.tasks:
                 dag.define(DEFINITION.spec)
 
+    def _why(self, problem: str) -> Reason | None:
+        return of_run(self.view, self.nodes, 100.0, problem) if self.nodes else None
+
     def _tell(self, news: Sequence[News], now: float) -> None:
         for each in news:
             self.progress.tell(each, now)
+
+
+@pytest.fixture(autouse=True)
+def _capable_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("TERM", "xterm")
 
 
 @pytest.fixture
@@ -62,6 +72,8 @@ def watching() -> Watching:
     shown.happen(batch(DAG, 0, Claimed(OWNER, 1), TasksQueued((0,))), 0.1)
     return shown
 
+
+FOR_A_SLOT = "waits for a slot: all 1 for queue 'task' are busy with scan on bob"
 
 END = TaskEnded(0, 1, State.COMPLETED, started_at=1.0, ended_at=1.25, node="bob")
 
@@ -110,16 +122,24 @@ def test_a_long_wait_is_explained_ever_less_often(watching: Watching) -> None:
     for second in range(30):
         watching.progress.tick(float(second))
     lines = watching.err.getvalue().splitlines()
-    assert lines[0] == "   2.000 s  simple 0/2 done  2.000 s  waiting for a slot: put (queue 'task')"
+    assert lines[0] == "   2.000 s  simple 0/2 done  2.000 s  task 'put' " + FOR_A_SLOT
     assert [line.split()[0] for line in lines] == ["2.000", "6.000", "14.000"]
 
 
 def test_what_a_task_waits_for_is_told_as_it_is(watching: Watching) -> None:
     (task, _) = watching.view.tasks
-    assert what_waits(watching.view, {"task"}) == ["waiting for a slot: put (queue 'task')"]
-    assert what_waits(watching.view, {"gpu"}) == ["waiting for a node: put (queue 'task')"]
-    task.ended_at = 5.0
-    assert what_waits(watching.view, {"task"}) == ["waiting for its next attempt: put"]
+    assert watching.progress.summary(1.0).endswith(f"  task 'put' {FOR_A_SLOT}")
+    watching.nodes = [Node("bob", ("gpu",), 1, ())]
+    assert watching.progress.summary(1.0).endswith("  task 'put' waits: no node serves queue 'task'")
+    task.next_at = 5.0
+    assert "  task 'put' waits for its next attempt at " in watching.progress.summary(1.0)
+    watching.view.paused_at = 6.0
+    assert watching.progress.summary(1.0).endswith("  run of 'simple' is paused")
+
+
+def test_a_store_that_does_not_answer_is_told_as_in_other_views(watching: Watching) -> None:
+    watching.progress.trouble("disk full", 1.0)
+    assert watching.err.getvalue() == "   1.000 s  run of 'simple' pauses: the store does not answer: disk full\n"
 
 
 def test_a_progress_bar_is_told_ever_less_often_too(watching: Watching) -> None:
@@ -136,7 +156,7 @@ def test_on_a_terminal_a_progress_bar_moves_in_the_line_at_the_bottom() -> None:
 
 
 def test_a_run_that_nobody_claims_says_on_which_queue_it_waits() -> None:
-    assert "waiting for a node: simple (queue 'workflow')" in Watching(io.StringIO()).progress.summary(1.0)
+    assert "run of 'simple' waits: no node serves queue 'workflow'" in Watching(io.StringIO()).progress.summary(1.0)
 
 
 def test_a_take_over_is_told(watching: Watching) -> None:
@@ -151,6 +171,7 @@ def test_the_end_is_told_with_its_reason(watching: Watching) -> None:
 
 
 def test_a_mesh_that_does_not_answer_is_told(watching: Watching) -> None:
+    watching.nodes = []
     watching.progress.trouble("no node answers", 1.0)
     watching.progress.trouble("", 2.0)
     assert watching.err.getvalue() == (
@@ -158,22 +179,33 @@ def test_a_mesh_that_does_not_answer_is_told(watching: Watching) -> None:
     )
 
 
-def test_on_a_terminal_one_line_is_redrawn_and_kept_within_its_width(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_on_a_terminal_the_last_lines_are_redrawn_and_kept_within_its_width(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COLUMNS", "40")
     shown = Watching(Terminal())
+    shown.view.name = "[red]:x:"
     shown.happen(workflow_log()[0], 0.1)
+    shown.happen(batch(DAG, 0, Claimed(OWNER, 1), TasksQueued((0,))), 0.1)
     shown.progress.tick(0.2)
+    assert shown.err.getvalue() == ""  # A short run draws nothing.
+    shown.progress.tick(0.6)
     drawn = shown.err.getvalue()
-    assert len(drawn) == 39
-    shown.progress.tick(0.4)
-    assert shown.err.getvalue().startswith(drawn + "\r\x1b[2K")
-    shown.happen(batch(DAG, 0, Claimed(OWNER, 1), TaskStarted(0, 1, 1, WORKER)), 0.5)
+    assert [line.rstrip() for line in click.unstyle(drawn).splitlines()] == [
+        "[red]:x: 0/2 done  0.600 s",
+        "  task 'put' waits for a slot: all 1",
+        "  for queue 'task' are busy with scan",
+        "  on bob",
+    ]
+    assert max(map(len, click.unstyle(drawn).splitlines())) < 40
+    shown.progress.tick(0.8)
+    erased = "\r\x1b[2K" + "\x1b[1A\x1b[2K" * 3
+    assert shown.err.getvalue().startswith(drawn + erased)
+    shown.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER)), 0.9)
     assert "started" not in shown.err.getvalue()
-    shown.happen(batch(DAG, 1, END), 0.6)
-    assert "\r\x1b[2K   0.600 s  main_dag:1/put" in shown.err.getvalue()
+    shown.happen(batch(DAG, 2, END), 1.0)
+    assert f"{erased}   1.000 s  main_dag:1/put" in shown.err.getvalue()
 
 
 def test_of_many_tasks_some_are_named_and_the_rest_counted(watching: Watching) -> None:
     dag = watching.view.dags["main_dag:1"]
     dag.tasks = dag.tasks[:1] * 5
-    assert "put (queue 'task'), put (queue 'task'), put (queue 'task') and 2 more" in watching.progress.summary(1.0)
+    assert "each of 5 tasks (put, put, put and 2 more) waits for a slot" in watching.progress.summary(1.0)

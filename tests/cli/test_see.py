@@ -10,8 +10,19 @@ import pytest
 
 from meshflow.ids import RunId, dag_run_id
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.records import Claimed, DagStarted, RunRecord, State, TaskEnded, TasksQueued, TaskStarted
-from meshflow.protocol.requests import Append, UpdateRun
+from meshflow.protocol.records import (
+    Claimed,
+    DagStarted,
+    Entry,
+    RunRecord,
+    State,
+    Stop,
+    TaskEnded,
+    TasksQueued,
+    TaskStarted,
+    Value,
+)
+from meshflow.protocol.requests import Append, AskStop, UpdateRun
 from tests.cli.conftest import Run, document
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch, creation, printed, whole_run
@@ -265,3 +276,95 @@ def test_logs_show_why_tasks_failed(run: Run, mesh: FakeMesh) -> None:
 def test_timeline_shows_what_ran(run: Run) -> None:
     rows = [line.split() for line in run("timeline", "simple").stdout.splitlines()]
     assert [(row[0], row[1], row[-2]) for row in rows] == [("put", "bob", "0.500"), ("print", "bob", "0.250")]
+
+
+def begin(mesh: FakeMesh, *entries: Entry, output: dict[str, str] | None = None) -> None:
+    """Start the open run, with these entries in the log of its dag run, and with this output by task."""
+    dag = dag_run_id(OPEN.run, "main_dag:1")
+    started = batch(OPEN.run, 0, Claimed(OWNER, 1), DagStarted("main_dag:1", "main_dag", "autostart/main_dag"))
+    written = [replace(printed(task, text), run=dag) for task, text in (output or {}).items()]
+    mesh.store.perform([Append(started), Append(batch(dag, 0, Claimed(OWNER, 1), *entries)), *written])
+
+
+CRASH = """reading
+Fatal Python error: Segmentation fault
+
+Thread 0x01 (most recent call first):
+  File "/lab/other.py", line 1 in idle
+
+Current thread 0x02 (most recent call first):
+  File "/lab/driver.py", line 5 in read
+  File "/lab/scan.py", line 9 in put
+  File "/site-packages/meshflow/tasks/python_task.py", line 117 in run
+  File "<string>", line 5 in <module>
+"""
+
+
+def test_a_failed_attempt_tells_node_exit_the_users_lines_and_last_output(run: Run, mesh: FakeMesh) -> None:
+    end = TaskEnded(0, 1, State.FAILED, reason="the task process was killed by SIGSEGV")
+    begin(mesh, TaskStarted(0, 1, 1, OWNER), end, output={"put": "early\n" * 20 + CRASH})
+    details = [
+        "Traceback (most recent call last):",
+        'File "/lab/scan.py", line 9 in put',
+        'File "/lab/driver.py", line 5 in read',
+        "Fatal Python error: Segmentation fault",
+        "last output:",
+        *["| early"] * 9,
+        "| reading",
+    ]
+    first, *rest = [line.strip() for line in run("explain", "bash/put").stdout.splitlines()]
+    assert first.startswith("task 'put' failed on alice: the task process was killed by SIGSEGV")
+    assert rest == details
+    assert [line.strip() for line in run("logs", "bash", "--errors").stdout.splitlines()][1:] == [end.reason, *details]
+    assert document(run("explain", "bash/put", "-o", "json"))["last_output"][-1] == "reading"
+    assert document(run("logs", "bash", "--errors", "-o", "json"))["items"][0]["last_output"][-1] == "reading"
+    assert run("logs", "bash/pot", "--errors").exit_code == 4
+
+
+def test_logs_know_dag_runs_and_mapped_tasks(run: Run, mesh: FakeMesh) -> None:
+    split = TaskEnded(0, 1, State.COMPLETED, rows=(Value(),))
+    begin(mesh, split, output={"put[0]": "one\n", "print": "two\n"})
+    assert run("logs", "bash/put").stdout == "main_dag:1/put[0] | one\n"
+    assert len(run("logs", "bash/main_dag:1").stdout.splitlines()) == 2
+    assert run("logs", "simple/main_dag:1", "-f").stdout == "main_dag:1/print | The value is: 5\n"
+
+
+def test_a_run_that_was_asked_to_stop_says_so(run: Run, mesh: FakeMesh) -> None:
+    begin(mesh, TaskStarted(0, 1, 1, OWNER))
+    mesh.store.perform([AskStop(OPEN.run, Stop.STOP, "enough")])
+    sentence = "run of 'bash' is stopping, and ends when its running tasks have ended: enough"
+    assert document(run("explain", "bash", "-o", "json"))["text"] == sentence
+    assert sentence in run("status", "bash").stdout
+
+
+def test_without_the_store_a_run_is_explained_all_the_same(run: Run, mesh: FakeMesh) -> None:
+    mesh.alice.store_error = mesh.bob.store_error = "disk full"
+    sentence = "run 'bash' pauses: the store does not answer: disk full"
+    content = document(run("explain", "bash", "-o", "json"))
+    assert (content["code"], content["text"]) == ("store_unreachable", sentence)
+    assert sentence in run("status", "bash").stderr
+
+
+def test_a_terminal_gets_the_urgent_tasks_of_a_large_run_and_a_pipe_all(
+    run: Run, mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    split = TaskEnded(0, 1, State.COMPLETED, rows=(Value(),) * 60)
+    begin(mesh, split, TasksQueued(tuple(range(2, 62))), TaskEnded(61, 1, State.FAILED, reason="E: " + "long " * 30))
+    assert run("status", "bash").stdout.count("  put[") == 60
+    for module in ("output", "status"):
+        monkeypatch.setattr(f"meshflow.cli.{module}.terminal_width", lambda: 80)
+    shown = run("status", "bash").stdout
+    assert max(map(len, shown.splitlines())) <= 80
+    assert "\n  put[59]   failed " in shown
+    assert shown.endswith(f"and 12 more tasks: meshflow status --all {OPEN.run}\n")
+    assert run("status", "bash", "--all").stdout.count("\n  put[") == 60
+
+
+def test_status_of_a_run_tells_its_start(run: Run) -> None:
+    second = run("status", "simple").stdout.splitlines()[1]
+    assert second.startswith("started ")
+    assert second.endswith(", took 5.000 s, 2/2 tasks done")
+
+
+def test_result_takes_the_task_as_a_second_argument(run: Run) -> None:
+    assert run("result", "simple", "pot").stderr == run("result", "simple/pot").stderr

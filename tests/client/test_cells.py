@@ -28,6 +28,20 @@ def divide(number):
     "client.submit(os._exit, 3).result()",
     "client.submit(tell, client)",
     "client.close()\nclient",
+    """from datetime import datetime, timedelta
+client = meshflow.shared_client()
+@meshflow.task
+def one():
+    return 1
+@meshflow.workflow
+def shown():
+    return one()
+run = client.submit(shown, at=datetime.now() + timedelta(days=1))
+run""",
+    """import threading
+updating = [each for each in threading.enumerate() if each.name == "meshflow-displays"]
+run.cancel("<b>enough")
+updating[0].join()""",
 ]
 
 
@@ -55,6 +69,9 @@ def test_a_notebook_shows_under_each_cell_what_its_calls_printed_and_the_lines_t
     assert "argument 1 (Client) cannot be pickled" in refused
     (closed,) = notebook.cells[8].outputs
     assert closed.data["text/plain"] == "<Client: closed>"
+    (updated,) = notebook.cells[9].outputs
+    assert "was cancelled: &lt;b&gt;enough" in updated.data["text/html"]
+    assert notebook.cells[10].outputs == []
 
 
 def _error(cell: Any) -> str:

@@ -9,6 +9,8 @@ from meshflow.protocol.records import (
     DagEnded,
     DagStarted,
     Noted,
+    PackEnded,
+    PackStarted,
     RunEnded,
     State,
     TaskEnded,
@@ -203,3 +205,21 @@ def test_what_a_retry_has_taken_over_is_shown_and_not_told_again() -> None:
     assert words[2:] == [("started", "main_dag:2"), ("queued", "print"), ("started", "print"), ("succeeded", "print")]
     assert [task.is_reused for task in view.tasks] == [True, True, True, False]
     assert [task.node for task in view.tasks] == ["bob"] * 4
+
+
+def test_skimming_gives_the_same_view_as_applying() -> None:
+    logs = [
+        batch(DAG, 0, PackEnded((1,), 1, "old", (b"",), (0.0,), (0.0,)), Claimed(OWNER, 1), TasksQueued((0, 1))),
+        batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), TaskEnded(0, 1, State.QUEUED, retry=True), at=101.0),
+        batch(DAG, 2, TaskEnded(0, 2, State.FAILED, reason="no", retry=True), TasksQueued((0,)), at=102.0),
+        batch(DAG, 3, PackStarted((0, 1), 3, 1, WORKER), at=103.0),
+        batch(DAG, 4, PackEnded((0, 1), 3, "bob", (b"", b""), (1.0, 2.0), (2.0, 3.0)), RunEnded(State.COMPLETED)),
+    ]
+    applied, skimmed = RunView(RUN, node_name), RunView(RUN, node_name)
+    for view in (applied, skimmed):
+        view.skim(workflow_log()[0])
+        view.dags["main_dag:1"].define(DEFINITION.spec)
+    for each in logs:
+        applied.apply(each)
+        skimmed.skim(each)
+        assert skimmed.dags == applied.dags

@@ -1,11 +1,12 @@
 """Why runs and tasks are in their states: one reason for each, and the same in every view."""
 
 from dataclasses import replace
+from datetime import datetime
 
 import pytest
 
 from meshflow.client.run_view import DagView, RunView, TaskView
-from meshflow.core.reasons import CODES, Dag, Node, Reason, of_run, of_task, of_tasks
+from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, of_run, of_task, of_tasks, sentences
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
 from tests.core.builders import dag
@@ -124,3 +125,46 @@ def test_a_run_that_failed_names_the_task() -> None:
 def test_the_manual_has_every_code() -> None:
     page = (ROOT / "docs" / "cli.md").read_text()
     assert all(f"| `{code}` | {meaning} |" in page for code, meaning in CODES.items())
+
+
+def test_the_next_attempt_is_told_with_its_time_and_on_another_day_with_its_date() -> None:
+    at = datetime(2026, 3, 4, 14, 3, 20).timestamp()
+    task = waiting(reason="RuntimeError: lamp is cold\nTraceback", ended_at=at - 60, next_at=at)
+    reason = of_task(task, [])
+    assert reason.text == "waits for its next attempt at 14:03:20 after: RuntimeError: lamp is cold"
+    assert reason.traceback == "Traceback"
+    assert " at 2026-03-04 14:03:20 " in of_task(replace(task, ended_at=at - 86400), []).text
+    assert of_task(replace(task, next_at=1e300), []).code == "retry_backoff"
+    assert of_run(a_run(start_at=at), [], at - 60).text == "starts at 14:03:20"
+
+
+def test_no_task_is_told_the_error_of_another() -> None:
+    tasks = [waiting(name=f"t{each}", reason=f"E{each}", next_at=2000.0 - each) for each in range(100)]
+    *first, rest = of_tasks(tasks, [])
+    assert [(each.subject, each.text[-3:]) for each in first] == [(f"task 't{n}'", f"E{n}") for n in (99, 98, 97)]
+    assert str(rest) == "each of 97 tasks (t96, t95, t94 and 94 more) waits for its next attempt after these"
+
+
+def test_a_mapped_task_and_the_tasks_after_it_wait_for_its_instances() -> None:
+    tasks = [TaskView("a", "task", State.COMPLETED, instances=range(2, 3)), TaskView("b"), waiting(name="a[0]")]
+    why = Dag(dag("a b", "a>b"), tasks)
+    assert [why.why(index, [IDLE]).text for index in (0, 1)] == ["waits for task 'a[0]'"] * 2
+    assert why.waits_for(1) == "'a[0]'"
+    tasks[2].state = State.FAILED
+    assert codes(why.why(0, [IDLE])) == ("failed", ["failed"])
+
+
+def test_a_run_that_was_asked_to_end_or_has_a_failed_task_is_stopping() -> None:
+    part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.RUNNING)
+    part.tasks = [waiting(state=State.RUNNING, node="lab1")]
+    run = a_run(state=State.RUNNING, dags={"d:1": part}, stopping=Stopping("enough", 950.0), paused_at=940.0)
+    reason = of_run(run, [IDLE], NOW)
+    assert (codes(reason), reason.since) == (("stopping", ["running"]), 950.0)
+    assert sentences(reason) == [
+        "run of 'scan' is stopping, and ends when its running tasks have ended: enough",
+        "task 'fit' runs on lab1",
+    ]
+    run.stopping, run.paused_at, part.stopping = None, None, Stopping("task 'a' failed", 960.0)
+    assert codes(of_run(run, [IDLE], NOW)) == ("stopping", ["running"])
+    run.dags["e:1"] = replace(part, name="e:1", stopping=None)
+    assert codes(of_run(run, [IDLE], NOW)) == ("running", ["stopping", "running"])

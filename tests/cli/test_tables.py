@@ -1,0 +1,44 @@
+"""Tables in pipes and in terminals."""
+
+import subprocess
+import sys
+
+import pytest
+
+from meshflow.cli.output import cells, table
+
+HEADERS = ["TASK", "STATE", "REASON"]
+ROWS = [["测量", "failed", "[red]no :x:\x1b[2J\rmore\nlines"], ["a", "queued", ""]]
+
+
+@pytest.mark.parametrize("width", [float("inf"), 80])
+def test_each_row_is_a_line_wide_characters_align_and_texts_stay_texts(
+    width: float, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("meshflow.cli.output.terminal_width", lambda: width)
+    table(HEADERS, ROWS, has_notes=True)
+    lines = [line.rstrip() for line in capsys.readouterr().out.splitlines()]
+    assert lines == ["TASK  STATE   REASON", "测量  failed  [red]no :x: [2J", "a     queued"]
+
+
+def test_a_narrow_terminal_loses_no_text(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshflow.cli.output.terminal_width", lambda: 20)
+    table(HEADERS, [["测" * 8, "failed", "the lamp is cold again"], ["a", "queued", ""]], has_notes=True)
+    lines = [line.rstrip() for line in capsys.readouterr().out.splitlines()]
+    assert lines == [
+        "TASK          STATE",
+        "测测测测测测  failed",
+        "测测",
+        "    the lamp is cold",
+        "    again",
+        "a             queued",
+    ]
+    assert max(map(cells, lines)) <= 20
+
+
+def test_rich_is_not_imported_unless_something_is_drawn() -> None:
+    script = (
+        "import sys\nfrom meshflow.cli import follow, logs, output, receipt, run, status, submit\n"
+        "output.table(['A'], [['b']])\nassert 'rich' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", script], check=True, capture_output=True)
