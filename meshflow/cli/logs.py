@@ -12,7 +12,6 @@ from meshflow.client.explanation import last_words
 from meshflow.client.printed_output import Line
 from meshflow.client.references import LAST, check_task
 from meshflow.protocol.records import RunRecord, State
-from meshflow.queue.const import JobType
 
 from .base import command, hint, mesh_options, open_client, output_option
 from .completion import runs
@@ -55,7 +54,7 @@ def logs(
         if errors:
             _show_errors(handle, task, attempt, output)
             return
-        nodes = _nodes_of(handle) if timestamps else {}
+        nodes = _nodes_of(handle) if timestamps and not follow else {}
         lines = _followed(handle, task, attempt, output, nodes) if follow else _stored(handle, task, attempt)
         if output == "json" and not follow:
             items = [line_document(handle.id, line) for line in lines]
@@ -108,8 +107,9 @@ def _check(run: "RunHandle", task: str) -> None:
 
 def _nodes_of(run: "RunHandle") -> dict[tuple[str, str, int], str]:
     """The node of each attempt."""
-    events = run.events(follow=False)
-    return {(event.dag, event.name, event.attempt): event.hostname for event in events if event.word == "started"}
+    view = run.view()
+    nodes = {(dag.name, task.name, task.attempt): task.node for dag in view.dags.values() for task in dag.tasks}
+    return nodes | {(event.dag, event.name, event.attempt): event.hostname for event in view.setbacks}
 
 
 def _stamp(line: Line, nodes: Mapping[tuple[str, str, int], str]) -> str:
@@ -121,10 +121,8 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
     """Print each failed attempt, with its node, the reason, the traceback and its last output."""
     failed = [
         event
-        for event in run.events(follow=False)
-        if event.type == JobType.Task
-        and event.word in ("failed", "aborted", "lost")
-        and attempt in (None, event.attempt)
+        for event in sorted(run.view().setbacks, key=lambda event: event.event_time)
+        if event.word in ("failed", "aborted", "lost") and attempt in (None, event.attempt)
         if task in (None, event.name, f"{event.dag}/{event.name}") or _is_within(task, event.dag, event.name)
     ]
     if task is not None and not failed:

@@ -19,6 +19,7 @@ import click
 from meshflow.ids import NodeId, RunId, flow_run_id
 from meshflow.protocol.records import RunRecord, Stop
 from meshflow.protocol.requests import Pickled
+from meshflow.protocol.structs import msgspec
 
 if TYPE_CHECKING:
     from meshflow.client.node_report import NodeReport
@@ -68,7 +69,12 @@ def listing(kind: str, items: Iterable[Document], **more: Any) -> Document:
 def print_json(content: Document, *, is_stream: bool = False) -> None:
     """Print one document: indented, or as a line of a stream."""
     is_plain = sys.stdout.encoding.lower() != "utf-8"  # Characters that the terminal cannot display must not be lost.
-    click.echo(json.dumps(content, indent=None if is_stream else 2, default=str, ensure_ascii=is_plain))
+    text = json.dumps(content, default=str, ensure_ascii=is_plain)
+    try:
+        text = text if is_stream else msgspec.json.format(text)  # With `indent`, `dumps` is several times as slow.
+    except (msgspec.DecodeError, UnicodeError):  # NaN, or a file name that is not UTF-8.
+        text = json.dumps(content, indent=2, default=str, ensure_ascii=is_plain)
+    click.echo(text)
 
 
 def size(size_bytes: float) -> str:

@@ -66,7 +66,8 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
         try:
             show_run(client.run(run), output, config.settings.cli.time_format, client.nodes, shows_all=shows_all)
         except (StoreUnavailable, NoMesh) as problem:
-            raise StoreUnavailable(str(of_store(f"run {run!r}", store_error_of(client.nodes(), problem)))) from problem
+            reason = of_store(f"run {run!r}", store_error_of(client.nodes(), problem))
+            raise type(problem)(str(reason)) from problem  # The type decides the exit code.
 
 
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:

@@ -9,7 +9,7 @@ from typing import IO
 import click
 
 from meshflow.client.references import LAST
-from meshflow.client.timeline import Span, lanes, spans_of
+from meshflow.client.timeline import Span, lanes, spans_in
 
 from .base import command, hint, mesh_options, open_client
 from .completion import runs
@@ -41,7 +41,7 @@ _MICROSECONDS = 1e6
 def timeline(run: str, form: str, limit: int, output_file: IO[str]) -> None:
     """Show when the tasks of RUN ran, and on which node. Of many tasks, the longest are shown."""
     with open_client() as client:
-        spans = spans_of(client.run(run).events(follow=False), time.time())
+        spans = spans_in(client.run(run).view(), time.time())
     if form == "trace":
         click.echo(json.dumps(trace(spans)), file=output_file)
         return

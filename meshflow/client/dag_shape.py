@@ -1,7 +1,8 @@
 """The shape of a dag, for views that draw or explain it. Tasks are named by their places in the dag.
 
-`networkx` knows how; it is imported when something is asked for, since that takes half a second. Nodes need none of
-this: they refuse cycles by `protocol/graph.py`.
+`networkx` finds the critical path; it is imported only then, since that takes half a second. Layers are found without
+it, because they are needed for the largest dags too. Nodes need none of this: they refuse cycles by
+`protocol/graph.py`.
 """
 
 from collections.abc import Sequence
@@ -18,9 +19,20 @@ _BEGIN = -1
 
 def layers(spec: DagSpec) -> list[list[int]]:
     """The tasks in as few layers as possible. Each task is in a later layer than its parents."""
-    import networkx
-
-    return [sorted(layer) for layer in networkx.topological_generations(_graph(spec, [0.0] * len(spec.tasks)))][1:]
+    children: dict[int, list[int]] = {}
+    waiting = [0] * len(spec.tasks)
+    for edge in spec.edges:
+        children.setdefault(edge.parent, []).append(edge.child)
+        waiting[edge.child] += 1
+    found, layer = [], [task for task, count in enumerate(waiting) if not count]
+    while layer:
+        found.append(sorted(layer))
+        layer = []
+        for child in [child for task in found[-1] for child in children.get(task, ())]:
+            waiting[child] -= 1
+            if not waiting[child]:
+                layer.append(child)
+    return found
 
 
 def critical_path(spec: DagSpec, took_s: Sequence[float]) -> list[int]:

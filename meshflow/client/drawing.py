@@ -14,6 +14,7 @@ from meshflow.client.dag_shape import critical_path, layers
 from meshflow.client.run_view import TaskView
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.structs import Struct, field
+from meshflow.rare_collection import rarely_collected
 
 _FEW = 24
 """Up to this number, each task has its own box. If there are more, tasks share a box if their names differ only in the
@@ -52,6 +53,7 @@ class Drawing(Struct):
     arrows: list[tuple[int, int]]
 
 
+@rarely_collected
 def drawn(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     """The drawing of a dag run. Instances of a mapped task belong to its box."""
     count = len(spec.tasks)
@@ -63,15 +65,13 @@ def drawn(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     places = _layers(spec, parents, children)
     keys: list[Hashable] = list(range(count))
     if count > _FEW:
-        keys = _kinds(
-            [(_NUMBER.sub("", task.name), places[each]) for each, task in enumerate(spec.tasks)], parents, children
-        )
+        keys = _kinds([(_NUMBER.sub("", tasks[each].name), places[each]) for each in range(count)], parents, children)
     if len(set(keys)) > _MOST_BOXES:
         keys = list(places)
     boxes: dict[Hashable, Box] = {}
     decisive = critical(spec, tasks)
     for index, key in enumerate(keys):
-        box = boxes.setdefault(key, Box(spec.tasks[index].name, places[index]))
+        box = boxes.get(key) or boxes.setdefault(key, Box(spec.tasks[index].name, places[index]))
         box.layer = min(box.layer, places[index])
         box.is_critical |= index in decisive
         _count(box, tasks[index], tasks)
@@ -97,8 +97,8 @@ def critical(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
 
 
 def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
-    for each in (task, *(tasks[place] for place in task.instances or ())):
-        box.states[each.state.value] += 1
+    for each in (task, *[tasks[place] for place in task.instances]) if task.instances else (task,):
+        box.states[each.state._value_] += 1  # `value` is a property, which large runs would feel.
         if len(box.tasks) < _MOST_NAMED:
             box.tasks.append(each.name)
 
@@ -108,15 +108,23 @@ def _kinds(
 ) -> list[Hashable]:
     """A value for each task that is equal for tasks in the same position of the graph (Weisfeiler and Leman's
     refinement, with sets)."""
+    own, count = _numbered(kinds)
     for _ in range(_STEPS):
-        numbers = {kind: number for number, kind in enumerate(dict.fromkeys(kinds))}
-        own = [numbers[kind] for kind in kinds]
+        of = own.__getitem__
         around = [
-            (frozenset(own[a] for a in above), frozenset(own[b] for b in below))
-            for above, below in zip(parents, children, strict=True)
+            (kind, frozenset(map(of, above)), frozenset(map(of, below))) if above or below else kind
+            for kind, above, below in zip(own, parents, children, strict=True)
         ]
-        kinds = list(zip(own, around, strict=True))
-    return list(kinds)
+        before, (own, count) = count, _numbered(around)
+        if count == before:  # No further step would find a difference.
+            break
+    return list(own)
+
+
+def _numbered(kinds: Sequence[Hashable]) -> tuple[list[int], int]:
+    """A number for each of these, equal for equal ones, and how many different ones there are."""
+    numbers: dict[Hashable, int] = {}
+    return [numbers.setdefault(kind, len(numbers)) for kind in kinds], len(numbers)
 
 
 def _layers(spec: DagSpec, parents: Sequence[Sequence[int]], children: Sequence[Sequence[int]]) -> list[int]:

@@ -158,6 +158,9 @@ class RunView:
         """The number of tasks that ended in that run."""
         self.dags: dict[str, DagView] = {}
         """`{dag run name: its view}`, in order of their start."""
+        self.setbacks: list[JobEvent] = []
+        """The ends of all attempts that did not complete, or whose result was lost later. With the completed and
+        running tasks, these are all attempts of the run."""
         self._dag_queues: dict[str, str] = {}
         self._ended_dags: dict[str, DagEnded] = {}
         self._node_name = node_name
@@ -237,7 +240,7 @@ class RunView:
                     _start([dag.tasks[entry.task]], entry.attempt, self._node_name(entry.node), at)
                 case PackStarted(tasks=tasks):
                     _start([dag.tasks[index] for index in tasks], entry.attempt, self._node_name(entry.node), at)
-                case TaskEnded() if entry.state is not State.QUEUED:
+                case TaskEnded() if entry.state is not State.QUEUED and not _is_setback(entry):
                     _end(dag, entry, at)
                 case PackEnded():
                     _end_pack(dag, entry, at)
@@ -326,6 +329,9 @@ class RunView:
         task.state, task.node, task.started_at = State.QUEUED, "", None
 
     def _open_again(self, dag: DagView, task: TaskView, at: float) -> JobEvent:
+        if task.ended_at is not None and not task.is_reused:
+            took = _elapsed(task.started_at, task.ended_at)
+            self.setbacks.append(self._of_task(JobSucceededEvent, dag, task, task.ended_at, duration=took))
         task.state, task.ended_at = State.WAITING, None
         reason = "its result was lost with its node and is needed, so the task runs again"
         return self._of_task(JobNotedEvent, dag, task, at, reason=reason)
@@ -333,7 +339,7 @@ class RunView:
     def _end_task(self, dag: DagView, entry: TaskEnded, at: float) -> JobEvent:
         task, ended_at = dag.tasks[entry.task], entry.ended_at or at
         _end(dag, entry, at)
-        return self._of_task(
+        event = self._of_task(
             _END_EVENTS[entry.state],
             dag,
             task,
@@ -342,6 +348,9 @@ class RunView:
             reason=entry.reason,
             retry=entry.retry,
         )
+        if _is_setback(entry) and not task.is_reused:
+            self.setbacks.append(event)
+        return event
 
     def _end_dag(self, dag: DagView, entry: RunEnded, at: float) -> list[JobEvent]:
         dag.state, dag.reason, dag.ended_at = entry.state, entry.reason, at
@@ -387,6 +396,10 @@ class RunView:
             reason=reason,
             retry=retry,
         )
+
+
+def _is_setback(entry: TaskEnded) -> bool:
+    return entry.state is not State.COMPLETED and (entry.attempt > 0 or entry.state is State.FAILED)
 
 
 def _queue(tasks: list[TaskView], at: float) -> None:

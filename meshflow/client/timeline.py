@@ -1,4 +1,4 @@
-"""When the attempts of a run ran, and where: from its events, for views that draw them.
+"""When the attempts of a run ran, and where: from its events or its view, for views that draw them.
 
 Invariant: in a lane nothing overlaps, so a lane is what one slot did. Which slot of its node that was is not known.
 """
@@ -6,6 +6,8 @@ Invariant: in a lane nothing overlaps, so a lane is what one slot did. Which slo
 import heapq
 from collections.abc import Iterable
 
+from meshflow.client.run_view import RunView
+from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
@@ -38,6 +40,20 @@ def spans_of(events: Iterable[JobEvent], now: float) -> list[Span]:
             running.pop(key, None)
             spans.append(_span(event, event.word, at - event.duration, at))
     spans += [_span(event, "running", event.event_time.timestamp(), now) for event in running.values()]
+    return sorted(spans, key=lambda span: (span.start, span.end))
+
+
+def spans_in(view: RunView, now: float) -> list[Span]:
+    """The same from the view of a run, which is read much faster than its events."""
+    spans = spans_of(view.setbacks, now)
+    completed, running = State.COMPLETED, State.RUNNING
+    for dag in view.dags.values():
+        for task in dag.tasks:
+            if (task.state is completed or task.state is running) and task.started_at and not task.is_reused:
+                word, end = "succeeded" if task.state is completed else "running", task.ended_at or now
+                spans.append(
+                    Span(dag.name, task.name, task.attempt, task.node, word, task.started_at, max(task.started_at, end))
+                )
     return sorted(spans, key=lambda span: (span.start, span.end))
 
 

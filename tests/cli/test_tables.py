@@ -1,11 +1,12 @@
-"""Tables in pipes and in terminals."""
+"""Tables in pipes and in terminals, and JSON."""
 
+import json
 import subprocess
 import sys
 
 import pytest
 
-from meshflow.cli.output import cells, table
+from meshflow.cli.output import cells, print_json, table
 
 HEADERS = ["TASK", "STATE", "REASON"]
 ROWS = [["测量", "failed", "[red]no :x:\x1b[2J\rmore\nlines"], ["a", "queued", ""]]
@@ -42,3 +43,9 @@ def test_rich_is_not_imported_unless_something_is_drawn() -> None:
         "output.table(['A'], [['b']])\nassert 'rich' not in sys.modules"
     )
     subprocess.run([sys.executable, "-c", script], check=True, capture_output=True)
+
+
+@pytest.mark.parametrize("value", [[], {}, [1e-07, 10**30, {"é": None}], float("nan")])
+def test_json_is_indented_as_python_does_it(value: object, capsys: pytest.CaptureFixture[str]) -> None:
+    print_json({"value": value})
+    assert capsys.readouterr().out == json.dumps({"value": value}, indent=2, ensure_ascii=False) + "\n"

@@ -2,9 +2,12 @@
 
 from datetime import UTC, datetime, timedelta
 
-from meshflow.client.timeline import Span, lanes, spans_of
+from meshflow.client.run_view import RunView
+from meshflow.client.timeline import Span, lanes, spans_in, spans_of
+from meshflow.protocol.records import Claimed, State, TaskEnded, TaskStarted, ValuesLost
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent, JobFailedEvent, JobStartedEvent, JobSucceededEvent
+from tests.client.run_stories import DAG, DEFINITION, OWNER, RUN, WORKER, batch, node_name, workflow_log
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -53,3 +56,24 @@ def test_nothing_overlaps_in_a_lane_and_there_are_as_few_as_can_be() -> None:
     ]
     found = {node: [[span.task for span in lane] for lane in own] for node, own in lanes(spans).items()}
     assert found == {"lab1": [["0", "5"], ["1", "3", "4"]], "lab2": [["2"]]}
+
+
+def test_the_view_of_a_run_has_the_same_attempts_as_its_events() -> None:
+    def ended(task: int, attempt: int, state: State, at: float, retry: bool = False) -> TaskEnded:
+        return TaskEnded(task, attempt, state, started_at=at, ended_at=at + 1, node="bob", retry=retry)
+
+    logs = [
+        batch(DAG, 0, Claimed(OWNER, 1), TaskStarted(0, 1, 1, WORKER), ended(0, 1, State.FAILED, 101.0, retry=True)),
+        batch(DAG, 1, TaskStarted(0, 2, 1, WORKER), ended(0, 2, State.COMPLETED, 103.0), ValuesLost((0,))),
+        batch(DAG, 2, TaskStarted(0, 3, 1, WORKER), ended(0, 3, State.COMPLETED, 105.0)),
+        batch(DAG, 3, TaskStarted(1, 1, 1, WORKER), at=107.0),
+    ]
+    applied, skimmed = RunView(RUN, node_name), RunView(RUN, node_name)
+    for view in (applied, skimmed):
+        view.apply(workflow_log()[0])
+        view.dags["main_dag:1"].define(DEFINITION.spec)
+    events = [event for each in logs for event in applied.apply(each)]
+    for each in logs:
+        skimmed.skim(each)
+    assert [span.state for span in spans_in(skimmed, 110.0)] == ["failed", "succeeded", "succeeded", "running"]
+    assert spans_in(skimmed, 110.0) == spans_of(events, 110.0)
