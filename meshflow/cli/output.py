@@ -12,6 +12,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -357,18 +358,21 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]], *, has_notes: b
     is shown. Pipes and files get one plain line for each row. In a terminal, the table fits the width: ids are
     shortened, because their beginnings also name the runs, and long cells continue on the next line. With `has_notes`,
     the last column holds sentences, which go below their rows if they have no room beside them."""
-    columns = [_plain_cells(column) for column in zip(headers, *rows, strict=True)]
+    columns = [_plain_cells(column) for column in _columns([headers, *rows])]
     widths = [_width(column) for column in columns]
     room = terminal_width()
     if room == math.inf or len(rows) > _MOST_DRAWN:
-        filled = [_padded_cells(column, width) for column, width in zip(columns, widths, strict=True)]
-        click.echo("\n".join(["  ".join(line).rstrip() for line in zip(*filled, strict=True)]))
+        click.echo("\n".join(_plain_lines(columns, widths)))
         return
     from .terminal import fitted_table
 
     if sum(widths) + len("  ") * (len(headers) - 1) > room:
         columns = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in column] for column in columns]
     click.echo(fitted_table(list(zip(*columns, strict=True)), int(room), STATE_COLORS, has_notes=has_notes))
+
+
+def _columns(lines: Sequence[Sequence[str]]) -> list[list[str]]:
+    return [list(map(itemgetter(place), lines)) for place in range(len(lines[0]))]
 
 
 def _plain_cells(column: Sequence[str]) -> Sequence[str]:
@@ -379,10 +383,15 @@ def _width(column: Sequence[str]) -> int:
     return max(map(len if "".join(column).isascii() else cells, column))
 
 
-def _padded_cells(column: Sequence[str], width: int) -> list[str]:
-    if "".join(column).isascii():
-        return [cell.ljust(width) for cell in column]
-    return [padded(cell, width) for cell in column]
+def _plain_lines(columns: Sequence[Sequence[str]], widths: Sequence[int]) -> list[str]:
+    """The rows with aligned cells. A format pads fastest, but it counts characters, so it is right only for ASCII."""
+    forms, filled = [], []
+    for column, width in zip(columns, widths, strict=True):
+        is_ascii = "".join(column).isascii()
+        forms.append(f"%-{width}s" if is_ascii else "%s")
+        filled.append(column if is_ascii else [padded(cell, width) for cell in column])
+    form = "  ".join(forms)
+    return [(form % line).rstrip() for line in zip(*filled, strict=True)]
 
 
 def local_time(at: float | None, form: str) -> str:
