@@ -1,4 +1,4 @@
-"""The output of commands: JSON documents with stable keys, and plain tables.
+"""The output of commands: JSON documents with stable keys, and tables.
 
 JSON: every object has `kind`, `v` and `id`. `v` changes only with an incompatible change. Unknown values are null,
 never missing. Times are RFC 3339 in UTC with milliseconds, durations are float seconds with the suffix `_s`, and lists
@@ -12,6 +12,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -19,6 +20,7 @@ import click
 from meshflow.ids import NodeId, RunId, flow_run_id
 from meshflow.protocol.records import RunRecord, Stop
 from meshflow.protocol.requests import Pickled
+from meshflow.protocol.structs import msgspec
 
 if TYPE_CHECKING:
     from meshflow.client.node_report import NodeReport
@@ -32,6 +34,10 @@ Document = dict[str, Any]
 _ID = re.compile("[0-9a-f]{24}")
 _SHORT_ID = 8
 _KIB = 1024.0
+_COLOR = re.compile(r"\x1b\[[0-9;]*m")
+_CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_MOST_DRAWN = 500
+"""Tables with more rows are plain in a terminal too, because rich needs about a millisecond for a row."""
 
 STATE_COLORS = {
     "running": "blue",
@@ -64,7 +70,12 @@ def listing(kind: str, items: Iterable[Document], **more: Any) -> Document:
 def print_json(content: Document, *, is_stream: bool = False) -> None:
     """Print one document: indented, or as a line of a stream."""
     is_plain = sys.stdout.encoding.lower() != "utf-8"  # Characters that the terminal cannot display must not be lost.
-    click.echo(json.dumps(content, indent=None if is_stream else 2, default=str, ensure_ascii=is_plain))
+    text = json.dumps(content, default=str, ensure_ascii=is_plain)
+    try:
+        text = text if is_stream else msgspec.json.format(text)  # With `indent`, `dumps` is several times as slow.
+    except (msgspec.DecodeError, UnicodeError):  # NaN, or a file name that is not UTF-8.
+        text = json.dumps(content, indent=2, default=str, ensure_ascii=is_plain)
+    click.echo(text)
 
 
 def size(size_bytes: float) -> str:
@@ -312,21 +323,75 @@ def terminal_width() -> float:
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else math.inf
 
 
-def table(headers: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print rows under headers. Each column is as wide as its widest cell, and state words are coloured. If a cell has
-    several lines, for example a reason with its traceback, only the first is shown. If a terminal is too narrow, ids
-    are shortened; their beginnings also name the runs."""
-    lines = [[cell.partition("\n")[0] for cell in line] for line in (headers, *rows)]
-    if sum(_widths(lines)) + len("  ") * (len(headers) - 1) > terminal_width():
-        lines = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in line] for line in lines]
-    widths = _widths(lines)
-    for line in lines:
-        cells = [colored(cell) + " " * (width - len(cell)) for cell, width in zip(line, widths, strict=True)]
-        click.echo("  ".join(cells).rstrip())
+def cells(text: str) -> int:
+    """The number of columns that a text takes in a terminal. Chinese characters take two, accents none."""
+    if text.isascii():
+        return len(text)
+    from rich.cells import cell_len
+
+    return cell_len(text)
 
 
-def _widths(lines: Sequence[Sequence[str]]) -> list[int]:
-    return [max(map(len, column)) for column in zip(*lines, strict=True)]
+def padded(text: str, width: int) -> str:
+    """The text with spaces after it, up to this number of columns."""
+    return text + " " * (width - cells(text))
+
+
+def one_line(text: str) -> str:
+    """The first line of a text, without characters that would move the cursor or change colours."""
+    return text if text.isprintable() else _CONTROL.sub(" ", _COLOR.sub("", (text.splitlines() or [""])[0]))
+
+
+def wrapped(text: str, indent: str = "") -> str:
+    """A sentence after `indent`. In a terminal, it is broken between words, and its further lines are indented more."""
+    room = terminal_width()
+    if cells(indent + text) <= room:
+        return indent + text
+    from .terminal import broken
+
+    further = f"{indent}    "
+    return indent + f"\n{further}".join(broken(text, int(room) - len(further)))
+
+
+def table(headers: Sequence[str], rows: Sequence[Sequence[str]], *, has_notes: bool = False) -> None:
+    """Print rows under headers. If a cell has several lines, for example a reason with its traceback, only the first
+    is shown. Pipes and files get one plain line for each row. In a terminal, the table fits the width: ids are
+    shortened, because their beginnings also name the runs, and long cells continue on the next line. With `has_notes`,
+    the last column holds sentences, which go below their rows if they have no room beside them."""
+    columns = [_plain_cells(column) for column in _columns([headers, *rows])]
+    widths = [_width(column) for column in columns]
+    room = terminal_width()
+    if room == math.inf or len(rows) > _MOST_DRAWN:
+        click.echo("\n".join(_plain_lines(columns, widths)))
+        return
+    from .terminal import fitted_table
+
+    if sum(widths) + len("  ") * (len(headers) - 1) > room:
+        columns = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in column] for column in columns]
+    click.echo(fitted_table(list(zip(*columns, strict=True)), int(room), STATE_COLORS, has_notes=has_notes))
+
+
+def _columns(lines: Sequence[Sequence[str]]) -> list[list[str]]:
+    return [list(map(itemgetter(place), lines)) for place in range(len(lines[0]))]
+
+
+def _plain_cells(column: Sequence[str]) -> Sequence[str]:
+    return column if "".join(column).isprintable() else [one_line(cell) for cell in column]
+
+
+def _width(column: Sequence[str]) -> int:
+    return max(map(len if "".join(column).isascii() else cells, column))
+
+
+def _plain_lines(columns: Sequence[Sequence[str]], widths: Sequence[int]) -> list[str]:
+    """The rows with aligned cells. A format pads fastest, but it counts characters, so it is right only for ASCII."""
+    forms, filled = [], []
+    for column, width in zip(columns, widths, strict=True):
+        is_ascii = "".join(column).isascii()
+        forms.append(f"%-{width}s" if is_ascii else "%s")
+        filled.append(column if is_ascii else [padded(cell, width) for cell in column])
+    form = "  ".join(forms)
+    return [(form % line).rstrip() for line in zip(*filled, strict=True)]
 
 
 def local_time(at: float | None, form: str) -> str:
