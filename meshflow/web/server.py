@@ -25,9 +25,9 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshflow.errors import MeshflowError
-from meshflow.web import looks
 from meshflow.web.api import Api, error_document
 from meshflow.web.files import PAGE
+from meshflow.web.metrics import exposition
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -119,7 +119,8 @@ def _figures(api: Api) -> list[Route]:
     """The metrics for monitoring."""
 
     async def metrics(request: Request) -> Response:
-        return PlainTextResponse(await run_in_threadpool(looks.metrics, api), media_type="text/plain; version=0.0.4")
+        content, content_type = await run_in_threadpool(exposition, api.client, request.headers.get("accept", ""))
+        return Response(content, headers={"Content-Type": content_type})
 
     async def health(request: Request) -> Response:
         """Whether a node answers."""

@@ -131,6 +131,6 @@ def test_which_names_are_this_host(host: str, expected: bool) -> None:
 
 def test_monitoring_gets_figures_and_whether_a_node_answers(page: TestClient) -> None:
     lines = page.get("/metrics").text.splitlines()
-    assert {"meshflow_nodes 2", "meshflow_open_runs 1", 'meshflow_waiting_jobs{queue="gpu"} 1'} <= set(lines)
-    assert 'meshflow_ended_tasks_total{node="alice"} 7' in lines
+    assert {"meshflow_nodes 2.0", "meshflow_open_runs 1.0", 'meshflow_waiting_jobs{queue="gpu"} 1.0'} <= set(lines)
+    assert 'meshflow_ended_tasks_total{node="alice"} 7.0' in lines
     assert (page.get("/healthz").status_code, page.get("/healthz").text) == (200, "ok\n")

@@ -1,0 +1,130 @@
+"""The metrics of a mesh for Prometheus. They are read from the nodes and the store for each request.
+
+Invariant: if the mesh or its store does not answer, this is a metric too, not an error.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from prometheus_client import CollectorRegistry
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
+from prometheus_client.exposition import choose_encoder
+
+from meshflow.client.node_report import NodeReport
+from meshflow.client.troubles import find_troubles, waiting_by_queue
+from meshflow.errors import MeshflowError
+from meshflow.protocol.client_messages import NodeStatus
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.requests import ListRuns
+
+if TYPE_CHECKING:
+    from meshflow.client.client import Client
+
+_UP = ("alive", "draining", "suspect")
+
+_RECENT_COUNT = 1000
+"""The number of the newest ended runs from which the metrics of workflows are made."""
+
+_OF_NODES: dict[str, tuple[str, Callable[[NodeStatus], float]]] = {
+    "slots": ("Tasks that a node runs at a time", lambda status: status.member.slots),
+    "running_tasks": ("Tasks that run on a node", lambda status: len(status.running)),
+    "ended_tasks_total": ("Attempts that have ended on a node since its start", lambda status: status.done_count),
+    "store_errors": ("1 if a node cannot use its store", lambda status: bool(status.store_error)),
+    "managed_runs": ("Workflow runs and dag runs that a node manages", lambda status: len(status.owned)),
+    "draining": ("1 if a node is draining", lambda status: status.member.is_draining),
+    "uptime_seconds": ("Time since the start of a node", lambda status: status.uptime_s),
+    "longest_task_seconds": (
+        "Running time so far of the oldest task on a node",
+        lambda status: max((seconds for *_, seconds in status.running), default=0.0),
+    ),
+}
+
+_Values = dict[tuple[str, ...], float]
+
+
+def exposition(client: "Client", accept: str = "") -> tuple[bytes, str]:
+    """The metrics in a format that the header `Accept` allows, and its content type."""
+    registry = CollectorRegistry(auto_describe=False)
+    registry.register(MeshCollector(client))
+    encode, content_type = choose_encoder(accept)
+    return encode(registry), content_type
+
+
+class MeshCollector:
+    """A collector for `prometheus_client`: the metrics of the client's mesh."""
+
+    def __init__(self, client: "Client") -> None:
+        self._client = client
+
+    def collect(self) -> Iterator[Metric]:
+        """The metrics at this moment."""
+        reports: list[NodeReport] = []
+        jobs: list[RunRecord] = []
+        ended: object = None
+        try:
+            reports = self._client.nodes()
+            jobs = self._client.open_jobs()
+            ended = self._client.ask(ListRuns(is_open=False, workflows_only=True, limit=_RECENT_COUNT))
+        except MeshflowError:
+            pass
+        yield from _of_nodes(reports)
+        yield _family("store_up", "1 if the store answers", (), {(): isinstance(ended, tuple)})
+        if isinstance(ended, tuple):
+            yield from _of_jobs(reports, jobs, time.time())
+            yield from _of_workflows(ended)
+
+
+def _family(name: str, text: str, labels: Sequence[str], values: _Values) -> Metric:
+    kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+    family = kind(f"meshflow_{name}", text, labels=labels)
+    for key, value in values.items():
+        family.add_metric(key, float(value))
+    return family
+
+
+def _of_nodes(reports: Sequence[NodeReport]) -> Iterator[Metric]:
+    up = [report for report in reports if report.state in _UP]
+    yield _family("nodes", "Nodes that are up", (), {(): len(up)})
+    statuses = [report.status for report in up if report.status is not None]
+    names = Counter(status.member.name for status in statuses)
+    # Prometheus refuses two series with the same labels.
+    by_name = {
+        each.member.name + (f"#{each.member.id}" if names[each.member.name] > 1 else ""): each for each in statuses
+    }
+    for name, (text, read) in _OF_NODES.items():
+        yield _family(name, text, ["node"], {(node,): read(status) for node, status in by_name.items()})
+
+
+def _of_jobs(reports: Sequence[NodeReport], jobs: Sequence[RunRecord], now: float) -> Iterator[Metric]:
+    runs = [job for job in jobs if job.parent is None]
+    due = [run for run in runs if (run.start_at or 0.0) <= now]
+    yield _family("open_runs", "Workflow runs that have not ended", (), {(): len(runs)})
+    yield _family("paused_runs", "Runs that are paused", (), {(): sum(run.paused_at is not None for run in runs)})
+    oldest_s = max((now - max(run.created_at, run.start_at or 0.0) for run in due), default=0.0)
+    yield _family("oldest_open_run_seconds", "Time since the oldest open run was due", (), {(): oldest_s})
+    members = [report.member for report in reports if report.state in _UP]
+    waiting = waiting_by_queue(reports, jobs)
+    queues = sorted({*waiting, *(queue for member in members for queue in member.queues)})
+    yield _family("waiting_jobs", "Jobs that wait, by queue", ["queue"], {(q,): waiting.get(q, 0) for q in queues})
+    serving = Counter(queue for member in members if not member.is_draining for queue in member.queues)
+    yield _family("queue_nodes", "Nodes that take jobs from a queue", ["queue"], {(q,): serving[q] for q in queues})
+    codes = Counter(trouble.code for trouble in find_troubles(reports, jobs))
+    yield _family("warnings", "Warnings of meshflow status", ["code"], {(code,): n for code, n in codes.items()})
+
+
+def _of_workflows(ended: Sequence[RunRecord]) -> Iterator[Metric]:
+    counts: _Values = {}
+    times: _Values = {}
+    durations: _Values = {}
+    for run in sorted(ended, key=lambda run: run.ended_at or 0.0):
+        key = run.workflow, run.state.value
+        counts[key] = counts.get(key, 0) + 1
+        times[key] = run.ended_at or 0.0
+        if run.state is State.COMPLETED and run.started_at is not None and run.ended_at is not None:
+            durations[run.workflow,] = max(0.0, run.ended_at - run.started_at)
+    labels = ["workflow", "state"]
+    yield _family("recent_runs", f"Runs among the newest {_RECENT_COUNT} that have ended", labels, counts)
+    yield _family("last_run_end_timestamp_seconds", "End of the last run with this state", labels, times)
+    yield _family("last_run_duration_seconds", "Duration of the last completed run", ["workflow"], durations)

@@ -1,0 +1,69 @@
+"""The metrics for Prometheus."""
+
+from collections.abc import Iterator
+
+import pytest
+from prometheus_client.parser import text_string_to_metric_families
+
+from meshflow.client.client import Client
+from meshflow.config.config import Config
+from meshflow.ids import RunId
+from meshflow.protocol.records import State
+from meshflow.protocol.structs import replace
+from meshflow.web.metrics import exposition
+from tests.client.fake_mesh import FakeMesh
+from tests.client.run_stories import RECORD, creation
+
+ODD = 'a "name"\nwith\\signs'
+
+
+@pytest.fixture
+def mesh() -> FakeMesh:
+    return FakeMesh()
+
+
+@pytest.fixture
+def client(mesh: FakeMesh) -> Iterator[Client]:
+    with Client(Config(), mesh=mesh.connect()) as made:
+        yield made
+
+
+def scraped(client: Client) -> dict[tuple[str, ...], float]:
+    """`{(name, *values of its labels): value}`"""
+    samples = [
+        each for family in text_string_to_metric_families(exposition(client)[0].decode()) for each in family.samples
+    ]
+    found = {(each.name.removeprefix("meshflow_"), *each.labels.values()): each.value for each in samples}
+    assert len(found) == len(samples), "Prometheus refuses a series that comes twice"
+    return found
+
+
+def test_an_operator_sees_failures_and_queues_without_nodes(mesh: FakeMesh, client: Client) -> None:
+    failed = replace(RECORD, run=RunId("1" * 24), workflow=ODD, state=State.FAILED, ended_at=1_800_000_123.0)
+    done = replace(RECORD, run=RunId("2" * 24), state=State.COMPLETED, started_at=101.0, ended_at=106.0)
+    mesh.store.perform([creation(failed), creation(done), creation(replace(RECORD, queue="gpu"))])
+    expected = {
+        ("store_up",): 1,
+        ("recent_runs", "failed", ODD): 1,
+        ("last_run_end_timestamp_seconds", "failed", ODD): 1_800_000_123,
+        ("last_run_duration_seconds", "simple"): 5,
+        ("waiting_jobs", "gpu"): 1,
+        ("waiting_jobs", "task"): 0,
+        ("queue_nodes", "gpu"): 0,
+        ("queue_nodes", "task"): 1,
+        ("warnings", "no_node_for_queue"): 1,
+    }
+    assert expected.items() <= scraped(client).items()
+
+
+def test_nodes_with_the_same_name_have_series_of_their_own(mesh: FakeMesh, client: Client) -> None:
+    mesh.bob.member = replace(mesh.bob.member, name="alice")
+    assert sum(key[0] == "slots" for key in scraped(client)) == 2
+
+
+def test_a_store_or_a_mesh_that_is_away_is_a_metric(mesh: FakeMesh, client: Client) -> None:
+    mesh.alice.store_error = mesh.bob.store_error = "away"
+    found = scraped(client)
+    assert (found["store_up",], found["store_errors", "bob"], ("open_runs",) in found) == (0, 1, False)
+    mesh.alice.is_silent = mesh.bob.is_silent = True
+    assert scraped(client) == {("nodes",): 0, ("store_up",): 0}
