@@ -446,3 +446,28 @@ def test_secrets_of_a_url_are_not_shown(url: str, shown: str) -> None:
     config = Config()
     config.load_from_dict({"store": {"url": url}})
     assert config.shown()["store"]["url"] == shown
+
+
+# --- notices ---
+
+
+@pytest.mark.parametrize(
+    ("written", "said"),
+    [
+        ("when: [failed, fialed]", "'notify.when' contains 'fialed'; expected failed, completed, .* or waiting"),
+        ("when: []", "'notify.when' is empty"),
+        ("when: [waiting]", "'notify.when' contains 'waiting', so 'notify.longer_than' must say how long"),
+        ("longer_than: 10m", "'notify.longer_than' is only for runs that wait; add 'waiting' to 'notify.when'"),
+        ("longer_than: 10", "'notify.longer_than' is 10; expected a number and a unit"),
+        ("webhook: file:///hush", "'notify.webhook' is no address that begins with https:// or http://"),
+        ("webhook: chat.example/hush", "'notify.webhook' is no address"),
+        ("webhook: https://chat.example:hush/", "'notify.webhook' is no address"),
+        ("webhook: https://chat.example/hush hush", "'notify.webhook' is no address"),
+        ("email: [me]", "'notify.email' contains 'me'; expected a mail address"),
+        ("smtp: 'mail:port'", "'notify.smtp' is 'mail:port'; expected host or host:port"),
+    ],
+)
+def test_a_notice_that_could_never_be_sent_is_refused_without_showing_the_webhook(written: str, said: str) -> None:
+    with pytest.raises(ConfigLoadError, match=f"meshflow.yml line 2: {said}") as refused:
+        loaded(f"notify:\n  {written}\n")
+    assert "hush" not in str(refused.value)

@@ -79,6 +79,8 @@ def node(
         check_packages()
     with started_early(), ExitStack() as opened:
         from meshflow.client.private_node import announce, end_with_input
+        from meshflow.config.durations import seconds_of
+        from meshflow.protocol.structs import replace
         from meshflow.workers import node_options, run_node
 
         def ready(member: "Member") -> None:
@@ -96,6 +98,8 @@ def node(
             on_ready=ready,
             **given,
         )
+        longer_than_s = seconds_of(config.settings.notify.longer_than)
+        options = replace(options, notices=replace(options.notices, longer_than_s=longer_than_s))
         if until_eof:
             end_with_input()
         # Before the node handles signals, it may wait for a store or for the lookup of a name.

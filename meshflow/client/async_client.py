@@ -12,7 +12,9 @@ Invariants:
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping
+import contextvars
+import inspect
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from datetime import datetime
@@ -39,7 +41,9 @@ from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
 
 if TYPE_CHECKING:
+    from meshflow.client.alerts import Alert
     from meshflow.client.client_loop import ClientLoop
+    from meshflow.core.notices import Notice
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -63,6 +67,7 @@ class AsyncClient:
         self._client: Client | None = None
         self._bridge: Bridge | None = None
         self._loop: ClientLoop | None = None
+        self._alerts: list[Alert] = []
 
     def __repr__(self) -> str:
         if self._client is None or self._bridge is None:
@@ -92,6 +97,9 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Disconnect from the mesh. Runs continue; calls that have not ended are ended."""
+        alerts, self._alerts = self._alerts, []
+        for alert in alerts:  # Their functions may still use this client.
+            await asyncio.to_thread(alert.close)
         client, bridge, thread = self._client, self._bridge, self._thread
         self._client = self._bridge = self._loop = None
         if client is not None and bridge is not None and thread is not None:
@@ -235,6 +243,26 @@ class AsyncClient:
         """Workflow runs, newest first; as `Client.runs`."""
         return await self.perform(partial(self._opened.runs, is_open=is_open, workflow=workflow, limit=limit))
 
+    async def on(
+        self, when: str | Sequence[str], call: "Callable[[Notice], object] | None" = None, /, **options: Any
+    ) -> "Alert":
+        """Tell of runs that end or wait; as `Client.on`. `call` runs in this event loop, and may be async."""
+        loop = asyncio.get_running_loop()
+
+        async def tell(notice: "Notice") -> None:
+            assert call is not None
+            if inspect.isawaitable(result := call(notice)):
+                await result
+
+        def tell_in_loop(notice: "Notice") -> None:
+            asyncio.run_coroutine_threadsafe(tell(notice), loop).result()
+
+        if isinstance(run := options.get("run"), AsyncRunHandle):
+            options["run"] = run.id
+        alert = await self.perform(partial(self._opened.on, when, tell_in_loop if callable(call) else call, **options))
+        self._alerts = [*(each for each in self._alerts if each.is_active), alert]
+        return alert
+
     async def nodes(self) -> list[NodeReport]:
         """The nodes of the mesh, with their current work."""
         return await self.perform(self._opened.nodes)
@@ -288,4 +316,5 @@ class AsyncClient:
         connection."""
         if self._thread is None:
             raise RuntimeError(_NOT_OPEN)
-        return await asyncio.get_running_loop().run_in_executor(self._thread, act)
+        context = contextvars.copy_context()  # A run belongs to the caller's current span.
+        return await asyncio.get_running_loop().run_in_executor(self._thread, context.run, act)

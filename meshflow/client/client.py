@@ -10,7 +10,7 @@ Runs are read and written in the store of the mesh, through any node. When `subm
 messages to nodes are only hints, and may be lost. A client may stop waiting at any time: the run continues without it.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from datetime import datetime
 from pathlib import Path
@@ -26,11 +26,13 @@ from meshflow.rare_collection import rarely_collected
 __all__ = ["Client", "given_config"]
 
 if TYPE_CHECKING:
+    from meshflow.client.alerts import Alert, AlertOptions
     from meshflow.client.call_future import CallFuture
     from meshflow.client.calls import Calling, Calls, Options
     from meshflow.client.retry_plan import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
+    from meshflow.core.notices import Notice
     from meshflow.models.kept_value import KeptValue, StandIn
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
@@ -47,6 +49,7 @@ class Client(Session):
     It can submit workflows, wait for runs, and read their results and output (`PageClient`)."""
 
     _calls: "Calls | None" = None
+    _alerts: "tuple[Alert, ...]" = ()
 
     @overload
     def __new__(cls, address: str, /, *, token: str = "", certificate: str | None = None) -> Self: ...
@@ -76,7 +79,10 @@ class Client(Session):
         return f"{sum(member.slots for member in living)} slots on {', '.join(member.name for member in living)}"
 
     def close(self) -> None:
-        """Disconnect from the mesh. Runs continue; calls that have not ended are ended."""
+        """Disconnect from the mesh. Runs continue; calls that have not ended are ended. Alerts (`on`) send their last
+        notices."""
+        for alert in self._alerts:
+            alert.close()
         if self._calls is not None:
             self._calls.close()
         super().close()
@@ -87,6 +93,37 @@ class Client(Session):
         from meshflow.client.schedules import Schedules
 
         return Schedules(self)
+
+    def on(
+        self,
+        when: str | Sequence[str],
+        call: "Callable[[Notice], object] | None" = None,
+        /,
+        **options: "Unpack[AlertOptions]",
+    ) -> "Alert":
+        """Tell of runs that end or wait from now on, as long as this client is open. `cancel()` of the result takes
+        this back. What fails is tried again three times, then the logger `meshflow.client` says so.
+
+            client.on("failed", print)
+            client.on("waiting", longer_than="10m", email="me@lab.example")
+
+        Args:
+            when: one or several of `failed`, `completed`, `stopped`, `aborted`, `cancelled`, `ended` (all of these) and
+                `waiting`.
+            call: a function that gets each `Notice`, in another thread.
+            options: `command`, `webhook`, `email`, `smtp`, `sender` and `longer_than`, as in the section `notify` of
+                the settings. With `run` or `workflow` (a name), only these runs count; otherwise all of the mesh.
+
+        Raises:
+            UsageError: an argument is not valid, or nobody would be told.
+            NoMesh, StoreUnavailable: the mesh or its store did not answer.
+        """
+        from meshflow.client.alerts import alert_of
+
+        alert = alert_of(self, when, call, **options)
+        with self._lock:
+            self._alerts = (*(each for each in self._alerts if each.is_active), alert)
+        return alert
 
     # --- functions ---
 

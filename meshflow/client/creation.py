@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from meshflow.client.mesh import NoMesh
+from meshflow.client.telemetry import current_traceparent
 from meshflow.core.run.provenance import instant
 from meshflow.core.upkeep.code import UNUSED_S, keep, note
 from meshflow.errors import StoreUnavailable, UsageError
@@ -52,6 +53,7 @@ def creation(
         has_parts=submission.has_parts,
         snapshot="" if submission.snapshot is None else submission.snapshot.name,
         source=submission.source,
+        trace=current_traceparent(),
     )
     meta = {"name": spec.name, "queue": spec.queue, "start_time": instant(wall_at)}
     document: dict[str, object] = {"meta": meta, "data": submission.arguments}

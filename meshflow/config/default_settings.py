@@ -41,6 +41,15 @@ retention:                  # removes runs permanently; by default all are kept.
   output: ''                # 7d: the output of tasks is removed earlier than the runs
   keep: 0                   # number of newest runs of each workflow that are always kept
 
+notify:                     # who is told about runs; by default nobody
+  when: [failed]            # failed, completed, stopped, aborted, cancelled, ended (all of these), waiting
+  longer_than: ''           # 10m: with `waiting`, how long a run may wait
+  command: ''               # for the shell; it gets the notice as JSON on its standard input
+  webhook: ''               # address to which the notice is posted as JSON
+  email: []                 # mail addresses
+  smtp: localhost           # mail server: host or host:port
+  sender: ''                # empty: meshflow@ and the name of the host
+
 limits:
   max_message_bytes: 67108864     # 64 MiB; the same on all nodes and clients
   max_queued_messages: 10000      # messages that wait for one peer

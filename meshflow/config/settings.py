@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Annotated, Any, NamedTuple, NewType, get_args, get_origin
 
 from meshflow.config.durations import EXPECTED, seconds_of
+from meshflow.config.notices import problems
 from meshflow.config.redaction import redact
 from meshflow.errors import ConfigLoadError
 from meshflow.keyspace.policies import POLICIES
@@ -124,10 +125,10 @@ class RetentionSettings(Struct):
 
 
 class NotifySettings(Struct):
-    """Notifications about the end of runs that a node of this host manages."""
+    """Notices about runs that end or wait, from the nodes of this host."""
 
     when: tuple[str, ...] = ("failed",)
-    """`failed`, `completed`, `stopped`, `aborted`, `cancelled`; or `ended`, for all of them."""
+    """`failed`, `completed`, `stopped`, `aborted`, `cancelled`; or `ended`, for all of them; `waiting`."""
     command: str = ""
     """A command for the shell; it gets the message as JSON on its standard input."""
     webhook: str = ""
@@ -138,6 +139,8 @@ class NotifySettings(Struct):
     """The mail server: `host` or `host:port`."""
     sender: str = ""
     """The sender of the mails; empty: `meshflow@` and the name of the host."""
+    longer_than: Age = Age("")
+    """With `waiting`: a run that waits for longer than this causes a notice."""
 
 
 class LimitSettings(Struct):
@@ -385,6 +388,9 @@ def _check_values(settings: Settings, given: Mapping[Key, Given]) -> None:
     if settings.mesh.preset not in ("", *PRESETS):
         what = given["mesh", "preset"]
         raise ConfigLoadError(f"{what.origin}: 'mesh.preset' is {what.value!r}; expected one of {', '.join(PRESETS)}")
+    told = settings.notify
+    for key, text in problems(told.when, bool(told.longer_than), told.webhook, told.email, told.smtp, "notify."):
+        raise ConfigLoadError(f"{given['notify', key].origin}: {text}")
     if not settings.node.queues:
         raise ConfigLoadError(f"{given['node', 'queues'].origin}: 'node.queues' is empty; name at least one queue")
     if store.url and (store.host or store.database):

@@ -44,12 +44,13 @@ from meshflow.protocol.effects import (
 from meshflow.protocol.events import MemberJoined, MemberUpdated, RunFinished
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.messages import Completed, Finished, Job, MembershipMessage, Output, Returned
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
     Answer,
     ExtendField,
     GetBlob,
     GetField,
+    ListRuns,
     PutBlob,
     Refused,
     Request,
@@ -79,6 +80,11 @@ _ALL_TOLD_S = 0.5
 """Within this time, in seconds, a signal to all processes of a node has reached each of them."""
 
 
+def _is_scan(request: Request) -> bool:
+    """Whether this is the regular request of `claims.py` for all open runs."""
+    return isinstance(request, ListRuns) and request.starts_before is not None
+
+
 class NodeLoop:
     """One running node."""
 
@@ -101,6 +107,8 @@ class NodeLoop:
         self.looks = [self.keys.look]
         self.tell_end: Callable[[RunFinished], None] = lambda _: None
         """Called with the end of each workflow run that this node has managed."""
+        self.see_runs: Callable[[Sequence[RunRecord]], None] | None = None
+        """Called with the open runs whenever this node has read them for itself."""
         self._loop = loop
         self._max_value_bytes = executor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
@@ -286,6 +294,8 @@ class NodeLoop:
     def _ask(self, token: int, requests: Sequence[Request]) -> None:
         def reply(answers: list[Answer]) -> None:
             self._perform(self.node.answered(token, answers, self._now()))
+            if self.see_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
+                self.see_runs(answers[0])
             self._wake()
 
         def refuse(problem: str) -> None:

@@ -36,7 +36,8 @@ from meshflow.network.store_calls import StoreCalls
 from meshflow.network.transport import Transport
 from meshflow.node.keeper_options import KeeperOptions
 from meshflow.node.loop import NodeLoop
-from meshflow.node.notifier import Notices, Notifier
+from meshflow.node.monitoring import Monitoring
+from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
 from meshflow.processes.fleet import ExecutorSettings
 from meshflow.processes.launcher import raise_descriptor_limit
@@ -57,6 +58,9 @@ _LOG = logging.getLogger("meshflow.node")
 _CLOSE_GRACE_S = 3.0
 """The time for running tasks to clean up when a node stops at once, and for its last messages to reach the store and
 other nodes."""
+
+_TELL_GRACE_S = 5.0
+"""The time for the last traces of a node that stops, and then for its last notices."""
 
 _SEEN_WITHIN_S = 60.0
 """Nodes in the store's list are used as seeds if they were seen within this time, in seconds."""
@@ -196,7 +200,8 @@ async def _serve(options: NodeOptions) -> int:
     shelf = Shelf(options.max_shelf_bytes or affordable_bytes(), lambda: state_folder(options.mesh, os.environ), loop)
     shell = NodeLoop(node, transport, storage, options.executor, loop, ring, shelf)
     registering: asyncio.Task[None] | None = None
-    shell.tell_end = Notifier(options.notices).tell
+    monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
+    shell.tell_end, shell.see_runs = monitoring.ended, monitoring.see if monitoring.wants_runs else None
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
     try:
         shell.start([seed for seed in dict.fromkeys(seeds) if seed != member.address], member.slots)
@@ -209,11 +214,13 @@ async def _serve(options: NodeOptions) -> int:
     finally:
         if registering is not None:
             registering.cancel()
-        await redis.stop()
+        shell.see_runs = None
+        await asyncio.gather(redis.stop(), monitoring.finish_reading(_TELL_GRACE_S))
         folder.unregister(me)
         await shell.close(_CLOSE_GRACE_S)
         shelf.close()
         spool.close()
+        monitoring.close(_TELL_GRACE_S)
 
 
 def _redis_service(

@@ -30,6 +30,7 @@ from typing import NoReturn
 # template.
 import meshflow.tasks.bash_task
 import meshflow.tasks.python_task  # noqa: F401
+from meshflow.core import spans
 from meshflow.errors import StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.models import bundles, parcels, payload
@@ -146,6 +147,23 @@ class TaskRunner:
         self._traces = Traces()
         self._has_signalled = False
         """Whether the last task has sent a request to its run."""
+        if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
+            self._trace_attempts()
+
+    def _trace_attempts(self) -> None:
+        """Make each attempt the current span. The method is replaced, so that tasks without traces pay nothing."""
+        try:
+            from meshflow.processes import telemetry
+        except ImportError:  # The node has said so.
+            return
+        telemetry.install()
+        plain = self._attempt
+
+        def traced(task: BaseTask, job: Job, name: str, number: int, files: dict[str, Parcel]) -> Outcome:
+            with telemetry.within_attempt(job, name):
+                return plain(task, job, name, number, files)
+
+        self._attempt = traced  # type: ignore[method-assign]
 
     def join(self, link: NodeLink, progress: Progress) -> None:
         """From now on, run the tasks that arrive over this link, in this process."""

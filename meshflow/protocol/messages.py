@@ -144,6 +144,8 @@ class Job(Struct, tag=45):
     """The names of these tasks. The tasks of a pack have no other differences."""
     more_payloads: tuple[str, ...] = ()
     """For a chain: the `payload` of each of these tasks. Empty: this is not a chain."""
+    trace: str = ""
+    """The `trace` of its run."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:

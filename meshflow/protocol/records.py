@@ -127,6 +127,8 @@ class RunRecord(Struct, tag=69):
     """The path of the script that it was submitted from; empty: it was not from a script."""
     paused_at: float | None = None
     """Since when no task of this workflow run may start (`PauseRun`); None: it is not paused."""
+    trace: str = ""
+    """The span in which the workflow run was submitted, as W3C's `traceparent` (`core/spans.py`); empty: none."""
 
 
 class Claimed(Struct, tag=60):

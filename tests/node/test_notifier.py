@@ -1,4 +1,4 @@
-"""Who is told that a run has ended."""
+"""How notices are sent."""
 
 import json
 import logging
@@ -12,6 +12,7 @@ from queue import Queue
 
 import pytest
 
+from meshflow.core.notices import Notice
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
 from meshflow.protocol.events import RunFinished
@@ -24,18 +25,25 @@ FAILED = RunFinished(RunId("1" * 24), "failed", "task 'fit' failed: cold\ntraceb
 def posted() -> Iterator[tuple[str, "Queue[bytes]"]]:
     """The address of a web server that refuses the first message, and what it was sent."""
     got: Queue[bytes] = Queue()
+    codes = iter([503])
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            got.put(self.rfile.read(int(self.headers["Content-Length"])))
-            self.send_response(503 if got.qsize() == 1 else 200)
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            got.put(self.headers.get("Authorization", "").encode() or body)
+            self.send_response(302 if self.path == "/moved" else next(codes, 200))
+            self.send_header("Location", "/")
+            self.end_headers()
+
+        def do_GET(self) -> None:
+            self.send_response(200)
             self.end_headers()
 
         def log_message(self, *_: object) -> None:
             pass
 
     with HTTPServer(("127.0.0.1", 0), Handler) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/", got
         server.shutdown()
 
@@ -101,3 +109,73 @@ def test_only_what_was_asked_for_is_told_and_a_failure_is_logged(tmp_path: Path)
         log.removeHandler(keep)
     assert said == f"the command that tells of run {FAILED.run} has failed: it ended with 3: no"
     assert mark.exists()
+
+
+def test_a_way_that_hangs_holds_up_no_other(tmp_path: Path) -> None:
+    pipe, called = tmp_path / "pipe", Queue[Notice]()
+    os.mkfifo(pipe)
+    notifier = Notifier(Notices(command=f"cat > '{pipe}'"), call=called.put)
+    notifier.tell(FAILED)
+    assert called.get(timeout=PATIENCE_S).run == FAILED.run
+    pipe.read_text()
+    notifier.close(PATIENCE_S)
+
+
+def test_a_notice_that_fails_holds_up_no_later_one_and_gets_a_last_try_at_the_end() -> None:
+    tried: Queue[str] = Queue()
+
+    def call(notice: Notice) -> None:
+        tried.put(notice.workflow)
+        if notice.workflow == "scan":
+            raise KeyError("any error")
+
+    notifier = Notifier(Notices(), pauses_s=[3600.0, 3600.0], call=call)
+    notifier.tell(FAILED)
+    notifier.tell(RunFinished(FAILED.run, "failed", "", "later"))
+    assert [tried.get(timeout=PATIENCE_S) for _ in range(2)] == ["scan", "later"]
+    notifier.close(PATIENCE_S)
+    assert list(tried.queue) == ["scan"]
+
+
+def test_waiting_notices_are_bounded_and_the_log_names_those_that_are_lost(caplog: pytest.LogCaptureFixture) -> None:
+    began, may_end = threading.Event(), threading.Event()
+    notifier = Notifier(Notices(), call=lambda _: (began.set(), may_end.wait()))
+    notifier.tell(FAILED)
+    assert began.wait(PATIENCE_S)
+    for _ in range(1002):
+        notifier.tell(FAILED)
+    notifier.close(0.0)
+    may_end.set()
+    assert caplog.messages == [
+        f"too many notices wait for the function, so none is sent for run {FAILED.run} and those that follow",
+        f"the function has not told of {FAILED.run}, {FAILED.run}, {FAILED.run} and 998 more in time",
+    ]
+
+
+def test_a_webhook_that_has_moved_has_not_got_the_notice(
+    posted: tuple[str, "Queue[bytes]"], caplog: pytest.LogCaptureFixture
+) -> None:
+    notifier = Notifier(Notices(webhook=f"{posted[0]}moved"), pauses_s=[])
+    notifier.tell(FAILED)
+    notifier.close(PATIENCE_S)
+    assert caplog.messages == [f"the webhook that tells of run {FAILED.run} has failed: HTTP Error 302: Found"]
+
+
+def test_a_webhook_may_have_a_user_and_a_password(posted: tuple[str, "Queue[bytes]"]) -> None:
+    address, got = posted
+    Notifier(Notices(webhook=address.replace("//", "//me:a%40b@")), pauses_s=[]).tell(FAILED)
+    assert got.get(timeout=PATIENCE_S) == b"Basic bWU6YUBi"
+
+
+def test_a_notice_that_first_fails_at_the_end_is_tried_once_more() -> None:
+    tried: list[Notice] = []
+
+    def call(notice: Notice) -> None:
+        tried.append(notice)
+        notifier.close(0.0)  # From its own thread, this only begins the end.
+        raise OSError("no")
+
+    notifier = Notifier(Notices(), pauses_s=[0.0, 3600.0], call=call)
+    notifier.tell(FAILED)
+    notifier.close(PATIENCE_S)
+    assert len(tried) == 2

@@ -99,7 +99,7 @@ class DagOwner:
         self.log = log
         self.handouts = Handouts(settings.lost_s)
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
-        self._jobs = Jobs(fold, self.blobs, log, record.workflow, initial, settings.max_inputs_bytes)
+        self._jobs = Jobs(fold, self.blobs, log, record, initial, settings.max_inputs_bytes)
         self._record = record
         self._definition = definition
         self._dispatcher = dispatcher

@@ -11,7 +11,7 @@ from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Input, Job
-from meshflow.protocol.records import Value
+from meshflow.protocol.records import RunRecord, Value
 
 
 class Made(NamedTuple):
@@ -30,12 +30,18 @@ class Jobs:
     tasks without parents, or None."""
 
     def __init__(
-        self, run: DagRun, blobs: BlobTracker, log: RunLog, workflow: str, initial: Value | None, max_inputs_bytes: int
+        self,
+        run: DagRun,
+        blobs: BlobTracker,
+        log: RunLog,
+        record: RunRecord,
+        initial: Value | None,
+        max_inputs_bytes: int,
     ) -> None:
         self._run = run
         self._blobs = blobs
         self._log = log
-        self._workflow = workflow
+        self._workflow, self._trace = record.workflow, record.trace
         self._initial = initial
         self._large = LargeInputs(log, max_inputs_bytes)
         self.chain_length = ChainLength()
@@ -76,4 +82,5 @@ class Jobs:
             more=tuple(more),
             more_names=tuple([names[each] for each in more]),
             more_payloads=tuple([shapes[each].payload for each in more]) if is_chain else (),
+            trace=self._trace,
         )

@@ -108,6 +108,7 @@ class WorkflowOwner:
             parent=self.run,
             created_at=wall_at,
             data=self.fold.dags[name].data,
+            trace=self._record.trace,
         )
         return owned(record, self.log.me, wall_at) if name in self._claimed else record
 

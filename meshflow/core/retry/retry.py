@@ -583,6 +583,7 @@ class Retry:
             has_parts=made.has_parts,
             snapshot=made.snapshot,
             source=made.source,
+            trace="" if self._mended is None else made.trace,
         )
         yield from self._ask(CreateRun(record, {}, self._document))
         return record

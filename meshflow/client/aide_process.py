@@ -1,0 +1,96 @@
+"""The process that looks for long waits, or exports traces, for a node (`node/aide.py`). It unpickles nothing."""
+
+import json
+import logging
+import os
+import secrets
+import sys
+import time
+from collections.abc import Sequence
+
+from meshflow.client.connect import open_mesh
+from meshflow.client.follow import Follower
+from meshflow.client.late_runs import LateRuns
+from meshflow.client.mesh import Mesh
+from meshflow.client.subscriptions import Following
+from meshflow.client.telemetry import Exporter, spans_of
+from meshflow.config.settings import MeshSettings, Settings
+from meshflow.core.spans import parent_of
+from meshflow.errors import MeshflowError
+from meshflow.ids import RunId
+from meshflow.node.aide import Done, Setup
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Request
+from meshflow.protocol.structs import msgspec
+from meshflow.queue.models import JobEvent
+
+
+def main() -> None:
+    """Answer the orders on standard input until it ends."""
+    setup = msgspec.json.decode(sys.stdin.buffer.readline(), type=Setup)
+    mesh = open_mesh(Settings(mesh=MeshSettings(setup.mesh, key_file=setup.key_file)), setup.address)
+    work = Traces(mesh) if setup.longer_than_s is None else Waits(mesh, setup.longer_than_s, setup.recipients)
+    for line in sys.stdin.buffer:
+        try:
+            done = work.do(json.loads(line))
+        except MeshflowError as problem:
+            done = Done(problem=str(problem))
+        try:
+            sys.stdout.buffer.write(msgspec.json.encode(done) + b"\n")
+            sys.stdout.buffer.flush()
+        except BrokenPipeError:  # The node has died.
+            break
+    os._exit(0)
+
+
+class Waits:
+    """Finds the waits of which no node has told these recipients. A blob of the run notes that one has."""
+
+    def __init__(self, mesh: Mesh, longer_than_s: float, recipients: str) -> None:
+        self._mesh = mesh
+        self._late = LateRuns(mesh, longer_than_s)
+        self._recipients = recipients
+        self._token = secrets.token_bytes(8)
+        """With it, this process knows its own note if a request is repeated."""
+
+    def do(self, runs: Sequence[RunId]) -> Done:
+        """Look at these runs."""
+        found = self._late.look(runs, time.time())
+        requests: list[Request] = []
+        for notice in found:
+            key = f"told/{self._recipients}/{notice.since}"
+            requests += [GetBlob(notice.run, key), PutBlob(notice.run, key, self._token)]
+        notes = self._mesh.perform(requests)[::2] if requests else []
+        for notice in found:
+            self._late.told(notice)
+        return Done(tuple(notice for notice, note in zip(found, notes, strict=True) if note in (None, self._token)))
+
+
+class Traces(logging.Handler):
+    """Exports the traces of runs that have ended. It keeps the messages of OpenTelemetry for the log of the node."""
+
+    def __init__(self, mesh: Mesh) -> None:
+        super().__init__(logging.WARNING)
+        logging.getLogger().addHandler(self)
+        self._mesh = mesh
+        self._said: list[str] = []
+        self._exporter = Exporter()
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Keep a message."""
+        self._said.append(record.getMessage())
+
+    def do(self, runs: Sequence[RunId]) -> Done:
+        """Export these runs."""
+        from meshflow.processes.telemetry import is_sampled
+
+        for run in runs:
+            record = self._mesh.perform([LoadRun(run)])[0]
+            if not isinstance(record, RunRecord) or not is_sampled(parent := parent_of(run, record.trace)):
+                continue
+            following = Following(self._mesh, Follower(run, node_name=self._mesh.node_name, with_output=False))
+            events = [news for news in following.catch_up() if isinstance(news, JobEvent)]
+            self._said.clear()
+            if not self._exporter.export(parent.trace, spans_of(record, following.view, events)):
+                return Done(problem=f"the collector did not take the trace of run {run}: {''.join(self._said[:1])}")
+        return Done()

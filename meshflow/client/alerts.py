@@ -1,0 +1,266 @@
+"""`Client.on`: a program has itself, a command, a webhook or mail addresses told about runs.
+
+Invariants:
+1. Each end after the start of an alert is told once, and each wait once. The store is asked for both, so nothing is
+   missed while no node answers.
+2. When its client is closed or its program ends, an alert still tells of the runs that have ended by then.
+"""
+
+import atexit
+import inspect
+import logging
+import math
+import os
+import threading
+import time
+from collections.abc import Callable, Sequence
+from datetime import timedelta
+from typing import TYPE_CHECKING, Self, TypedDict, Unpack
+
+from meshflow.client.late_runs import LateRuns
+from meshflow.client.mesh import Mesh
+from meshflow.client.run_handle import RunHandle
+from meshflow.client.subscriptions import Listening
+from meshflow.client.wait import ALL_RUNS, Waiter
+from meshflow.config.durations import EXPECTED, seconds_of
+from meshflow.config.notices import problems
+from meshflow.core.notices import Notice, may_be_late, of_end, pause_s
+from meshflow.errors import MeshflowError, UsageError
+from meshflow.ids import RunId
+from meshflow.node.notifier import Notices, Notifier
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.requests import ListRuns, LoadRun
+
+if TYPE_CHECKING:
+    from meshflow.client.session import Session
+
+_LOG = logging.getLogger("meshflow.client")
+
+_LOOK_S = 1.0
+_CLOSE_S = 10.0
+"""The time for the last notices."""
+
+_NEWEST_COUNT = 20
+"""So many of the newest runs are read at each look; more if all of them are new."""
+
+
+class AlertOptions(TypedDict, total=False):
+    """The keywords of `Client.on`."""
+
+    command: str
+    webhook: str
+    email: str | Sequence[str]
+    smtp: str
+    sender: str
+    longer_than: str | float | timedelta | None
+    run: str | RunHandle
+    workflow: str
+
+
+def alert_of(
+    client: "Session",
+    when: str | Sequence[str],
+    call: Callable[[Notice], object] | None,
+    **options: Unpack[AlertOptions],
+) -> "Alert":
+    """A started alert; see `Client.on`."""
+    if unknown := [name for name in options if name not in AlertOptions.__annotations__]:
+        raise UsageError(f"on() has no option {unknown[0]!r}; it has {', '.join(AlertOptions.__annotations__)}")
+    usual = client.config.settings.notify
+    notices = Notices(
+        _texts(when, "when"),
+        options.get("command", ""),
+        options.get("webhook", ""),
+        _texts(options.get("email", ()), "email"),
+        options.get("smtp", usual.smtp),
+        options.get("sender", usual.sender),
+        _seconds(options.get("longer_than")),
+    )
+    for name in ("command", "webhook", "smtp", "sender"):
+        if not isinstance(getattr(notices, name), str):
+            raise UsageError(f"{name!r} is a {type(getattr(notices, name)).__name__}; expected a text")
+    has_length = notices.longer_than_s is not None
+    for _, text in problems(notices.when, has_length, notices.webhook, notices.email, notices.smtp):
+        raise UsageError(text)
+    if call is None and not notices.has_recipients:
+        raise UsageError("nobody would be told; give a function, or one of command=, webhook= and email=")
+    if call is not None and not callable(call):
+        raise UsageError(f"a {type(call).__name__} cannot be called; name what it is: command=, webhook= or email=")
+    if inspect.iscoroutinefunction(call):
+        raise UsageError("an async function needs an event loop; use AsyncClient.on")
+    run = options.get("run")
+    run = client.run(run) if isinstance(run, str) else run
+    mesh = client.mesh.another()
+    try:
+        return Alert(Outlook(mesh, notices, None if run is None else run.id, options.get("workflow")), notices, call)
+    except BaseException:
+        mesh.close()
+        raise
+
+
+def _texts(given: str | Sequence[str], name: str) -> tuple[str, ...]:
+    texts = tuple(given) if isinstance(given, list | tuple | set) else (given,)
+    if not all(isinstance(text, str) for text in texts):
+        raise UsageError(f"{name!r} is {given!r:.80}; expected a text, or a list of texts")
+    return tuple(map(str, texts))
+
+
+def _seconds(given: str | float | timedelta | None) -> float | None:
+    if given is None:
+        return None
+    length = given.total_seconds() if isinstance(given, timedelta) else given
+    length_s = seconds_of(length) if isinstance(length, str) else length
+    if not isinstance(length_s, int | float) or not 0 <= length_s < math.inf:
+        raise UsageError(f"'longer_than' is {given!r:.80}; expected seconds, a timedelta, or {EXPECTED}")
+    return length_s
+
+
+class Outlook:
+    """Finds what has happened since the last look: to one run, to those of a workflow, or to all runs.
+
+    Raises:
+        NoMesh, StoreUnavailable: the mesh or its store did not answer; also from the methods.
+    """
+
+    def __init__(self, mesh: Mesh, notices: Notices, run: RunId | None = None, workflow: str | None = None) -> None:
+        self.mesh = mesh
+        self._workflow = workflow
+        self._is_one = run is not None
+        self._longer_than_s = notices.longer_than_s
+        self._late = LateRuns(mesh, notices.longer_than_s or 0.0)
+        self._late_at = 0.0
+        self._open: dict[RunId, RunRecord | None] = {} if run is None else {run: None}
+        """The runs whose end is still to be told."""
+        self._seen: set[RunId] | None = None
+        """The newest runs at the last look; None: there was none."""
+        self._floor = -math.inf
+        """Runs that were created before this time are old, even if they come back among the newest."""
+        if not self._is_one:
+            self.ends()
+
+    @property
+    def is_done(self) -> bool:
+        """Whether nothing more can happen."""
+        return self._is_one and not self._open
+
+    def ends(self, *, reads_logs: bool = False) -> list[Notice]:
+        """The new ends. A log has its end a moment earlier than the record, so the last look `reads_logs`."""
+        newest, is_cut = ([], False) if self._is_one else self._newest()
+        listed = [] if self._is_one else self._list(ListRuns(True, workflows_only=True, workflow=self._workflow))
+        found = {record.run: record for record in newest if self._is_new(record) or not record.state.is_final}
+        found |= {record.run: record for record in listed}
+        missing = [LoadRun(run) for run in self._open if run not in found]
+        found |= {each.run: each for each in self.mesh.perform(missing) if isinstance(each, RunRecord)}
+        if reads_logs:
+            found |= self._ends_in_logs([run for run, record in found.items() if not record.state.is_final])
+        self._open = {run: record for run, record in found.items() if not record.state.is_final}
+        self._seen = {*found, *(record.run for record in newest)}
+        if is_cut:
+            self._floor = max(self._floor, newest[-1].created_at)
+        ended = sorted((each for each in found.values() if each.state.is_final), key=lambda each: each.ended_at or 0.0)
+        return [of_end(each.run, each.name, each.state.value, each.reason) for each in ended]
+
+    def waits(self, now: float) -> list[Notice]:
+        """The new long waits of the runs that were open at the last call of `ends`. `now` is the wall clock time."""
+        if self._longer_than_s is None or now < self._late_at:
+            return []
+        old = [run for run, record in self._open.items() if record and may_be_late(record, now, self._longer_than_s)]
+        found = self._late.look(old, now)
+        self._late_at = now + pause_s(self._longer_than_s) if old else now
+        for notice in found:
+            self._late.told(notice)
+        return found
+
+    def _is_new(self, record: RunRecord) -> bool:
+        return self._seen is not None and record.run not in self._seen and record.created_at > self._floor
+
+    def _newest(self) -> tuple[list[RunRecord], bool]:
+        """The newest runs, with all new ones, and whether there may be more."""
+        count = _NEWEST_COUNT
+        while True:
+            found = self._list(ListRuns(workflows_only=True, workflow=self._workflow, limit=count))
+            if len(found) < count or not self._is_new(found[-1]):
+                return found, len(found) == count
+            count *= 4
+
+    def _list(self, request: ListRuns) -> list[RunRecord]:
+        (found,) = self.mesh.perform([request])
+        assert isinstance(found, tuple)
+        return list(found)
+
+    def _ends_in_logs(self, runs: Sequence[RunId]) -> dict[RunId, RunRecord]:
+        waiters = [Waiter(run) for run in runs]
+        listening, now = Listening(self.mesh, ALL_RUNS, waiters), self.mesh.now()
+        while asked := listening.questions(now):
+            listening.answered(asked, self.mesh.perform([request for _, request in asked]), now)
+        return {waiter.run: waiter.record for waiter in waiters if waiter.is_done and not waiter.is_gone}
+
+
+class Alert:
+    """What `Client.on` has set up. It lasts until `cancel`, or the end of its `with` block or of its client."""
+
+    def __init__(self, outlook: Outlook, notices: Notices, call: Callable[[Notice], object] | None) -> None:
+        self._outlook = outlook
+        self._when = notices.when
+        self._notifier = Notifier(notices, call=call, log=_LOG)
+        self._is_over = threading.Event()
+        self._is_cancelled = False
+        self._pid = os.getpid()
+        self._thread = threading.Thread(target=self._watch, name="meshflow-alert", daemon=True)
+        self._thread.start()
+        atexit.register(self.close)
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} on {', '.join(self._when)}{'' if self.is_active else ': ended'}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    @property
+    def is_active(self) -> bool:
+        """Whether it may still send notices."""
+        return not self._is_over.is_set()
+
+    def cancel(self) -> None:
+        """Take it back. Notices that wait are dropped; one that is just being sent may still arrive."""
+        self._is_cancelled = True
+        self._is_over.set()
+        self._notifier.cancel()
+        atexit.unregister(self.close)
+
+    def close(self) -> None:
+        """Tell of the runs that have ended by now, and end. This waits for up to 10 s."""
+        if self.is_active and self._pid == os.getpid():  # A fork has no threads.
+            until = time.monotonic() + _CLOSE_S
+            self._is_over.set()
+            self._thread.join(_CLOSE_S / 2)
+            self._notifier.close(until - time.monotonic())
+            atexit.unregister(self.close)
+
+    def _watch(self) -> None:
+        outlook, said, is_last = self._outlook, "", False
+        try:
+            while not (is_last or outlook.is_done):
+                is_last = self._is_over.wait(_LOOK_S)
+                if self._is_cancelled:
+                    return
+                try:
+                    self._send(outlook.ends(reads_logs=is_last))
+                    self._send(outlook.waits(time.time()))
+                    said = ""
+                except MeshflowError as problem:
+                    if not said:
+                        _LOG.warning("nothing is told about runs while the mesh does not answer: %s", problem)
+                    said = str(problem)
+        finally:
+            outlook.mesh.close()
+        while not self._is_over.wait(_LOOK_S):  # Its one run has ended.
+            if self._notifier.is_idle:
+                self.cancel()
+
+    def _send(self, notices: Sequence[Notice]) -> None:
+        for notice in notices:
+            self._notifier.send(notice)

@@ -1,0 +1,47 @@
+"""Finds the runs that wait for too long. It follows their logs, so each look reads only what is new."""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+from meshflow.client.explanation import nodes_of
+from meshflow.client.follow import Follower
+from meshflow.client.mesh import Mesh
+from meshflow.client.references import NotFound
+from meshflow.client.subscriptions import Following
+from meshflow.core.notices import Notice, of_wait
+from meshflow.ids import RunId
+
+
+class LateRuns:
+    """Returns each wait that lasts longer than `longer_than_s`, until it was told."""
+
+    def __init__(self, mesh: Mesh, longer_than_s: float) -> None:
+        self._mesh = mesh
+        self._longer_than_s = longer_than_s
+        self._followers: dict[RunId, Follower] = {}
+        self._told: dict[RunId, set[str]] = {}
+
+    def look(self, runs: Sequence[RunId], now: float) -> list[Notice]:
+        """The notices for those of these open runs that are late at the wall clock time `now`. Other runs are
+        forgotten.
+
+        Raises:
+            NoMesh, StoreUnavailable: the mesh or its store did not answer.
+        """
+        known, name = self._followers, self._mesh.node_name
+        self._followers = {run: known.get(run) or Follower(run, node_name=name, with_output=False) for run in runs}
+        self._told = {run: self._told.get(run, set()) for run in runs}
+        nodes = nodes_of(self._mesh.nodes()) if runs else []
+        found = []
+        for run, follower in self._followers.items():
+            follower.look_again()
+            with suppress(NotFound):
+                Following(self._mesh, follower).catch_up()
+                notice = of_wait(follower.view, nodes, now, self._longer_than_s)
+                if notice is not None and not follower.is_gone and notice.since not in self._told[run]:
+                    found.append(notice)
+        return found
+
+    def told(self, notice: Notice) -> None:
+        """This wait is not returned again."""
+        self._told[notice.run].add(notice.since)

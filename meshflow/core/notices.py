@@ -1,0 +1,107 @@
+"""What people are told about a run without looking: that it has ended, or that it waits for too long.
+
+A run *waits* while none of its tasks runs, or while a part of it is on a queue that no node serves. A wait begins with
+the last thing that happened there, and never before the start time of the run. This time identifies the wait.
+"""
+
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+
+from meshflow.core.reasons import Node, Reason, Run, Task, of_queue, of_run, of_tasks
+from meshflow.ids import RunId
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.structs import Struct
+
+ENDED = "ended"
+"""This value in `when` means all final states."""
+
+WAITING = "waiting"
+
+_GOING = ("running", "starting")
+
+_UNITS_S = (("d", 86400), ("h", 3600), ("min", 60))
+
+
+class Notice(Struct):
+    """A message about a run. Commands and webhooks get its fields as JSON."""
+
+    text: str
+    """One line. Chat services display this field."""
+    run: RunId
+    workflow: str
+    state: str
+    """The final state of the run, or `waiting`."""
+    reason: str
+    host: str = ""
+    """The host that has sent the notice."""
+    code: str = ""
+    """For a wait: one of `reasons.CODES`."""
+    since: str = ""
+    """For a wait: its beginning, as in ISO 8601."""
+    fix: str = ""
+    """For a wait: a command that helps, if there is one."""
+
+    def __str__(self) -> str:
+        return self.text
+
+
+def of_end(run: RunId, workflow: str, state: str, reason: str) -> Notice:
+    """The notice that a run has ended."""
+    summary = reason.partition("\n")[0]
+    return Notice(f"{workflow} {state}" + (f": {summary}" if summary else ""), run, workflow, state, reason)
+
+
+def may_be_late(record: RunRecord, now: float, longer_than_s: float) -> bool:
+    """Whether this is an open workflow run that is old enough to have waited so long."""
+    is_open = record.parent is None and not record.state.is_final
+    return is_open and now - max(record.created_at, record.start_at or 0.0) > longer_than_s
+
+
+def of_wait(run: Run, nodes: Sequence[Node], now: float, longer_than_s: float) -> Notice | None:
+    """The notice that a run has waited for longer than this; None: it has not."""
+    if run.state.is_final:
+        return None
+    began_at = max(run.created_at or 0.0, run.start_at or 0.0)
+    for since, reason in _waits(run, nodes, now):
+        since = max(since, began_at)
+        if now - since > longer_than_s:
+            text = f"{run.name} has waited for {_length(now - since)}: {reason}"
+            at = datetime.fromtimestamp(since, UTC).isoformat(timespec="milliseconds")
+            return Notice(text, run.run, run.name, WAITING, str(reason), "", reason.code, at, reason.fix)
+    return None
+
+
+def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float, Reason]]:
+    """The waits of a run with their beginnings. Those that only a person can end come first."""
+    tasks = run.tasks
+    moved_at = max(_moved_at(tasks), run.started_at or 0.0, *(dag.created_at for dag in run.dags.values()))
+    if run.paused_at is None:
+        served = {queue: None for node in nodes for queue in node.queues}
+        if run.queue not in served:  # Its log may say that it runs, but its owner is gone.
+            yield moved_at, of_queue(run.queue, f"run of {run.name!r}", nodes)
+        for dag in run.dags.values():
+            if dag.queue not in served and not dag.state.is_final:
+                since = dag.created_at if dag.state is State.QUEUED else moved_at
+                yield since, of_queue(dag.queue, f"dag run {dag.name!r}", nodes)
+        for queue in {task.queue: None for task in tasks if task.state is State.QUEUED and task.queue not in served}:
+            own = [task for task in tasks if task.queue == queue]
+            yield _moved_at(own), of_tasks([task for task in own if task.state is State.QUEUED], nodes)[0]
+    reason = of_run(run, nodes, now)
+    if reason.code not in _GOING and not any(task.state is State.RUNNING for task in tasks):
+        yield moved_at, reason.because[0] if reason.because else reason
+
+
+def _moved_at(tasks: Sequence[Task]) -> float:
+    """The last time at which one of these tasks started or ended, or the first of them began to wait for a slot."""
+    queued_at = min((task.queued_at or 0.0 for task in tasks if task.state is State.QUEUED), default=0.0)
+    return max([queued_at, *(task.ended_at or task.started_at or 0.0 for task in tasks)])
+
+
+def _length(seconds: float) -> str:
+    unit, unit_s = next(((unit, unit_s) for unit, unit_s in _UNITS_S if seconds >= 2 * unit_s), ("s", 1))
+    return f"{int(seconds // unit_s)} {unit}"
+
+
+def pause_s(longer_than_s: float) -> float:
+    """The seconds between two looks for runs that wait so long."""
+    return min(max(longer_than_s / 10, 1.0), 30.0)

@@ -1,0 +1,151 @@
+"""A process that does slow work for a node, as a client of it: it reads the logs of runs (`client/aide_process.py`).
+
+The node writes a line of JSON with the setup, then one line for each order. The process answers each order with a line.
+
+Invariants:
+1. The node never waits for it, and at most `_MOST_WAITING` orders wait.
+2. It starts with the first order, and ends after `_IDLE_S` without one. It also ends with its node in every case,
+   because its standard input then ends.
+"""
+
+import asyncio
+import json
+import os
+import subprocess
+import sys
+from asyncio.subprocess import Process
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+
+from meshflow.core.notices import Notice
+from meshflow.core.reasons import named
+from meshflow.event_log import log_problem
+from meshflow.ids import RunId
+from meshflow.protocol.structs import Struct, msgspec
+
+_START = """\
+import sys
+sys.path[:] = sys.argv[1:]
+from meshflow.client import aide_process
+aide_process.main()
+"""
+
+_MOST_WAITING = 1000
+_IDLE_S = 60.0
+_LINE_BYTES = 64 * 1024 * 1024
+
+
+class Setup(Struct):
+    """How the process reaches its node, and what it does with the runs of an order."""
+
+    address: str
+    mesh: str
+    key_file: str
+    longer_than_s: float | None = None
+    """Tell of runs that wait for longer; None: export the traces of the runs."""
+    recipients: str = ""
+    """A digest of the recipients. Nodes with the same one tell of each wait once between them."""
+
+
+class Done(Struct):
+    """The answer to an order."""
+
+    notices: tuple[Notice, ...] = ()
+    problem: str = ""
+
+
+class Aide:
+    """Passes orders to the process. `what` names its work for the log; `send` gets its notices."""
+
+    def __init__(self, what: str, setup: Callable[[], Setup], send: Callable[[Notice], None] = lambda _: None) -> None:
+        self._what = what
+        self._setup = setup
+        self._send = send
+        self._orders: deque[list[RunId]] = deque()
+        """The first one is in work."""
+        self._has_orders = asyncio.Event()
+        self.is_idle = asyncio.Event()
+        """Set while all orders are done."""
+        self.is_idle.set()
+        self._task: asyncio.Task[None] | None = None
+        self._said = ""
+
+    def order(self, runs: list[RunId]) -> None:
+        """Have the work done for these runs."""
+        if len(self._orders) >= _MOST_WAITING:
+            self._say("too many runs wait for it")
+            return
+        self._orders.append(runs)
+        self.is_idle.clear()
+        self._has_orders.set()
+        if self._task is None:
+            self._task = asyncio.get_running_loop().create_task(self._work())
+
+    async def close(self, grace_s: float) -> None:
+        """End the process when it has done its orders, or after this time."""
+        if self._task is None:
+            return
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self.is_idle.wait(), grace_s)
+        if self._orders:
+            self._say(f"the node stops, and had no time for {named([run for runs in self._orders for run in runs])}")
+        self._task.cancel()
+        await asyncio.wait([self._task])
+
+    async def _work(self) -> None:
+        while True:
+            await self._has_orders.wait()
+            try:
+                await self._serve()
+            except (OSError, ValueError) as problem:
+                self._finish(Done(problem=str(problem)))
+
+    async def _serve(self) -> None:
+        """Start a process, and use it until it is idle."""
+        process = await asyncio.create_subprocess_exec(
+            *(sys.executable, "-P", "-c", _START, *map(os.path.abspath, sys.path)),
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            limit=_LINE_BYTES,
+            start_new_session=True,  # The node handles Ctrl-C at its terminal.
+        )
+        assert process.stdin is not None
+        try:
+            process.stdin.write(msgspec.json.encode(self._setup()) + b"\n")
+            while True:
+                self._finish(await _ask(process, self._orders[0]))
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._has_orders.wait(), _IDLE_S)
+                if not self._orders:
+                    return
+        finally:
+            with suppress(ProcessLookupError):
+                process.kill()
+            process.stdin.close()
+            await process.wait()
+
+    def _finish(self, done: Done) -> None:
+        self._orders.popleft()
+        if not self._orders:
+            self._has_orders.clear()
+            self.is_idle.set()
+        self._say(done.problem)
+        for notice in done.notices:
+            self._send(notice)
+
+    def _say(self, problem: str) -> None:
+        """Log a problem, unless it is the same as the last one."""
+        if problem and problem != self._said:
+            log_problem(f"this node cannot {self._what}: {problem}")
+        self._said = problem
+
+
+async def _ask(process: Process, runs: list[RunId]) -> Done:
+    assert process.stdin is not None
+    assert process.stdout is not None
+    process.stdin.write(json.dumps(runs).encode() + b"\n")
+    line = await process.stdout.readline()
+    if not line:
+        raise OSError(f"its process has ended with exit code {await process.wait()}")
+    return msgspec.json.decode(line, type=Done)

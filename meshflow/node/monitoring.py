@@ -1,0 +1,92 @@
+"""What a node tells others about runs: notices of ends and of long waits, and traces.
+
+The node that manages a run tells of it. If it dies at the very end of the run, nobody does. Every node looks at runs
+without a living owner, and the store decides which of them tells (`client/aide_process.py`).
+
+Invariant: a node without runs does nothing for this. It learns of old runs from the list that it reads in any case.
+"""
+
+import asyncio
+import os
+import time
+from collections.abc import Callable, Sequence
+from hashlib import blake2b
+
+from meshflow.core.notices import may_be_late, pause_s
+from meshflow.core.spans import PROTOCOL, is_on, protocol_of
+from meshflow.event_log import log_problem
+from meshflow.node.aide import Aide, Setup
+from meshflow.node.notifier import Notices, Notifier
+from meshflow.processes.otel_extra import is_installed
+from meshflow.protocol.events import RunFinished
+from meshflow.protocol.member import Member
+from meshflow.protocol.records import RunRecord
+from meshflow.protocol.structs import replace
+
+
+class Monitoring:
+    """Tells of the runs of one node. `me` returns its member, `alive` the living members."""
+
+    def __init__(
+        self, notices: Notices, key_file: str, me: Callable[[], Member], alive: Callable[[], Sequence[Member]]
+    ) -> None:
+        self._me = me
+        self._alive = alive
+        self._longer_than_s = notices.longer_than_s
+        self._look_at = 0.0
+        self._notifier = Notifier(notices)
+        self._has_recipients = notices.has_recipients
+
+        def setup() -> Setup:
+            return Setup(me().address, me().mesh, key_file)
+
+        def setup_for_waits() -> Setup:
+            who = repr((notices.command, notices.webhook, notices.email, notices.longer_than_s)).encode()
+            digest = blake2b(who, digest_size=8).hexdigest()
+            return replace(setup(), longer_than_s=notices.longer_than_s, recipients=digest)
+
+        self._waits = Aide("look for runs that wait", setup_for_waits, self._notifier.send)
+        self._traces = Aide("export traces", setup) if is_on(os.environ) and _can_export() else None
+
+    @property
+    def wants_runs(self) -> bool:
+        """Whether `see` must be called."""
+        return self._has_recipients and self._longer_than_s is not None
+
+    def ended(self, event: RunFinished) -> None:
+        """A workflow run that this node has managed has ended."""
+        self._notifier.tell(event)
+        if self._traces is not None:
+            self._traces.order([event.run])
+
+    def see(self, records: Sequence[RunRecord]) -> None:
+        """The node has read the open runs."""
+        assert self._longer_than_s is not None
+        if not records or time.monotonic() < self._look_at or not self._waits.is_idle.is_set():
+            return
+        now, me = time.time(), self._me().id
+        others = {member.id for member in self._alive()} - {me}
+        runs = [run.run for run in records if run.owner not in others and may_be_late(run, now, self._longer_than_s)]
+        if runs:
+            self._look_at = time.monotonic() + pause_s(self._longer_than_s)
+            self._waits.order(runs)
+
+    async def finish_reading(self, grace_s: float) -> None:
+        """Finish the work for which the node must still answer clients, in at most this time."""
+        await asyncio.gather(*(aide.close(grace_s) for aide in (self._waits, self._traces) if aide is not None))
+
+    def close(self, grace_s: float) -> None:
+        """Send the waiting notices, in at most this time. This blocks."""
+        self._notifier.close(grace_s)
+
+
+def _can_export() -> bool:
+    """Whether traces can be exported. If not, the node says why, and works without: the variables may be meant for
+    other programs."""
+    if (asked := protocol_of(os.environ)) != PROTOCOL:
+        log_problem(f"this node exports no traces: it speaks {PROTOCOL}, and OTEL_EXPORTER_OTLP_PROTOCOL is {asked!r}")
+    elif not is_installed():
+        log_problem("this node exports no traces, although OTEL_* asks for it; install MeshFlow with the extra 'otel'")
+    else:
+        return True
+    return False

@@ -1,0 +1,124 @@
+"""`Client.on`, and which of several nodes tells of a wait."""
+
+import asyncio
+import subprocess
+import sys
+from datetime import timedelta
+from typing import Any
+
+import pytest
+
+from meshflow.client.aide_process import Waits
+from meshflow.client.alerts import Outlook
+from meshflow.client.client import Client
+from meshflow.core.notices import Notice
+from meshflow.errors import StoreUnavailable, UsageError
+from meshflow.ids import RunId
+from meshflow.node.notifier import Notices
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.requests import RemoveRun, UpdateRun
+from meshflow.protocol.structs import replace
+from tests.client.fake_mesh import FakeMesh
+from tests.client.run_stories import RECORD, RUN, creation, whole_run
+
+UNSERVED = replace(RECORD, queue="gpu")
+
+
+def numbered(number: int, state: State = State.FAILED, name: str = "simple") -> RunRecord:
+    return replace(RECORD, run=RunId(f"{number:024x}"), name=name, workflow=name, state=state, created_at=float(number))
+
+
+def test_each_new_end_is_found_once_however_many_come_between_two_looks(mesh: FakeMesh) -> None:
+    old = numbered(1, State.RUNNING)
+    mesh.store.perform([creation(old), *(creation(numbered(each)) for each in range(2, 50))])
+    outlook = Outlook(mesh.connect(), Notices())
+    assert outlook.ends() == []
+    new = [numbered(each) for each in range(50, 200)]
+    mesh.store.perform([*map(creation, new), UpdateRun(old.run, 1, State.CANCELLED)])
+    assert sorted(notice.run for notice in outlook.ends()) == [old.run, *(each.run for each in new)]
+    assert outlook.ends() == []
+    mesh.store.perform([RemoveRun(each.run) for each in new])
+    assert outlook.ends() == [], "old runs are among the newest again"
+
+
+def test_an_end_is_found_after_the_store_was_away(mesh: FakeMesh) -> None:
+    outlook = Outlook(mesh.connect(), Notices())
+    mesh.store.perform([creation(numbered(1))])
+    mesh.alice.store_error = mesh.bob.store_error = "away"
+    with pytest.raises(StoreUnavailable):
+        outlook.ends()
+    mesh.alice.store_error = mesh.bob.store_error = ""
+    assert [notice.state for notice in outlook.ends()] == ["failed"]
+
+
+def test_a_wait_is_found_once(mesh: FakeMesh) -> None:
+    mesh.store.perform([creation(UNSERVED)])
+    outlook = Outlook(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
+    assert [len(outlook.waits(now)) for now in (700.0, 701.0, 9000.0)] == [0, 1, 0]
+
+
+def test_of_the_nodes_with_the_same_recipients_one_tells_of_a_wait(mesh: FakeMesh) -> None:
+    mesh.store.perform([creation(UNSERVED)])
+    aides = [Waits(mesh.connect(), 600.0, recipients) for recipients in ("lab", "lab", "office")]
+    assert [len(aide.do([RUN]).notices) for aide in aides * 2] == [1, 0, 1, 0, 0, 0]
+
+
+def test_closing_the_client_tells_of_an_end_that_is_only_in_the_log_yet(mesh: FakeMesh, client: Client) -> None:
+    ended: list[Notice] = []
+    failed: list[Notice] = []
+    other: list[Notice] = []
+    taken_back: list[Notice] = []
+    client.on("ended", ended.append, workflow="simple")
+    client.on(["failed"], failed.append)
+    client.on("ended", other.append, workflow="other")
+    client.on("ended", taken_back.append).cancel()
+    mesh.store.perform(whole_run())
+    client.close()
+    assert ([str(notice) for notice in ended], failed, other, taken_back) == (["simple completed"], [], [], [])
+
+
+def test_an_alert_for_one_run_tells_of_it_even_if_it_has_ended_before(mesh: FakeMesh, client: Client) -> None:
+    mesh.store.perform([creation(numbered(1)), creation(numbered(2))])
+    told: list[Notice] = []
+    with client.on("failed", told.append, run=numbered(1).run) as alert:
+        mesh.store.perform([creation(numbered(3))])
+    assert ([notice.run for notice in told], alert.is_active) == ([numbered(1).run], False)
+
+
+def test_a_function_that_fails_is_in_the_log(mesh: FakeMesh, client: Client, caplog: pytest.LogCaptureFixture) -> None:
+    with client.on("waiting", lambda notice: 1 / 0, longer_than=timedelta(minutes=10)):
+        mesh.store.perform([creation(UNSERVED)])
+    assert caplog.messages == [f"the function that tells of run {RUN} has failed: ZeroDivisionError: division by zero"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "options", "said"),
+    [
+        (("fails", print), {}, "'when' contains 'fails'; expected failed, "),
+        ((print,), {}, "'when' is <built-in function print>; expected a text"),
+        (("failed",), {}, "nobody would be told"),
+        (("failed", "echo"), {}, "a str cannot be called; name what it is: command="),
+        (("failed", asyncio.sleep), {}, "use AsyncClient.on"),
+        (("waiting", print), {}, "'longer_than' must say how long"),
+        (("waiting", print), {"longer_than": "soon"}, "'longer_than' is 'soon'; expected seconds"),
+        (("failed",), {"webhook": "file:///tmp/x"}, "'webhook' is no address"),
+        (("failed",), {"command": ["echo"]}, "'command' is a list; expected a text"),
+        (("failed",), {"mail": "me@lab.example"}, "no option 'mail'"),
+    ],
+)
+def test_mistakes_are_refused_at_once(
+    client: Client, arguments: tuple[Any, ...], options: dict[str, Any], said: str
+) -> None:
+    with pytest.raises(UsageError, match=said):
+        client.on(*arguments, **options)
+
+
+def test_without_traces_and_alerts_nothing_is_loaded_for_them() -> None:
+    program = """\
+import sys, meshflow.client.client, meshflow.client.creation
+assert not meshflow.client.creation.current_traceparent()
+assert "meshflow.node.notifier" not in sys.modules
+import meshflow.node.serve, meshflow.processes.template
+assert not [name for name in sys.modules if name.startswith(("opentelemetry", "smtplib", "urllib.request"))]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})
