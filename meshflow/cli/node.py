@@ -86,6 +86,8 @@ def node(
         def ready(member: "Member") -> None:
             if until_eof:
                 announce(member)
+            elif log_format == "json":
+                _log_start(member)
             elif not given["quiet"]:
                 _greet(member)
             if web_port is not None:
@@ -96,6 +98,7 @@ def node(
             queues=names,
             store_url=store,
             on_ready=ready,
+            only_logs=log_format == "json",
             **given,
         )
         longer_than_s = seconds_of(config.settings.notify.longer_than)
@@ -106,6 +109,11 @@ def node(
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         code = run_node(options)
     ctx.exit(code)
+
+
+def _log_start(member: "Member") -> None:
+    facts = f"node={member.name} address={member.address} queues={','.join(member.queues)} slots={member.slots}"
+    logging.getLogger("meshflow.node").info("ready: waiting for work %s version=%s", facts, __version__)
 
 
 def _greet(member: "Member") -> None:

@@ -57,13 +57,13 @@ class Waits:
         """Look at these runs."""
         found = self._late.look(runs, time.time())
         requests: list[Request] = []
-        for notice in found:
-            key = f"told/{self._recipients}/{notice.since}"
+        for notice, wait in found:
+            key = f"told/{self._recipients}/{wait}"
             requests += [GetBlob(notice.run, key), PutBlob(notice.run, key, self._token)]
         notes = self._mesh.perform(requests)[::2] if requests else []
-        for notice in found:
-            self._late.told(notice)
-        return Done(tuple(notice for notice, note in zip(found, notes, strict=True) if note in (None, self._token)))
+        for late in found:
+            self._late.told(late)
+        return Done(tuple(late.notice for late, note in zip(found, notes, strict=True) if note in (None, self._token)))
 
 
 class Traces(logging.Handler):

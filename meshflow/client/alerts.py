@@ -167,9 +167,9 @@ class Outlook:
         old = [run for run, record in self._open.items() if record and may_be_late(record, now, self._longer_than_s)]
         found = self._late.look(old, now)
         self._late_at = now + pause_s(self._longer_than_s) if old else now
-        for notice in found:
-            self._late.told(notice)
-        return found
+        for late in found:
+            self._late.told(late)
+        return [late.notice for late in found]
 
     def _is_new(self, record: RunRecord) -> bool:
         return self._seen is not None and record.run not in self._seen and record.created_at > self._floor

@@ -8,7 +8,7 @@ from meshflow.client.follow import Follower
 from meshflow.client.mesh import Mesh
 from meshflow.client.references import NotFound
 from meshflow.client.subscriptions import Following
-from meshflow.core.notices import Notice, of_wait
+from meshflow.core.notices import Late, of_wait
 from meshflow.ids import RunId
 
 
@@ -21,8 +21,8 @@ class LateRuns:
         self._followers: dict[RunId, Follower] = {}
         self._told: dict[RunId, set[str]] = {}
 
-    def look(self, runs: Sequence[RunId], now: float) -> list[Notice]:
-        """The notices for those of these open runs that are late at the wall clock time `now`. Other runs are
+    def look(self, runs: Sequence[RunId], now: float) -> list[Late]:
+        """The long waits of these open runs at the wall clock time `now`. Other runs are
         forgotten.
 
         Raises:
@@ -37,11 +37,11 @@ class LateRuns:
             follower.look_again()
             with suppress(NotFound):
                 Following(self._mesh, follower).catch_up()
-                notice = of_wait(follower.view, nodes, now, self._longer_than_s)
-                if notice is not None and not follower.is_gone and notice.since not in self._told[run]:
-                    found.append(notice)
+                late = of_wait(follower.view, nodes, now, self._longer_than_s)
+                if late is not None and not follower.is_gone and late.key not in self._told[run]:
+                    found.append(late)
         return found
 
-    def told(self, notice: Notice) -> None:
+    def told(self, late: Late) -> None:
         """This wait is not returned again."""
-        self._told[notice.run].add(notice.since)
+        self._told[late.notice.run].add(late.key)

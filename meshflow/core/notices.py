@@ -1,11 +1,12 @@
 """What people are told about a run without looking: that it has ended, or that it waits for too long.
 
 A run *waits* while none of its tasks runs, or while a part of it is on a queue that no node serves. A wait begins with
-the last thing that happened there, and never before the start time of the run. This time identifies the wait.
+the last thing that happened there, and never before the start time of the run or its pause.
 """
 
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
+from typing import NamedTuple
 
 from meshflow.core.reasons import Node, Reason, Run, Task, of_queue, of_run, of_tasks
 from meshflow.ids import RunId
@@ -57,44 +58,58 @@ def may_be_late(record: RunRecord, now: float, longer_than_s: float) -> bool:
     return is_open and now - max(record.created_at, record.start_at or 0.0) > longer_than_s
 
 
-def of_wait(run: Run, nodes: Sequence[Node], now: float, longer_than_s: float) -> Notice | None:
-    """The notice that a run has waited for longer than this; None: it has not."""
+class Late(NamedTuple):
+    """A wait that lasts too long."""
+
+    notice: Notice
+    key: str
+    """Identifies the wait within its run. It stays the same if another owner queues the tasks again."""
+
+
+def of_wait(run: Run, nodes: Sequence[Node], now: float, longer_than_s: float) -> Late | None:
+    """A wait of the run that has lasted for longer than this; None: there is none."""
     if run.state.is_final:
         return None
-    began_at = max(run.created_at or 0.0, run.start_at or 0.0)
-    for since, reason in _waits(run, nodes, now):
+    began_at = max(run.created_at or 0.0, run.start_at or 0.0, run.paused_at or 0.0)
+    for since, key, reason in _waits(run, nodes, now):
         since = max(since, began_at)
         if now - since > longer_than_s:
             text = f"{run.name} has waited for {_length(now - since)}: {reason}"
-            at = datetime.fromtimestamp(since, UTC).isoformat(timespec="milliseconds")
-            return Notice(text, run.run, run.name, WAITING, str(reason), "", reason.code, at, reason.fix)
+            at = datetime.fromtimestamp(since, UTC).isoformat(timespec="seconds")
+            return Late(Notice(text, run.run, run.name, WAITING, str(reason), "", reason.code, at, reason.fix), key)
     return None
 
 
-def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float, Reason]]:
-    """The waits of a run with their beginnings. Those that only a person can end come first."""
+def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float, str, Reason]]:
+    """The waits of a run with their beginnings and keys. Those that only a person can end come first."""
     tasks = run.tasks
     moved_at = max(_moved_at(tasks), run.started_at or 0.0, *(dag.created_at for dag in run.dags.values()))
+    since, key = max(moved_at, _queued_at(tasks)), f"@{moved_at}"
     if run.paused_at is None:
         served = {queue: None for node in nodes for queue in node.queues}
         if run.queue not in served:  # Its log may say that it runs, but its owner is gone.
-            yield moved_at, of_queue(run.queue, f"run of {run.name!r}", nodes)
+            yield since, key, of_queue(run.queue, f"run of {run.name!r}", nodes)
         for dag in run.dags.values():
             if dag.queue not in served and not dag.state.is_final:
-                since = dag.created_at if dag.state is State.QUEUED else moved_at
-                yield since, of_queue(dag.queue, f"dag run {dag.name!r}", nodes)
+                at = dag.created_at if dag.state is State.QUEUED else moved_at
+                yield at, f"{dag.queue}@{at}", of_queue(dag.queue, f"dag run {dag.name!r}", nodes)
         for queue in {task.queue: None for task in tasks if task.state is State.QUEUED and task.queue not in served}:
             own = [task for task in tasks if task.queue == queue]
-            yield _moved_at(own), of_tasks([task for task in own if task.state is State.QUEUED], nodes)[0]
+            reason, at = of_tasks([task for task in own if task.state is State.QUEUED], nodes)[0], _moved_at(own)
+            yield max(at, _queued_at(own)), f"{queue}@{at}", reason
     reason = of_run(run, nodes, now)
     if reason.code not in _GOING and not any(task.state is State.RUNNING for task in tasks):
-        yield moved_at, reason.because[0] if reason.because else reason
+        yield since, key, reason.because[0] if reason.because else reason
 
 
 def _moved_at(tasks: Sequence[Task]) -> float:
-    """The last time at which one of these tasks started or ended, or the first of them began to wait for a slot."""
-    queued_at = min((task.queued_at or 0.0 for task in tasks if task.state is State.QUEUED), default=0.0)
-    return max([queued_at, *(task.ended_at or task.started_at or 0.0 for task in tasks)])
+    """The last time at which one of these tasks started or ended."""
+    return max((task.ended_at or task.started_at or 0.0 for task in tasks), default=0.0)
+
+
+def _queued_at(tasks: Sequence[Task]) -> float:
+    """The time since which the first of these tasks waits for a slot."""
+    return min((task.queued_at or 0.0 for task in tasks if task.state is State.QUEUED), default=0.0)
 
 
 def _length(seconds: float) -> str:

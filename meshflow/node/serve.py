@@ -125,6 +125,8 @@ class NodeOptions(Struct):
     quiet: bool = False
     """Whether to print no messages about draining on stderr."""
     redis: RedisOptions = RedisOptions()
+    only_logs: bool = False
+    """Whether these messages go to the log instead, because a program reads stderr."""
 
 
 def serve(options: NodeOptions) -> int:
@@ -341,9 +343,12 @@ async def _until_stopped(shell: NodeLoop, loop: asyncio.AbstractEventLoop, optio
             forced.set()
             return
         shell.drain()
-        if not options.quiet:
+        text = "draining: running tasks end, the rest goes elsewhere; again to stop at once"
+        if options.only_logs:
+            _LOG.info("%s", text)
+        elif not options.quiet:
             with suppress(OSError):  # The reader may have ended, such as `tee` after Ctrl-C.
-                print("draining: running tasks end, the rest goes elsewhere; again to stop at once", file=sys.stderr)
+                print(text, file=sys.stderr)
 
     def hang_up() -> None:
         if not shell.node.is_draining:  # A closed terminal may send this twice, although the user is not in a hurry.

@@ -15,11 +15,11 @@ from meshflow.core.notices import Notice
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices
-from meshflow.protocol.records import RunRecord, State
-from meshflow.protocol.requests import RemoveRun, UpdateRun
+from meshflow.protocol.records import Claimed, RunRecord, State, TasksQueued
+from meshflow.protocol.requests import Append, RemoveRun, UpdateRun
 from meshflow.protocol.structs import replace
 from tests.client.fake_mesh import FakeMesh
-from tests.client.run_stories import RECORD, RUN, creation, whole_run
+from tests.client.run_stories import DAG, RECORD, RUN, WORKER, batch, creation, dag_log, whole_run, workflow_log
 
 UNSERVED = replace(RECORD, queue="gpu")
 
@@ -55,6 +55,15 @@ def test_a_wait_is_found_once(mesh: FakeMesh) -> None:
     mesh.store.perform([creation(UNSERVED)])
     outlook = Outlook(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
     assert [len(outlook.waits(now)) for now in (700.0, 701.0, 9000.0)] == [0, 1, 0]
+
+
+def test_a_wait_is_the_same_when_another_owner_queues_its_task_again(mesh: FakeMesh) -> None:
+    mesh.bob.member = replace(mesh.bob.member, queues=("other",))
+    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
+    outlook = Outlook(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
+    assert [notice.code for notice in outlook.waits(703.0)] == ["no_node_for_queue"]
+    mesh.store.perform([Append(batch(DAG, 1, Claimed(WORKER, 2), TasksQueued((0,)), at=800.0))])
+    assert outlook.waits(9000.0) == []
 
 
 def test_of_the_nodes_with_the_same_recipients_one_tells_of_a_wait(mesh: FakeMesh) -> None:

@@ -30,10 +30,10 @@ RUNS = TaskView("long", "task", State.RUNNING, node="a", started_at=102.0)
 
 def test_a_run_that_no_node_takes_is_late_in_the_words_of_its_reason() -> None:
     assert of_wait(run_of(), [], 700.0, 600.0) is None
-    notice = of_wait(run_of(), [], 701.0, 600.0)
-    assert notice is not None
-    assert notice.text == f"simple has waited for 10 min: {of_run(run_of(), [], 701.0)}"
-    assert (notice.state, notice.code, notice.fix) == (
+    late = of_wait(run_of(), [], 701.0, 600.0)
+    assert late is not None
+    assert late.notice.text == f"simple has waited for 10 min: {of_run(run_of(), [], 701.0)}"
+    assert (late.notice.state, late.notice.code, late.notice.fix) == (
         "waiting",
         "no_node_for_queue",
         "meshflow node --queues workflow",
@@ -51,9 +51,9 @@ def test_a_run_that_gets_on_is_not_late_however_long_its_other_tasks_wait_for_sl
     assert of_wait(run_of(queued(), RUNS), [BUSY], 9000.0, 600.0) is None
     done = TaskView("first", "task", State.COMPLETED, ended_at=8900.0)
     assert of_wait(run_of(queued(), done), [BUSY], 9000.0, 600.0) is None
-    notice = of_wait(run_of(queued(), done), [BUSY], 9501.0, 600.0)
-    assert notice is not None
-    assert notice.reason == "task 'fit' waits for a slot: all 1 for queue 'task' are busy with other on a"
+    late = of_wait(run_of(queued(), done), [BUSY], 9501.0, 600.0)
+    assert late is not None
+    assert late.notice.reason == "task 'fit' waits for a slot: all 1 for queue 'task' are busy with other on a"
 
 
 def test_a_task_that_no_node_will_take_is_one_wait_while_others_run_and_after_their_end() -> None:
@@ -61,20 +61,21 @@ def test_a_task_that_no_node_will_take_is_one_wait_while_others_run_and_after_th
     later = of_wait(run_of(queued("gpu"), replace(RUNS, state=State.COMPLETED, ended_at=800.0)), [IDLE], 9000.0, 600.0)
     assert first is not None
     assert later is not None
-    assert (first.reason, first.since) == ("task 'fit' waits: no node serves queue 'gpu'", later.since)
+    assert (first.notice.reason, first.key) == ("task 'fit' waits: no node serves queue 'gpu'", later.key)
 
 
 def test_a_run_whose_owner_is_gone_waits_although_its_log_says_that_it_runs() -> None:
-    notice = of_wait(run_of(RUNS), [IDLE._replace(queues=("task",))], 703.0, 600.0)
-    assert notice is not None
-    assert notice.reason == "run of 'simple' waits: no node serves queue 'workflow'"
+    late = of_wait(run_of(RUNS), [IDLE._replace(queues=("task",))], 703.0, 600.0)
+    assert late is not None
+    assert late.notice.reason == "run of 'simple' waits: no node serves queue 'workflow'"
 
 
 def test_a_paused_run_waits_and_an_ended_one_does_not() -> None:
     run = run_of(queued("gpu"))
-    run.paused_at = 102.0
-    notice = of_wait(run, [IDLE], 703.0, 600.0)
-    assert notice is not None
-    assert (notice.code, notice.fix) == ("paused_run", f"meshflow resume {RUN}")
+    run.paused_at = 200.0
+    assert of_wait(run, [IDLE], 800.0, 600.0) is None
+    late = of_wait(run, [IDLE], 801.0, 600.0)
+    assert late is not None
+    assert (late.notice.code, late.notice.fix) == ("paused_run", f"meshflow resume {RUN}")
     run.state = State.CANCELLED
-    assert of_wait(run, [IDLE], 703.0, 600.0) is None
+    assert of_wait(run, [IDLE], 801.0, 600.0) is None

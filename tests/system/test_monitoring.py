@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import subprocess
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -135,3 +136,13 @@ def test_a_node_tells_of_a_run_whose_queue_no_node_serves(make_mesh: MakeMesh, r
     assert finish(run) is State.CANCELLED
     mesh.stop("a")
     assert [notice["state"] for notice in receiver.notices] == ["waiting", "cancelled"]
+
+
+def test_each_line_of_a_json_log_is_json(mesh: RealMesh) -> None:
+    command = [*mesh.command, "node", "--slots", "1", "--log-format", "json"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=mesh.environment, cwd=mesh.work) as node:
+        assert node.stderr is not None
+        first = node.stderr.readline()
+        node.terminate()
+        lines = [first, *node.stderr]
+    assert [json.loads(line)["message"].split()[0] for line in lines] == ["ready:", "draining:"]
