@@ -102,7 +102,7 @@ class Aide:
                 self._finish(Done(problem=str(problem)))
 
     async def _serve(self) -> None:
-        """Start a process, and use it until it is idle."""
+        """Start a process, and use it until it is idle or has a problem."""
         process = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-c", _START, *map(os.path.abspath, sys.path)),
             stdin=subprocess.PIPE,
@@ -114,7 +114,9 @@ class Aide:
         try:
             process.stdin.write(msgspec.json.encode(self._setup()) + b"\n")
             while True:
-                self._finish(await _ask(process, self._orders[0]))
+                self._finish(done := await _ask(process, self._orders[0]))
+                if done.problem:  # The next process gets a new setup, because the node may have another address.
+                    return
                 with suppress(TimeoutError):
                     await asyncio.wait_for(self._has_orders.wait(), _IDLE_S)
                 if not self._orders:

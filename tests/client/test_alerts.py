@@ -131,3 +131,11 @@ import meshflow.node.serve, meshflow.processes.template
 assert not [name for name in sys.modules if name.startswith(("opentelemetry", "smtplib", "urllib.request"))]
 """
     subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})
+
+
+def test_the_aide_of_a_node_loads_nothing_of_ours_that_unpickles() -> None:
+    program = """\
+import sys, meshflow.client.aide_process
+assert not {"meshflow.models.payload", "cloudpickle"} & set(sys.modules)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})

@@ -1,0 +1,45 @@
+"""Which runs a node has its aide look at, and what it says if it cannot export traces."""
+
+import time
+
+import pytest
+
+from meshflow.ids import RunId
+from meshflow.node.aide import Aide
+from meshflow.node.monitoring import Monitoring
+from meshflow.node.notifier import Notices
+from meshflow.protocol.member import Member
+from meshflow.protocol.structs import replace
+from tests.client.run_stories import DAG, OWNER, RECORD, RUN, WORKER
+
+ME, OTHER = Member(OWNER, "tcp://127.0.0.1:1"), Member(WORKER, "tcp://127.0.0.1:2")
+
+
+def monitoring(notices: Notices) -> Monitoring:
+    return Monitoring(notices, "", lambda: ME, lambda: [ME, OTHER])
+
+
+def test_only_old_workflow_runs_without_another_living_owner_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+    orders: list[list[RunId]] = []
+    monkeypatch.setattr(Aide, "order", lambda _, runs: orders.append(runs))
+    node = monitoring(Notices(("waiting",), command="true", longer_than_s=600.0))
+    young, later = replace(RECORD, created_at=time.time()), replace(RECORD, start_at=time.time() + 3600)
+    node.see([young, later, replace(RECORD, owner=WORKER), replace(RECORD, run=DAG, parent=RUN)])
+    assert orders == []
+    node.see([RECORD, replace(RECORD, run=RunId("own"), owner=OWNER)])
+    node.close(0.0)
+    assert orders == [[RUN, "own"]]
+
+
+def test_without_the_setting_or_without_recipients_nothing_is_looked_at() -> None:
+    assert not monitoring(Notices()).wants_runs
+    assert not monitoring(Notices(("waiting",), longer_than_s=600.0)).wants_runs
+
+
+def test_another_protocol_is_told_in_the_log(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1")
+    monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
+    monitoring(Notices())
+    assert caplog.messages == [
+        "this node exports no traces: it speaks http/protobuf, and OTEL_EXPORTER_OTLP_PROTOCOL is 'grpc'"
+    ]
