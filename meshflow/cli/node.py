@@ -79,11 +79,15 @@ def node(
         check_packages()
     with started_early(), ExitStack() as opened:
         from meshflow.client.private_node import announce, end_with_input
+        from meshflow.config.durations import seconds_of
+        from meshflow.protocol.structs import replace
         from meshflow.workers import node_options, run_node
 
         def ready(member: "Member") -> None:
             if until_eof:
                 announce(member)
+            elif log_format == "json":
+                _log_start(member)
             elif not given["quiet"]:
                 _greet(member)
             if web_port is not None:
@@ -94,14 +98,22 @@ def node(
             queues=names,
             store_url=store,
             on_ready=ready,
+            only_logs=log_format == "json",
             **given,
         )
+        longer_than_s = seconds_of(config.settings.notify.longer_than)
+        options = replace(options, notices=replace(options.notices, longer_than_s=longer_than_s))
         if until_eof:
             end_with_input()
         # Before the node handles signals, it may wait for a store or for the lookup of a name.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         code = run_node(options)
     ctx.exit(code)
+
+
+def _log_start(member: "Member") -> None:
+    facts = f"node={member.name} address={member.address} queues={','.join(member.queues)} slots={member.slots}"
+    logging.getLogger("meshflow.node").info("ready: waiting for work %s version=%s", facts, __version__)
 
 
 def _greet(member: "Member") -> None:
