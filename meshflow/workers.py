@@ -148,7 +148,9 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
         "store_url": store_url(config.settings.store),
         "mesh": mesh.name,
         "preset": mesh.preset,
-        "notices": Notices(told.when, told.command, told.webhook, told.email, told.smtp, told.sender),
+        "notices": Notices(
+            told.when, told.command, told.webhook, told.email, told.smtp, told.sender, seconds_of(told.longer_than)
+        ),
         "retention": RetentionSettings(seconds_of(kept.runs), seconds_of(kept.output), kept.keep or None),
         "transport": TransportSettings(
             max_message_bytes=limits.max_message_bytes,

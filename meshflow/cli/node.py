@@ -79,8 +79,6 @@ def node(
         check_packages()
     with started_early(), ExitStack() as opened:
         from meshflow.client.private_node import announce, end_with_input
-        from meshflow.config.durations import seconds_of
-        from meshflow.protocol.structs import replace
         from meshflow.workers import node_options, run_node
 
         def ready(member: "Member") -> None:
@@ -101,8 +99,6 @@ def node(
             only_logs=log_format == "json",
             **given,
         )
-        longer_than_s = seconds_of(config.settings.notify.longer_than)
-        options = replace(options, notices=replace(options.notices, longer_than_s=longer_than_s))
         if until_eof:
             end_with_input()
         # Before the node handles signals, it may wait for a store or for the lookup of a name.

@@ -68,6 +68,10 @@ def _follow(
     from .follow import follow_run
 
     with Client(config, mesh=mesh.connect()) as client:
+        told = config.settings.notify
+        if told.command or told.webhook or told.email:  # The node of this mesh has no such settings, and no log.
+            length = told.longer_than or None
+            client.on(told.when, command=told.command, webhook=told.webhook, email=told.email, longer_than=length)
         try:
             return of_state(follow_run(client.submit_packed(submission), output, timeout_s))
         except WaitTimeout:

@@ -12,7 +12,7 @@ Invariants:
    log of the workflow run (`RunView.conclude`).
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from datetime import UTC, datetime
 from typing import assert_never
 
@@ -164,8 +164,6 @@ class RunView:
         self._dag_queues: dict[str, str] = {}
         self._ended_dags: dict[str, DagEnded] = {}
         self._node_name = node_name
-        self.served_queues: Callable[[], Collection[str] | None] = lambda: None
-        """The queues that nodes serve, as far as the follower of the run knows; None: unknown."""
 
     def describe(self, record: RunRecord) -> list[JobEvent]:
         """Add the values of the record that are not in the logs. The first call returns the event that the run was

@@ -214,7 +214,6 @@ class Following(Listening):
         super().__init__(mesh, follower.run, [follower])
         self.view = follower.view
         """The state of the run, as far as it was followed."""
-        self.view.served_queues = self._served_queues
         self._has_flows = has_flows
         self._flows: dict[RunId, Follower] = {}
         self._is_last_look = False
@@ -224,10 +223,6 @@ class Following(Listening):
         """Whether no more news will come. Flows that outlive the run, because their waiting task was killed, are
         ignored."""
         return super().is_done or (self._is_last_look and not self.is_reading and not self.problem)
-
-    def _served_queues(self) -> set[str]:
-        """The queues that nodes serve, as far as is known."""
-        return {queue for member in self._mesh.living() if not member.is_draining for queue in member.queues}
 
     def bars(self) -> list[Line]:
         """The current progress bars of its tasks."""

@@ -146,3 +146,9 @@ def test_each_line_of_a_json_log_is_json(mesh: RealMesh) -> None:
         node.terminate()
         lines = [first, *node.stderr]
     assert [json.loads(line)["message"].split()[0] for line in lines] == ["ready:", "draining:"]
+
+
+def test_meshflow_run_tells_of_its_end_before_it_exits(make_mesh: MakeMesh, receiver: Receiver) -> None:
+    mesh = make_mesh(environment={"MESHFLOW_NOTIFY__WHEN": "ended", "MESHFLOW_NOTIFY__WEBHOOK": receiver.address})
+    assert mesh.cli("run", "simple").returncode == 0
+    assert [notice["text"] for notice in receiver.notices] == ["simple completed"]
