@@ -44,7 +44,7 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
         ]
         for report in reports
     ]
-    table(["NODE", "STATE", "QUEUES", "SLOTS", "DONE", "RUNS", "UP", "ADDRESS"], rows)
+    table(["NODE", "STATE", "QUEUES", "SLOTS", "DONE", "RUNS", "UP", "ADDRESS"], rows, has_notes=True)
     for report in reports:
         if report.status is not None and report.status.store_error:
             click.echo(f"! {report.member.name}: {report.status.store_error}", err=True)
