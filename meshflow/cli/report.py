@@ -25,12 +25,13 @@ def report(run: str, output_file: Path | None) -> None:
 
     It opens in any browser, without a mesh and offline.
     """
+    from meshflow.web.report import file_name
     from meshflow.web.report import report as written
 
     with open_client() as client:
         handle = client.run(run)
         text = written(client, handle)
-        file = output_file or Path(f"{handle.name.replace('/', '_')}-{handle.id[:8]}.html")
+        file = output_file or Path(file_name(handle))
         if not handle.state.is_final:
             hint("the run has not ended; the report shows its current state")
     file.write_text(text, encoding="utf-8")

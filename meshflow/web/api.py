@@ -11,11 +11,13 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import quote
 
 from starlette.concurrency import run_in_threadpool
 from starlette.requests import Request
-from starlette.responses import JSONResponse, Response, StreamingResponse
+from starlette.responses import HTMLResponse, JSONResponse, Response, StreamingResponse
 from starlette.routing import Route
 
 from meshflow.cli.exit_codes import ExitCode, of_error
@@ -32,6 +34,10 @@ _COMMAND_S = 120.0
 """The time limit for commands, because the import of a workflow may take long."""
 
 _MOST_BODY_BYTES = 1024 * 1024
+
+_JSON = "application/json"
+
+_VALUES = "meshflow.cli.page_values"
 
 _STATUSES = {
     ExitCode.NOT_FOUND: 404,
@@ -53,6 +59,8 @@ class Door(NamedTuple):
     """The parameters in the address, with their meanings."""
     body: Mapping[str, str] = {}
     """The fields of the JSON object in the request."""
+    media: str = _JSON
+    """The type of the answer."""
 
 
 class Api(Site):
@@ -77,11 +85,11 @@ class Api(Site):
 
         return endpoint
 
-    async def command(self, *arguments: str) -> Response:
+    async def command(self, *arguments: str, module: str = "meshflow") -> Response:
         """The JSON output of a command of MeshFlow."""
         process = await asyncio.create_subprocess_exec(
             sys.executable,
-            *("-P", "-m", "meshflow", *self._options, *arguments, "-o", "json"),
+            *("-P", "-m", module, *self._options, *arguments, "-o", "json"),
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,
             stderr=asyncio.subprocess.PIPE,
@@ -162,6 +170,25 @@ async def _result(api: Api, request: Request) -> Response:
     return await api.command("result", request.path_params["run"] + (f"/{task}" if task else ""))
 
 
+async def _made(api: Api, request: Request) -> Response:
+    task = request.query_params.get("task", "")
+    return await api.command("made", await _run_id(api, request), f"--task={task}", module=_VALUES)
+
+
+async def _report(api: Api, request: Request) -> Response:
+    answer = await api.command("report", await _run_id(api, request), module=_VALUES)
+    if answer.status_code != HTTPStatus.OK:
+        return answer
+    content = json.loads(bytes(answer.body))
+    return HTMLResponse(
+        content["html"], headers={"Content-Disposition": f"attachment; filename*=UTF-8''{quote(content['name'])}"}
+    )
+
+
+async def _run_id(api: Api, request: Request) -> str:
+    return (await run_in_threadpool(api.client.run, request.path_params["run"])).id
+
+
 async def _submit(api: Api, request: Request) -> Response:
     content = await _body(request)
     workflow, arguments = content.get("workflow"), content.get("arguments", {})
@@ -199,20 +226,40 @@ def _pausing(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
     return _seen(change)
 
 
+def _drain(site: Site, asked: Asked) -> Document:
+    node = asked.path_params["node"]
+    return document("ending", node, target="node", accepted=site.client.stop_node(node))
+
+
+def _turning(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
+    def turn(site: Site, asked: Asked) -> Document:
+        return document("pause", getattr(site.client.schedules, verb)(asked.path_params["schedule"]), action=verb)
+
+    return _seen(turn)
+
+
 _OF_RUN = {"limit": "the most to be listed"}
 
 DOORS = (
     Door("GET", "/mesh", _seen(looks.mesh), "The mesh: its nodes, what waits, and what needs a person."),
+    Door("GET", "/queues", _seen(looks.queues), "The queues, their nodes, and the runs that wait for them."),
+    Door("POST", "/nodes/{node}/drain", _seen(_drain), "Let a node finish its tasks and leave."),
     Door("GET", "/runs", _seen(looks.runs), "Runs, newest first.",
-         {"q": "words that a run has to have", "state": "states, with commas", "workflow": "a name", **_OF_RUN}),
+         {"q": "words that a run has to have", "state": "states, with commas", "workflow": "a name",
+          "since": "seconds since 1970", "before": "seconds since 1970, such as `older` of an answer", **_OF_RUN}),
     Door("POST", "/runs", _submit, "Submit a workflow.",
          body={"workflow": "its name", "arguments": "an object with its arguments"}),
     Door("GET", "/runs/{run}", _seen(looks.run), "A run, why it is in its state, and its dag runs."),
     Door("GET", "/runs/{run}/tasks", _seen(looks.tasks), "The tasks of a run, and the reasons why they wait.",
-         {"q": "a part of the name", "state": "a state", **_OF_RUN}),
+         {"q": "a part of the name", "state": "a state", "offset": "how many to leave out", **_OF_RUN}),
     Door("GET", "/runs/{run}/tasks/{dag}/{task}", _seen(looks.task), "A task, why it waits or failed, its attempts."),
     Door("GET", "/runs/{run}/graph", _seen(looks.graph), "The dags of a run as drawings: boxes and arrows."),
     Door("GET", "/runs/{run}/timeline", _seen(looks.timeline), "When attempts ran, and where.", _OF_RUN),
+    Door("GET", "/runs/{run}/slots", _seen(looks.slots), "What each slot did, and the time by node and by task."),
+    Door("GET", "/runs/{run}/code", _seen(looks.code), "The submitted files, and the versions of packages."),
+    Door("GET", "/runs/{run}/made", _made, "Results, files and the document, as texts, tables and pictures.",
+         {"task": "DAG/NAME of a task"}),
+    Door("GET", "/runs/{run}/report", _report, "The run as one HTML file.", media="text/html"),
     Door("GET", "/runs/{run}/logs", _seen(looks.logs), "The last lines that tasks printed.",
          {"task": "the name of a task", "attempt": "a number", **_OF_RUN}),
     Door("GET", "/runs/{run}/result", _result, "What a run or a task returned.", {"task": "the name of a task"}),
@@ -223,8 +270,11 @@ DOORS = (
     Door("POST", "/runs/{run}/pause", _pausing("pause"), "Start no further task until the run is resumed."),
     Door("POST", "/runs/{run}/resume", _pausing("resume"), "Let a paused run continue."),
     Door("GET", "/schedules", _seen(looks.schedules), "The schedules, and when each runs next."),
+    Door("POST", "/schedules/{schedule}/pause", _turning("pause"), "Let a schedule start no runs."),
+    Door("POST", "/schedules/{schedule}/resume", _turning("resume"), "Let a paused schedule start runs again."),
     Door("GET", "/workflows", _workflows, "The workflows that can be submitted, with their parameters."),
-    Door("GET", "/events", _events, "Server-sent events that name the runs that have changed."),
+    Door("GET", "/events", _events, "Server-sent events that name the runs that have changed.",
+         media="text/event-stream"),
     Door("GET", "/openapi.json", _openapi, "This description."),
 )  # fmt: skip
 
@@ -237,7 +287,8 @@ def openapi() -> Document:
         text = {"schema": {"type": "string"}}
         parameters = [{"name": name, "in": "path", "required": True, **text} for name in names]
         parameters += [{"name": name, "in": "query", "description": what, **text} for name, what in door.query.items()]
-        answer = {"description": "A JSON object with `kind`, `v` and `id`", "content": {"application/json": {}}}
+        what = "A JSON object with `kind`, `v` and `id`" if door.media == _JSON else door.summary
+        answer = {"description": what, "content": {door.media: {}}}
         described: dict[str, Any] = {"summary": door.summary, "parameters": parameters, "responses": {"200": answer}}
         if door.body:
             fields = {name: {"description": what} for name, what in door.body.items()}

@@ -1,31 +1,50 @@
 """The data of the page about a mesh, as JSON documents. Commands print the same documents with `-o json`."""
 
+import math
+import re
 import time
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import TYPE_CHECKING, Protocol
 
 from meshflow.cli.explain import reason_document
 from meshflow.cli.output import (
     Document,
     document,
+    elapsed,
     instant,
     line_document,
     listing,
     node_document,
+    plain,
     run_document,
     task_document,
     view_document,
 )
-from meshflow.client.drawing import critical, drawn
-from meshflow.client.explanation import explained, what_tasks_wait_for
-from meshflow.client.timeline import spans_of
+from meshflow.client.drawing import critical
+from meshflow.client.explanation import explained, nodes_of, what_tasks_wait_for
+from meshflow.client.timeline import Span, lanes, spans_of
 from meshflow.client.troubles import find_troubles, waiting_by_queue
+from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
-from meshflow.web.views import Views
+from meshflow.ids import RunId
+from meshflow.models.snapshot import unpacked
+from meshflow.protocol import wire
+from meshflow.protocol.graph import WorkflowSpec
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.requests import GetBlob, ListRuns
+from meshflow.web.folding import bars, folded, stem
+from meshflow.web.views import Seen, Views
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
+    from meshflow.client.node_report import NodeReport
     from meshflow.client.run_view import RunView
+    from meshflow.queue.models import JobEvent
+
+_MOST_CODE_BYTES = 256 * 1024
+"""Larger files are only named."""
 
 _MOST_LISTED = 500
 _MOST_TASKS = 1000
@@ -58,11 +77,15 @@ class Site:
 Look = Callable[[Site, Asked], Document]
 
 
-def _limit(asked: Asked, most: int, usual: int) -> int:
-    text = asked.query_params.get("limit", "")
+def _number(asked: Asked, name: str, usual: int) -> int:
+    text = asked.query_params.get(name, "")
     if text and not text.isdecimal():
-        raise UsageError(f"limit is {text!r}, which is no number")
-    return min(int(text or usual), most)
+        raise UsageError(f"{name} is {text!r}, which is no number")
+    return int(text or usual)
+
+
+def _limit(asked: Asked, most: int, usual: int) -> int:
+    return min(_number(asked, "limit", usual), most)
 
 
 def mesh(site: Site, asked: Asked) -> Document:
@@ -79,67 +102,150 @@ def mesh(site: Site, asked: Asked) -> Document:
     )
 
 
+def queues(site: Site, asked: Asked) -> Document:
+    """The queues, each with its nodes and the runs that wait for it."""
+    reports, jobs = site.client.nodes(), site.client.open_jobs()
+    waiting, nodes = waiting_by_queue(reports, jobs), nodes_of(reports)
+    found: dict[str, list[Document]] = {name: [] for name in (*waiting, *(q for node in nodes for q in node.queues))}
+    is_due = [job for job in jobs if job.parent is None and (job.start_at or 0.0) <= time.time()]
+    for record in is_due[-_MOST_EXPLAINED:][::-1] if waiting else ():
+        with site.views.see(record.run) as seen:
+            for queue, times in _waiting_since(seen.view).items():
+                since = instant(min(times))
+                waits = document("waiting", record.run, name=record.name, count=len(times), since=since)
+                found.setdefault(queue, []).append(waits)
+    return listing(
+        "queues",
+        [
+            document(
+                "queue",
+                name,
+                waiting=waiting.get(name, 0),
+                nodes=[node.name for node in nodes if name in node.queues],
+                runs=found[name],
+            )
+            for name in sorted(found)
+        ],
+    )
+
+
+def _waiting_since(view: "RunView") -> dict[str, list[float]]:
+    """`{queue: since when each job of the run waits on it}`."""
+    found = {view.queue: [view.created_at or 0.0]} if view.state is State.QUEUED else {}
+    for dag in view.dags.values():
+        if dag.state is State.QUEUED:
+            found.setdefault(dag.queue, []).append(dag.created_at)
+        for task in dag.tasks:
+            if task.state is State.QUEUED and task.next_at is None:
+                found.setdefault(task.queue, []).append(task.queued_at or dag.created_at)
+    return found
+
+
 def runs(site: Site, asked: Asked) -> Document:
     """Runs, newest first."""
-    query = asked.query_params
+    query, limit = asked.query_params, _limit(asked, _MOST_LISTED, 100)
     words, states = query.get("q", "").lower().split(), [each for each in query.get("state", "").split(",") if each]
-    found = site.client.runs(workflow=query.get("workflow") or None, limit=None if words or states else _MOST_LISTED)
-    items = []
-    for record in found:
-        item = run_document(record, site.client.mesh.node_name)
-        text = f"{item['id']} {item['name']} {item['arguments']} {item['reason']}".lower()
-        if (not states or item["state"] in states) and all(word in text for word in words):
-            items.append(item)
-    items = items[: _limit(asked, _MOST_LISTED, 100)]
-    reports = site.client.nodes() if any(item["ended_at"] is None for item in items) else []
+
+    def fits(record: RunRecord) -> bool:
+        if states and record.state.value not in states:
+            return False
+        text = f"{record.run} {record.name} {record.reason} {_written(record)}".lower() if words else ""
+        return all(word in text for word in words)
+
+    records = list(islice(filter(fits, _records(site, asked, limit + 1)), limit + 1))
+    has_more, records = len(records) > limit, records[:limit]
+    is_any_open = any(not record.state.is_final for record in records)
+    counted = {record.run: record for record in site.client.runs(is_open=True)} if is_any_open else {}
+    items = [run_document(counted.get(record.run, record), site.client.mesh.node_name) for record in records]
+    reports = site.client.nodes() if is_any_open else []
     for item in [item for item in items if item["ended_at"] is None][:_MOST_EXPLAINED]:
-        reason = explained(site.client.run(item["id"]), reports, view=site.views.see(item["id"])[0])
-        item["now"] = {"code": reason.code, "text": str(reason.because[0] if reason.because else reason)}
-    return listing("runs", items)
+        with site.views.see(item["id"]) as seen:
+            reason = explained(seen.run, reports, view=seen.view)
+        is_own = not reason.because or reason.code == "paused_run"
+        item["now"] = {"code": reason.code, "text": str(reason if is_own else reason.because[0])}
+    return listing("runs", items, older=repr(records[-1].created_at) if has_more and records else None)
+
+
+def _written(record: RunRecord) -> str:
+    """The arguments as the page shows them, so that people find what they see."""
+    return " ".join(f"{name}={plain(value)}" for name, value in record.arguments.items())
+
+
+def _records(site: Site, asked: Asked, count: int) -> Iterator[RunRecord]:
+    """The runs of the workflow and the time in the request. At first only `count` are read."""
+    workflow, since, before = asked.query_params.get("workflow") or None, _time(asked, "since"), _time(asked, "before")
+    known: set[str] = set()
+    while True:
+        found = site.client.ask(ListRuns(workflows_only=True, workflow=workflow, limit=count, before=before))
+        assert isinstance(found, tuple)
+        for record in found:
+            if since is not None and record.created_at < since:
+                return
+            if record.run not in known:
+                known.add(record.run)
+                yield record
+        if len(found) < count:
+            return
+        # Several runs may have the same time, so the next request includes it.
+        before, count = math.nextafter(found[-1].created_at, math.inf), count + _MOST_LISTED
+
+
+def _time(asked: Asked, name: str) -> float | None:
+    text = asked.query_params.get(name, "")
+    if text and not re.fullmatch(r"\d{1,12}(\.\d+)?", text):
+        raise UsageError(f"{name} is {text!r}; expected are the seconds since 1970")
+    return float(text) if text else None
 
 
 def run(site: Site, asked: Asked) -> Document:
     """A run with the reason for its state and its dag runs."""
-    view, _ = site.views.see(asked.path_params["run"])
-    reports = [] if view.state.is_final else site.client.nodes()
-    content = view_document(view, with_tasks=False)
-    content["explanation"] = reason_document(explained(site.client.run(view.run), reports, view=view))
-    for dag, seen in zip(content["dags"], view.dags.values(), strict=True):
-        states = [task.state.value for task in seen.tasks]
-        dag["states"] = {state: states.count(state) for state in dict.fromkeys(states)}
-        del dag["tasks"]
-    return content
+
+    def make() -> Document:
+        view = seen.view
+        reports = [] if view.state.is_final else site.client.nodes()
+        content = view_document(view, with_tasks=False)
+        content["explanation"] = reason_document(explained(seen.run, reports, view=view))
+        for dag, own in zip(content["dags"], view.dags.values(), strict=True):
+            dag["states"] = {state.value: count for state, count in Counter(each.state for each in own.tasks).items()}
+            del dag["tasks"]
+        return content
+
+    with site.views.see(asked.path_params["run"]) as seen:
+        return seen.once("run", make)
 
 
 def tasks(site: Site, asked: Asked) -> Document:
     """The tasks of a run, and the reasons why they wait."""
-    view, _ = site.views.see(asked.path_params["run"])
-    query, waits = asked.query_params, _waits(site, view)
-    words, state = query.get("q", "").lower(), query.get("state", "")
-    found = [
-        (dag, task)
-        for dag in view.dags.values()
-        for task in dag.tasks
-        if state in ("", task.state.value) and words in f"{dag.name}/{task.name}".lower()
-    ]
-    items = [
-        task_document(dag, task) | {"reason": waits.get((dag.name, task.name)) or task.reason or None, "run": view.run}
-        for dag, task in found[: _limit(asked, _MOST_TASKS, 200)]
-    ]
+    query, offset = asked.query_params, _number(asked, "offset", 0)
+    words, name = query.get("q", "").lower(), query.get("state", "")
+    states = [state for state in State if name in ("", state.value)]
+    with site.views.see(asked.path_params["run"]) as seen:
+        view = seen.view
+        found = [
+            (dag, task)
+            for dag in view.dags.values()
+            for task in dag.tasks
+            if task.state in states and (not words or words in f"{dag.name}/{task.name}".lower())
+        ]
+        waits = {} if view.state.is_final else what_tasks_wait_for(view, site.client.nodes())
+        items = [
+            task_document(dag, task)
+            | {"reason": waits.get((dag.name, task.name)) or task.reason or None, "run": view.run}
+            for dag, task in found[offset : offset + _limit(asked, _MOST_TASKS, 200)]
+        ]
     return listing("tasks", items, total=len(found))
-
-
-def _waits(site: Site, view: "RunView") -> dict[tuple[str, str], str]:
-    return {} if view.state.is_final else what_tasks_wait_for(view, site.client.nodes())
 
 
 def graph(site: Site, asked: Asked) -> Document:
     """The dags of a run as drawings."""
-    view, _ = site.views.see(asked.path_params["run"])
-    items = []
+    with site.views.see(asked.path_params["run"]) as seen:
+        return seen.once("graph", lambda: listing("graphs", _graphs(seen.view)))
+
+
+def _graphs(view: "RunView") -> Iterator[Document]:
     for dag in view.dags.values():
         if dag.spec is not None:
-            drawing = drawn(dag.spec, dag.tasks)
+            drawing = folded(dag.spec, dag.tasks)
             boxes = [
                 {
                     "name": box.name,
@@ -152,44 +258,95 @@ def graph(site: Site, asked: Asked) -> Document:
                 }
                 for box in drawing.boxes
             ]
-            items.append(document("graph", dag.run, name=dag.name, boxes=boxes, arrows=drawing.arrows))
-    return listing("graphs", items)
+            yield document("graph", dag.run, name=dag.name, state=dag.state.value, boxes=boxes, arrows=drawing.arrows)
 
 
 def timeline(site: Site, asked: Asked) -> Document:
     """The times and nodes of the attempts of a run."""
-    view, events = site.views.see(asked.path_params["run"])
-    decisive = {
-        (dag.name, dag.tasks[index].name)
-        for dag in view.dags.values()
-        if dag.spec is not None
-        for index in critical(dag.spec, dag.tasks)
-    }
-    spans = spans_of(events, time.time())
+    with site.views.see(asked.path_params["run"]) as seen:
+        spans, decisive = spans_of(seen.events, time.time()), _decisive(seen.view)
     longest = sorted(spans, key=lambda span: span.start - span.end)[: _limit(asked, _MOST_SPANS, _MOST_SPANS)]
+    items = [_span(span, span.end, decisive) for span in sorted(longest, key=lambda span: span.start)]
+    return listing("spans", items, total=len(spans))
+
+
+def slots(site: Site, asked: Asked) -> Document:
+    """What each slot did for a run, and which nodes and tasks have used how much time."""
+    with site.views.see(asked.path_params["run"]) as seen:
+        return seen.once("slots", lambda: _slots(spans_of(seen.events, time.time()), _decisive(seen.view)))
+
+
+def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Document:
+    whole_s = max(span.end for span in spans) - spans[0].start if spans else 0.0
+    by_node = sorted(lanes(spans).items())
+    finest_s = whole_s * sum(len(own) for _, own in by_node) / _MOST_SPANS if len(spans) > _MOST_SPANS else 0.0
     items = [
         document(
-            "span",
-            f"{span.dag}/{span.task}#{span.attempt}",
-            dag=span.dag,
-            task=span.task,
-            attempt=span.attempt,
-            node=span.node,
-            state=span.state,
-            start=instant(span.start),
-            end=instant(span.end),
-            is_critical=(span.dag, span.task) in decisive,
+            "slot",
+            f"{node}/{number}",
+            node=node,
+            bars=[_span(bar.first, bar.end, decisive) | {"count": bar.attempts} for bar in bars(lane, finest_s)],
         )
-        for span in sorted(longest, key=lambda span: span.start)
+        for node, own in by_node
+        for number, lane in enumerate(own)
     ]
-    return listing("spans", items, total=len(spans))
+    of_tasks: dict[str, list[float]] = {}
+    for span in spans:
+        of_tasks.setdefault(stem(span.task), []).append(span.end - span.start)
+    of_nodes = {node: [span.end - span.start for lane in own for span in lane] for node, own in by_node}
+    return listing("slots", items, total=len(spans), by_node=_use(of_nodes), by_task=_use(of_tasks))
+
+
+def _use(took_s: Mapping[str, Sequence[float]]) -> list[Document]:
+    """Those that have used the most time, first."""
+    found = [
+        document("use", name, attempts=len(own), busy_s=round(sum(own), 6), longest_s=round(max(own), 6))
+        for name, own in took_s.items()
+    ]
+    return sorted(found, key=lambda each: -each["busy_s"])[:_MOST_EXPLAINED]
+
+
+def _decisive(view: "RunView") -> set[tuple[str, str]]:
+    """The dag runs and names of the tasks on the critical paths. Of a mapped task, this is its longest instance."""
+    found = set()
+    for dag in view.dags.values():
+        for place in critical(dag.spec, dag.tasks) if dag.spec is not None else ():
+            instances = [dag.tasks[each] for each in dag.tasks[place].instances or ()]
+            found.add((dag.name, max(instances, key=lambda task: elapsed(task) or 0.0, default=dag.tasks[place]).name))
+    return found
+
+
+def _span(span: Span, end: float, decisive: Collection[tuple[str, str]]) -> Document:
+    return document(
+        "span",
+        f"{span.dag}/{span.task}#{span.attempt}",
+        dag=span.dag,
+        task=span.task,
+        attempt=span.attempt,
+        node=span.node,
+        state=span.state,
+        start=instant(span.start),
+        end=instant(end),
+        is_critical=(span.dag, span.task) in decisive,
+    )
 
 
 def task(site: Site, asked: Asked) -> Document:
     """A task with its attempts."""
     run, dag, task = (asked.path_params[name] for name in ("run", "dag", "task"))
-    view, events = site.views.see(run)
-    reason = explained(site.client.run(run), site.client.nodes(), f"{dag}/{task}", view=view)
+    with site.views.see(run) as seen:
+        events = [event for event in seen.events if event.name == task and event.dag == dag]
+        return task_detail(seen, [] if seen.view.state.is_final else site.client.nodes(), dag, task, events)
+
+
+def task_detail(
+    seen: Seen, reports: Sequence["NodeReport"], dag: str, task: str, events: Sequence["JobEvent"]
+) -> Document:
+    """The document of a task, from its own events.
+
+    Raises:
+        NotFound: the run has no such task.
+    """
     attempts = [
         {
             "attempt": event.attempt,
@@ -200,18 +357,37 @@ def task(site: Site, asked: Asked) -> Document:
             "reason": event.reason or None,
         }
         for event in events
-        if (event.dag, event.name) == (dag, task) and event.word not in ("queued", "started")
+        if event.word not in ("queued", "started")
     ]
-    started = [event for event in events if (event.dag, event.name, event.word) == (dag, task, "started")]
+    started = [event for event in events if event.word == "started"]
     return document(
         "task_detail",
-        f"{run}/{dag}/{task}",
+        f"{seen.run.id}/{dag}/{task}",
         name=task,
         dag=dag,
-        explanation=reason_document(reason),
+        explanation=reason_document(explained(seen.run, reports, f"{dag}/{task}", view=seen.view)),
         attempts=attempts,
         started_at=instant(started[-1].event_time) if started else None,
     )
+
+
+def code(site: Site, asked: Asked) -> Document:
+    """The files of a run at the time of its submission, and the versions of Python and of the packages that they
+    import. There are no files if the code came from a notebook, or is installed."""
+    run = site.client.run(asked.path_params["run"])
+    packed = site.client.ask(GetBlob(RunId(run.record.snapshot), FILES)) if run.record.snapshot else None
+    items = [
+        document("source", name.partition("/")[2], size_bytes=len(data), text=_text(data))
+        for name, (_, data) in (unpacked(packed) if isinstance(packed, bytes) else {}).items()
+    ]
+    spec = site.client.ask(GetBlob(run.id, "workflow"))
+    submitted = wire.decode(WorkflowSpec, spec).submitted if isinstance(spec, bytes) else None
+    versions = {} if submitted is None else {"Python": submitted.python, **dict(submitted.installed)}
+    return listing("sources", items, versions=versions)
+
+
+def _text(data: bytes) -> str | None:
+    return data.decode(errors="replace") if len(data) <= _MOST_CODE_BYTES and b"\0" not in data else None
 
 
 def logs(site: Site, asked: Asked) -> Document:

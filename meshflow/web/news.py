@@ -1,16 +1,27 @@
-"""Tells open pages by server-sent events which runs have changed. The pages then request the changes."""
+"""Tells open pages by server-sent events which runs have changed. The pages then request the changes.
+
+Nodes push the new log entries and output of all runs. Only the ids of their runs are used, so no log is read here. A
+pause is in no log, and pushes may be lost, so the records of the open runs are compared too.
+"""
 
 import asyncio
 import json
 import threading
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING
 
+from meshflow.client import follow
+from meshflow.client.subscriptions import Listening, Question
+from meshflow.client.wait import ALL_RUNS
 from meshflow.errors import MeshflowError
+from meshflow.ids import workflow_of
+from meshflow.protocol.requests import Answer, ListRuns
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
+    from meshflow.client.mesh import Mesh
+    from meshflow.protocol.client_messages import Watched
 
 _GATHER_S = 0.25
 """The minimum time between two messages to a page. More would not be visible, and a run with many tasks has thousands
@@ -19,43 +30,82 @@ of events."""
 _ALIVE_S = 15.0
 """The maximum time between two messages, so that a lost connection is noticed."""
 
+_COMPARE_S = 1.0
+"""The time between two looks at the records of the open runs."""
+
 _RETRY_S = 2.0
 
 _MOST_RUNS = 1000
 """The number of runs whose last changes are stored. All pages already know older changes."""
 
 
+class Changes(Listening):
+    """Calls `note` with the id of each run that has changed."""
+
+    def __init__(self, mesh: "Mesh", note: Callable[[str], None]) -> None:
+        super().__init__(mesh, ALL_RUNS, [])
+        self._note = note
+        self._records: dict[str, object] = {}
+        self._compare_at = 0.0
+
+    def questions(self, now: float) -> list[Question]:
+        """At intervals, the request for the open runs."""
+        return [(None, ListRuns(is_open=True, workflows_only=True))] if now >= self._compare_at else []
+
+    def answered(self, asked: Sequence[Question], answers: Sequence[Answer], now: float) -> None:
+        """Compare the open runs with those of the last answer."""
+        assert isinstance(answers[0], tuple)
+        before, self._records = self._records, {record.run: record for record in answers[0]}
+        for run in before | self._records:
+            if before.get(run) != self._records.get(run):
+                self._note(run)
+        self._compare_at = now + _COMPARE_S
+
+    def receive(self, news: "Watched", now: float) -> None:
+        """Note the runs of a push."""
+        if news.batch is not None:
+            self._note(workflow_of(news.batch.run))
+        for chunk in news.output:
+            self._note(workflow_of(chunk.run))
+
+    def take(self) -> list[follow.News]:
+        """Nothing: no log is read."""
+        return []
+
+
 class News:
-    """Follows all runs in a thread, as long as a page is open, and wakes the pages."""
+    """Listens to the mesh in a thread, as long as a page is open, and wakes the pages."""
 
     def __init__(self, client: "Client") -> None:
         self._client = client
-        self._lock = threading.Lock()
+        self._lock = threading.Condition()
         self._changed: dict[str, int] = {}
         """`{run: number of its last change}`."""
         self._count = 0
         self._problem = ""
+        self._page_count = 0
         self._is_followed = False
 
     def _follow(self) -> None:
-        while True:
+        changes = None
+        while not self._client.is_closed:
+            with self._lock:
+                self._lock.wait_for(lambda: self._page_count)
             try:
-                for event in self._client.events():
-                    self._note(event.workflow_id, "")
+                changes = changes or Changes(self._client.listen(), self._note)
+                changes.step()
+                self._problem = changes.problem
             except MeshflowError as problem:
-                if self._client.is_closed:
-                    return
-                self._note("", str(problem))
+                self._problem = str(problem)
                 time.sleep(_RETRY_S)
 
-    def _note(self, run: str, problem: str) -> None:
+    def _note(self, run: str) -> None:
         with self._lock:
             self._count += 1
             self._changed.pop(run, None)
             self._changed[run] = self._count
             if len(self._changed) > _MOST_RUNS:
                 del self._changed[next(iter(self._changed))]
-            self._problem = problem
 
     async def stream(self) -> AsyncIterator[str]:
         """The events for one page, until it is closed."""
@@ -63,17 +113,23 @@ class News:
             if not self._is_followed:
                 self._is_followed = True
                 threading.Thread(target=self._follow, name="meshflow-web-news", daemon=True).start()
-            seen = self._count
-        told_at = time.monotonic()
-        yield "retry: 1000\n\n"
-        while True:
-            await asyncio.sleep(_GATHER_S)
+            seen, told_at, problem = self._count, time.monotonic(), ""
+            self._page_count += 1
+            self._lock.notify()
+        try:
+            yield "retry: 1000\n\n"
+            while True:
+                await asyncio.sleep(_GATHER_S)
+                with self._lock:
+                    changed = [run for run, count in self._changed.items() if count > seen]
+                    seen = self._count
+                if changed or problem != self._problem:
+                    problem = self._problem
+                    yield f"data: {json.dumps({'runs': changed, 'problem': problem or None})}\n\n"
+                    told_at = time.monotonic()
+                elif time.monotonic() - told_at > _ALIVE_S:
+                    yield ": still here\n\n"
+                    told_at = time.monotonic()
+        finally:
             with self._lock:
-                changed = [run for run, count in self._changed.items() if count > seen]
-                seen, problem = self._count, self._problem
-            if changed:
-                yield f"data: {json.dumps({'runs': [run for run in changed if run], 'problem': problem or None})}\n\n"
-                told_at = time.monotonic()
-            elif time.monotonic() - told_at > _ALIVE_S:
-                yield ": still here\n\n"
-                told_at = time.monotonic()
+                self._page_count -= 1

@@ -1,38 +1,37 @@
 """A run as one file: the page with all its data about the run, which opens without a mesh or a network.
 
-The file contains the answers to the requests of the page, the result, the submitted code, and the versions of Python
-and of the packages that this code imports.
+The file contains the answers to the requests of the page. For readers without JavaScript, it also has the state of the
+run and of its tasks as plain text.
+
+Invariant: however large the run is, tasks that have failed come first, with their attempts and their last lines.
 """
 
+import html
 import json
+import re
+import time
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from meshflow.cli.output import Document, document
-from meshflow.cli.result import as_json
-from meshflow.core.upkeep.code import FILES
-from meshflow.errors import MeshflowError
-from meshflow.ids import RunId
-from meshflow.models.snapshot import unpacked
-from meshflow.protocol import wire
-from meshflow.protocol.graph import WorkflowSpec
+from meshflow.cli.output import Document, instant, listing, task_document
 from meshflow.protocol.records import State
-from meshflow.protocol.requests import GetBlob
+from meshflow.version import __version__
 from meshflow.web import looks
 from meshflow.web.files import PAGE
+from meshflow.web.made import made
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.run_handle import RunHandle
+    from meshflow.client.run_view import TaskView
+    from meshflow.queue.models import JobEvent
 
-_MOST_TASKS = 500
-"""The maximum number of tasks with all their attempts; tasks that did not complete come first."""
-
+_MOST_TASKS = 1000
 _MOST_LINES = 5000
-_MOST_CODE_BYTES = 256 * 1024
-"""For larger files, only the name is included."""
+_MOST_FAILURES = 100
+"""The number of tasks with failed attempts whose last lines are included, even if they are not the last of the run."""
 
-_MOST_RESULT_CHARS = 1024 * 1024
+_POLICY = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:"
 
 
 class _Asked(NamedTuple):
@@ -42,76 +41,65 @@ class _Asked(NamedTuple):
     query_params: Mapping[str, str] = {}
 
 
+def file_name(run: "RunHandle") -> str:
+    """The usual name of the report."""
+    return f"{run.name.replace('/', '_')}-{run.id[:8]}.html"
+
+
 def report(client: "Client", run: "RunHandle") -> str:
-    """The report as an HTML file.
+    """The report as an HTML file. This unpickles the results of the run.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
     """
     site, own = looks.Site(client), {"run": run.id}
     address = f"runs/{run.id}"
-    tasks = looks.tasks(site, _Asked(own, {"limit": "1000"}))
-    kept: dict[str, object] = {
+    kept: dict[str, Any] = {
         "run": run.id,
+        "at": instant(time.time()),
+        "version": __version__,
         address: looks.run(site, _Asked(own)),
         f"{address}/graph": looks.graph(site, _Asked(own)),
-        f"{address}/timeline": looks.timeline(site, _Asked(own)),
-        f"{address}/tasks": tasks,
+        f"{address}/slots": looks.slots(site, _Asked(own)),
         f"{address}/logs": looks.logs(site, _Asked(own, {"limit": str(_MOST_LINES)})),
-        f"{address}/result": _result(run),
-        "code": _code(client, run),
-        "made_with": _made_with(client, run),
+        f"{address}/code": looks.code(site, _Asked(own)),
     }
-    by_interest = sorted(tasks["items"], key=lambda task: task["state"] == State.COMPLETED.value)
-    for task in by_interest[:_MOST_TASKS]:
-        names = {**own, "dag": task["dag"], "task": task["name"]}
-        kept[f"{address}/tasks/{task['dag']}/{task['name']}"] = looks.task(site, _Asked(names))
-    return _page(kept)
+    with site.views.see(run.id) as seen:
+        kept[f"{address}/made"] = made(client, seen.view)
+        every = [(dag, task) for dag in seen.view.dags.values() for task in dag.tasks]
+        chosen = sorted(every, key=lambda pair: _interest(pair[1]))[:_MOST_TASKS]
+        kept[f"{address}/tasks"] = listing("tasks", [task_document(*pair) for pair in chosen], total=len(every))
+        events: dict[tuple[str, str], list[JobEvent]] = {(dag.name, task.name): [] for dag, task in chosen}
+        for event in seen.events:
+            events.get((event.dag, event.name), []).append(event)
+        reports = [] if seen.view.state.is_final else client.nodes()
+        for (dag, task), found in events.items():
+            kept[f"{address}/tasks/{dag}/{task}"] = looks.task_detail(seen, reports, dag, task, found)
+    for name in [f"{dag.name}/{task.name}" for dag, task in chosen if _interest(task) <= 1][:_MOST_FAILURES]:
+        kept[f"{address}/logs?task={name}"] = looks.logs(site, _Asked(own, {"task": name}))
+    return _page(kept, _plain(kept[address], kept[f"{address}/tasks"]))
 
 
-def _page(kept: Mapping[str, object]) -> str:
+def _interest(task: "TaskView") -> int:
+    """0 for failed tasks, 1 for those that were repeated, 2 for others that did not complete, and 3 for the rest."""
+    if task.state in (State.FAILED, State.LOST, State.ABORTED):
+        return 0
+    return 1 if task.attempt > 1 else 3 if task.state is State.COMPLETED else 2
+
+
+def _plain(run: Document, tasks: Document) -> str:
+    lines = [f"{key}: {run[key]}" for key in ("name", "id", "state", "reason", "arguments", "started_at", "ended_at")]
+    lines += [f"{each['state']:10} {each['dag']}/{each['name']} {each['reason'] or ''}" for each in tasks["items"]]
+    return "\n".join(lines).encode(errors="replace").decode()
+
+
+def _page(kept: Mapping[str, object], plain: str) -> str:
     """The page with its parts and its data inside."""
     data = json.dumps(kept, separators=(",", ":")).replace("<", "\\u003c")  # No text in it can end the element.
-    texts = {name: (PAGE / name).read_text(encoding="utf-8") for name in ("index.html", "page.css", "page.js")}
-    html = texts["index.html"]
-    html = html.replace('<link rel="icon" href="icon.svg">', "")
-    html = html.replace('<img src="icon.svg" alt="" width="22" height="22">', "")
-    html = html.replace('<link rel="stylesheet" href="page.css">', f"<style>\n{texts['page.css']}</style>")
-    script = f'<script id="kept" type="application/json">{data}</script>\n<script type="module">\n{texts["page.js"]}'
-    return html.replace('<script type="module" src="page.js">', script)
-
-
-def _result(run: "RunHandle") -> Document | None:
-    """The result as text; None: there is none that can be shown."""
-    if run.state is not State.COMPLETED:
-        return None
-    try:
-        value = run.result()
-    except MeshflowError:
-        return None
-    shown = as_json(value)
-    if len(json.dumps(shown)) > _MOST_RESULT_CHARS:
-        shown = f"{str(value)[:1000]} ... (too large for a report)"
-    return document("result", run.id, type=type(value).__name__, value=shown)
-
-
-def _code(client: "Client", run: "RunHandle") -> dict[str, str]:
-    """`{file: text}` at the time of the submission. Empty: the code came from a notebook, or is installed."""
-    snapshot = run.record.snapshot
-    files = client.ask(GetBlob(RunId(snapshot), FILES)) if snapshot else None
-    if not isinstance(files, bytes):
-        return {}
-    return {
-        name.partition("/")[2]: data.decode(errors="replace")
-        if len(data) <= _MOST_CODE_BYTES
-        else f"({len(data)} bytes)"
-        for name, (_, data) in unpacked(files).items()
-        if name.endswith(".py") or len(data) <= _MOST_CODE_BYTES
-    }
-
-
-def _made_with(client: "Client", run: "RunHandle") -> dict[str, str]:
-    """The versions of Python and of the packages that the code imports."""
-    data = client.ask(GetBlob(run.id, "workflow"))
-    submitted = wire.decode(WorkflowSpec, data).submitted if isinstance(data, bytes) else None
-    return {} if submitted is None else {"Python": submitted.python, **dict(submitted.installed)}
+    page, style, script = ((PAGE / name).read_text("utf-8") for name in ("index.html", "page.css", "page.js"))
+    page = re.sub('<img src="icon.svg"[^>]*>', "", page)
+    page = re.sub('<link rel="icon"[^>]*>', f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}">', page)
+    page = re.sub("<noscript>.*</noscript>", lambda _: f"<noscript><pre>{html.escape(plain)}</pre></noscript>", page)
+    page = page.replace('<link rel="stylesheet" href="page.css">', f"<style>\n{style}</style>")
+    scripts = f'<script id="kept" type="application/json">{data}</script>\n<script type="module">\n{script}'
+    return page.replace('<script type="module" src="page.js">', scripts)

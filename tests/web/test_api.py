@@ -46,6 +46,27 @@ def test_runs_are_listed_and_an_open_one_tells_what_it_waits_for(page: TestClien
     assert page.get("/api/v1/runs?limit=many").status_code == 400
 
 
+def test_runs_are_found_by_time_and_older_ones_are_asked_for_later(page: TestClient) -> None:
+    first = page.get("/api/v1/runs?limit=1").json()
+    second = page.get(f"/api/v1/runs?limit=1&before={first['older']}").json()
+    assert ([item["id"] for item in first["items"] + second["items"]], second["older"]) == ([OPEN.run, RUN], None)
+    assert [item["id"] for item in page.get("/api/v1/runs?since=150").json()["items"]] == [OPEN.run]
+    assert [item["id"] for item in page.get("/api/v1/runs?state=completed&limit=1").json()["items"]] == [RUN]
+    assert page.get("/api/v1/runs?since=nan").status_code == 400
+
+
+def test_queues_name_the_runs_that_wait_for_them(page: TestClient) -> None:
+    [gpu] = [queue for queue in page.get("/api/v1/queues").json()["items"] if queue["id"] == "gpu"]
+    assert (gpu["nodes"], [(run["id"], run["count"]) for run in gpu["runs"]]) == ([], [(OPEN.run, 1)])
+
+
+def test_a_run_tells_what_slots_did_and_its_tasks_in_pieces(page: TestClient) -> None:
+    slots = page.get(f"/api/v1/runs/{RUN}/slots").json()
+    assert sorted(bar["task"] for slot in slots["items"] for bar in slot["bars"]) == ["print", "put"]
+    assert sum(each["attempts"] for each in slots["by_node"]) == 2
+    assert [each["name"] for each in page.get(f"/api/v1/runs/{RUN}/tasks?offset=1").json()["items"]] == ["print"]
+
+
 def test_a_run_is_told_with_its_graph_times_tasks_and_output(page: TestClient) -> None:
     run = page.get(f"/api/v1/runs/{RUN[:6]}").json()
     assert (run["id"], run["explanation"]["code"], run["dags"][0]["states"]) == (RUN, "completed", {"completed": 2})

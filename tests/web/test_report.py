@@ -29,6 +29,14 @@ def test_a_report_has_all_that_the_page_shows_and_loads_nothing() -> None:
     assert not re.findall(r'(?:src|href)="(?!#)[^"]*"', text)
 
 
+def test_a_report_tells_its_tasks_without_javascript_too() -> None:
+    mesh = FakeMesh()
+    mesh.store.perform(whole_run())
+    with Client(Config(), mesh=mesh.connect()) as client:
+        text = report(client, client.run(RUN))
+    assert "completed  main_dag:1/put" in text.partition("<noscript>")[2]
+
+
 def test_what_users_wrote_ends_no_element_of_a_report() -> None:
     mesh = FakeMesh()
     mesh.store.perform([creation(replace(RECORD, run=RunId("1" * 24), name=EVIL, workflow=EVIL))])

@@ -8,16 +8,40 @@ const SVG = "http://www.w3.org/2000/svg";
 
 // --- making elements ---
 
+const isShown = each => each !== null && each !== undefined && each !== false;
+
 function make(element, attributes, children) {
   for (const [name, value] of Object.entries(attributes || {})) {
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
-    else if (value !== null && value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : value);
+    if (name.startsWith("on")) element[name] = value;
+    else if (isShown(value)) element.setAttribute(name, name.startsWith("aria") || value !== true ? value : "");
   }
-  element.append(...children.flat(Infinity).filter(each => each !== null && each !== undefined && each !== false));
+  for (const child of children.flat(Infinity)) if (isShown(child)) element.append(child);
   return element;
 }
 const h = (tag, attributes, ...children) => make(document.createElement(tag), attributes, children);
 const s = (tag, attributes, ...children) => make(document.createElementNS(SVG, tag), attributes, children);
+
+// Changes only what differs, so that focus, selected text, typed text and scrolling stay.
+function patch(old, fresh) {
+  const wanted = [...fresh.childNodes], keyOf = node => node.dataset?.key;
+  const keys = new Set(wanted.map(keyOf));
+  for (const node of [...old.childNodes]) if (keyOf(node) && !keys.has(keyOf(node))) node.remove();
+  let own = old.firstChild;
+  for (const node of wanted) {
+    if (!own || own.nodeName !== node.nodeName || keyOf(own) !== keyOf(node)) { old.insertBefore(node, own); continue; }
+    if (own.nodeType === Node.TEXT_NODE) { if (own.data !== node.data) own.data = node.data; }
+    else {
+      for (const { name } of [...own.attributes]) if (name !== "open" && !node.hasAttribute(name)) own.removeAttribute(name);
+      for (const { name, value } of node.attributes) if (name !== "open" && own.getAttribute(name) !== value) own.setAttribute(name, value);
+      for (const name of ["onclick", "onchange", "oninput", "onsubmit"]) own[name] = node[name];
+      const value = own.matches(".filter:not(:focus)") ? node.value : null;
+      patch(own, node);
+      if (value !== null) own.value = value;
+    }
+    own = own.nextSibling;
+  }
+  while (own) { const next = own.nextSibling; own.remove(); own = next; }
+}
 
 // --- asking ---
 
@@ -25,44 +49,92 @@ const s = (tag, attributes, ...children) => make(document.createElementNS(SVG, t
 const kept = JSON.parse(document.getElementById("kept")?.textContent || "null");
 
 function keptAnswer(address) {
-  const [path, search] = address.split("?"), query = new URLSearchParams(search), found = kept[decodeURIComponent(path)];
+  const [path, search] = address.split("?"), query = new URLSearchParams(search), task = query.get("task");
+  const found = kept[`${decodeURIComponent(path)}?task=${task}`] || kept[decodeURIComponent(path)];
   if (!found) throw new Error("This is not in the report.");
-  const fits = { lines: line => !query.get("task") || `${line.dag}/${line.task}` === query.get("task"),
-    tasks: task => (!query.get("state") || task.state === query.get("state")) && `${task.dag}/${task.name}`.toLowerCase().includes((query.get("q") || "").toLowerCase()) }[found.kind];
-  if (!fits) return found;
-  const items = found.items.filter(fits);
-  return { ...found, items, total: items.length === found.items.length ? found.total : items.length };
+  const only = (list, fits) => { const items = list.items.filter(fits); return { ...list, items, total: items.length === list.items.length ? list.total : items.length }; };
+  const isOwn = each => !task || `${each.dag}/${each.task}` === task;
+  if (found.kind === "made") return { ...found, results: only(found.results, isOwn), files: only(found.files, isOwn) };
+  if (found.kind === "tasks") return only(found, each => [null, "", each.state].includes(query.get("state")) && `${each.dag}/${each.name}`.toLowerCase().includes((query.get("q") || "").toLowerCase()));
+  return found.kind === "lines" ? only(found, isOwn) : found;
 }
 
 async function ask(path, body) {
   if (kept) return keptAnswer(path);
   const options = body === undefined ? {} : { method: "POST", headers: { "X-MeshFlow": "1", "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  const answer = await fetch(`${api}/${path}`, options);
-  const content = await answer.json();
-  if (!answer.ok) throw Object.assign(new Error(content.message), content);
+  const answer = await fetch(`${api}/${path}`, options).catch(() => { throw Object.assign(new Error("the page's server does not answer"), { isAway: true }); });
+  const content = await answer.json().catch(() => ({ message: `the server has answered ${answer.status}` }));
+  if (!answer.ok) throw Object.assign(new Error(content.message), content, { isAway: answer.status === 503 });
   return content;
 }
+
+// For answers that take long: null until it is there, and the last one while a newer `version` is read.
+const slow = new Map();
+function later(path, version) {
+  if (kept) return keptAnswer(path);
+  const entry = slow.get(path) || { answer: null };
+  slow.delete(path);
+  slow.set(path, entry);
+  if (slow.size > 8) slow.delete(slow.keys().next().value);
+  if (entry.version !== version && !entry.isAsked) {
+    Object.assign(entry, { version, isAsked: true });
+    ask(path).catch(error => ({ error: error.message })).then(answer => {
+      entry.answer = answer;
+      setTimeout(() => { entry.isAsked = false; if (answer.error) entry.version = null; }, 3000);
+      refresh();
+    });
+  }
+  return entry.answer;
+}
+const whenRead = (answer, draw) => !answer ? soft("Reading…") : answer.error ? h("p", { class: "problem" }, answer.error) : draw(answer);
 const part = encodeURIComponent;
 
 // --- words ---
 
 function took(seconds) {
   if (seconds === null || seconds === undefined || Number.isNaN(seconds)) return "";
-  if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
-  if (seconds < 100) return `${seconds.toPrecision(seconds < 10 ? 2 : 3)} s`;
+  if (seconds < 1) return `${Math.round(Math.max(0, seconds) * 1000)} ms`;
+  if (seconds < 99) return `${seconds.toFixed(1)} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
   return seconds < 172800 ? `${(seconds / 3600).toFixed(1)} h` : `${Math.round(seconds / 86400)} days`;
 }
+const now = () => kept ? Date.parse(kept.at) : Date.now();
 function when(text) {
   if (!text) return "";
-  const at = new Date(text), ago = (Date.now() - at) / 1000;
-  const shown = ago < 0 ? `in ${took(-ago)}` : ago < 45 ? "just now" : ago < 86400 ? `${took(ago)} ago` : at.toLocaleDateString();
-  return h("time", { datetime: text, title: at.toLocaleString() }, shown);
+  const at = new Date(text), ago = (now() - at) / 1000, whole = at.toLocaleString();
+  const shown = kept || ago > 86400 ? whole : ago < -1 ? `in ${took(-ago)}` : ago < 60 ? "just now" : ago < 120 ? "1 min ago" : `${took(ago)} ago`;
+  return h("time", { datetime: text, title: whole }, shown);
 }
-const lasted = (start, end) => start ? took(((end ? new Date(end) : Date.now()) - new Date(start)) / 1000) : "";
+const lasted = (start, end) => start ? took(((end ? new Date(end) : now()) - new Date(start)) / 1000) : "";
+const counted = (count, noun) => `${count.toLocaleString("en")} ${noun}${count === 1 ? "" : "s"}`;
+const size = bytes => bytes < 1024 ? counted(bytes, "byte") : bytes < 2 ** 20 ? `${(bytes / 1024).toFixed(1)} KiB` : `${(bytes / 2 ** 20).toFixed(1)} MiB`;
+const capital = word => word[0].toUpperCase() + word.slice(1);
 const state = word => h("span", { class: `state ${word}` }, word);
-const written = values => Object.entries(values || {}).map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`).join("  ");
-const command = text => h("code", { title: "The command that does the same" }, text);
+const stateOf = (run, code) => state(run.paused_at ? "paused" : run.ended_at || !code || ["running", "starting"].includes(code) ? run.state : "waiting");
+const asText = value => typeof value === "string" ? value : JSON.stringify(value);
+const written = values => Object.entries(values || {}).map(([name, value]) => `${name}=${asText(value)}`).join("  ");
+const quoted = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+const short = run => run.id.slice(0, 8);
+const firstLine = text => (text || "").split("\n")[0];
+const tell = text => { const told = document.getElementById("told"); if (told.textContent !== text) told.textContent = text; };
+
+// --- pieces ---
+
+const soft = (...text) => h("p", { class: "soft" }, text);
+const button = (text, onclick, more) => h("button", { type: "button", onclick, ...more }, text);
+const sheet = (title, ...content) => h("section", { class: "sheet", "data-key": title }, h("h2", {}, title), content);
+const fields = pairs => h("dl", {}, pairs.filter(Boolean).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
+// A heading is "Name" or "Name.class".
+const table = (heads, rows) => h("div", { class: "rows" }, h("table", {}, h("thead", {}, h("tr", {}, heads.map(each => h("th", { scope: "col", class: each.split(".")[1] }, each.split(".")[0])))), h("tbody", {}, rows)));
+const td = (kind, ...content) => h("td", { class: kind || null, title: kind.includes("text") ? content[0] : null }, content);
+const row = (address, key, ...cells) => h("tr", { tabindex: 0, "data-key": key, onclick: event => { if (!event.target.closest("a")) go(address); } }, cells);
+const link = (address, ...text) => h("a", { href: `#${address}` }, text);
+
+const command = text => button(h("code", {}, text), async event => {
+  const own = event.currentTarget;
+  getSelection().selectAllChildren(own);
+  await navigator.clipboard?.writeText(own.textContent).then(() => tell("Copied"), () => {});
+}, { class: "command", title: "Copy the command" });
 
 function why(reason) {
   return h("div", { class: "why" },
@@ -71,218 +143,283 @@ function why(reason) {
     reason.fix ? h("div", {}, command(reason.fix)) : null, reason.because.map(why));
 }
 
-function rowsThatOpen(open) {
-  return { tabindex: 0, onclick: open, onkeydown: event => { if (event.key === "Enter") open(event); } };
+// The current address with other parameters, or with another path. Empty parameters are left out.
+function here(changes, path) {
+  const [own, search] = currentHash().slice(1).split("?"), query = new URLSearchParams(search);
+  for (const [name, value] of Object.entries(changes)) value ? query.set(name, value) : query.delete(name);
+  return `${path || own}${query.size ? "?" : ""}${query}`;
 }
+const filter = name => event => go(here({ [name]: event.target.value, offset: "", before: "" }), true);
+const searchBox = (query, label) => h("input", { type: "search", id: "search", class: "filter", placeholder: `${label}  /`, "aria-label": label, value: query.get("q") || "", oninput: filter("q") });
+const choice = (query, name, options) => h("select", { class: "filter", "aria-label": capital(name), onchange: filter(name) },
+  options.map(([value, text]) => h("option", { value, selected: value === (query.get(name) || "") }, text)));
 
 // --- places ---
 
+let newest = null;  // The time of the newest run in the list.
+
 const places = {
   async runs(_, query) {
-    const [mesh, runs] = await Promise.all([ask("mesh"), ask(`runs?${query}`)]);
+    const asked = new URLSearchParams(query), day = new Date(`${query.get("day")}T00:00`);
+    if (day > 0) {
+      asked.set("since", day / 1000);
+      if (!query.has("before")) asked.set("before", day.setDate(day.getDate() + 1) / 1000);
+    }
+    const [mesh, runs] = await Promise.all([ask("mesh"), ask(`runs?${asked}`)]);
     const up = mesh.nodes.items.filter(node => ["alive", "draining", "suspect"].includes(node.state));
-    const busy = up.reduce((sum, node) => sum + (node.running || []).length, 0);
-    const slots = up.reduce((sum, node) => sum + node.slots, 0);
-    const change = (name, value) => { const next = new URLSearchParams(query); value ? next.set(name, value) : next.delete(name); go(`/runs?${next}`, true); };
+    const busy = up.reduce((sum, node) => sum + (node.running || []).length, 0), slots = up.reduce((sum, node) => sum + node.slots, 0);
+    const isRead = newest && shownHash === currentHash() && (scrollY > 0 || main.querySelector("tbody:hover, tbody:focus-within"));
+    const items = runs.items.filter(run => !isRead || run.created_at <= newest), fresh = runs.items.length - items.length;
+    newest = items[0]?.created_at;
+    const names = [...new Set([...runs.items.map(run => run.workflow), query.get("workflow")])].filter(Boolean).sort();
     return [
-      h("p", { class: "summary" }, h("b", {}, up.length), ` node${up.length === 1 ? "" : "s"} up, `, h("b", {}, `${busy} of ${slots}`), " slots busy, ", h("b", {}, mesh.open_runs), " runs open"),
-      mesh.warnings.length ? h("ul", { class: "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, " ", each.fix ? command(each.fix) : null))) : null,
-      h("div", { class: "bar" },
-        h("input", { type: "search", id: "search", placeholder: "Search runs  /", "aria-label": "Search runs", value: query.get("q") || "", onchange: event => change("q", event.target.value) }),
-        h("select", { "aria-label": "State", onchange: event => change("state", event.target.value) },
-          [["", "all states"], ["running,queued", "open"], ["completed", "completed"], ["failed,aborted,lost", "failed"], ["cancelled,stopped", "cancelled"]]
-            .map(([value, name]) => h("option", { value, selected: value === (query.get("state") || "") }, name))),
-        h("span", { class: "grow" }), h("a", { href: "#/submit" }, h("button", { class: "main", type: "button", tabindex: -1 }, "Submit a workflow"))),
-      runs.items.length ? h("div", { class: "sheet flat" }, h("table", {},
-        h("thead", {}, h("tr", {}, h("th", {}, "State"), h("th", {}, "Workflow"), h("th", { class: "wide" }, "Arguments"), h("th", {}, "Tasks"), h("th", {}, "Started"), h("th", { class: "number" }, "Took"), h("th", { class: "wide" }, "What it does, or why it ended"))),
-        h("tbody", {}, runs.items.map(run => h("tr", rowsThatOpen(() => go(`/runs/${run.id}`)),
-          h("td", {}, state(run.now && !["running", "starting"].includes(run.now.code) ? "waiting" : run.state)), h("td", {}, h("a", { href: `#/runs/${run.id}`, tabindex: -1 }, run.name)),
-          h("td", { class: "wide text mono", title: written(run.arguments) }, written(run.arguments)),
-          h("td", { class: "tight" }, h("progress", { max: run.counts.total || 1, value: run.counts.done, "aria-label": "Tasks done" }), ` ${run.counts.done}/${run.counts.total}`),
-          h("td", { class: "tight" }, when(run.started_at || run.created_at)), h("td", { class: "number" }, lasted(run.started_at, run.ended_at)),
-          h("td", { class: "wide text", title: run.now?.text || run.reason || "" }, run.now?.text || (run.reason || "").split("\n")[0]))))))
-        : h("div", { class: "sheet empty" }, query.size ? "No run fits." : ["No run yet. Submit a workflow here, or in a terminal: ", command("meshflow submit simple")]),
+      h("div", { class: "bar" }, h("h1", {}, "Runs"), h("span", { class: "soft grow" }, link("/nodes", `${counted(up.length, "node")} up`), `, ${busy} of ${slots} slots busy, `, link("/runs?state=running,queued", `${counted(mesh.open_runs, "run")} open`)),
+        fresh ? button(`${fresh} new`, () => { newest = null; refresh(); }) : null, h("a", { href: "#/submit", class: "button main", "data-key": "submit" }, "Submit a workflow")),
+      mesh.warnings.length ? h("ul", { class: "needs", "data-key": "needs", "aria-label": "What needs a person" }, mesh.warnings.map(each => h("li", {}, each.text, " ", each.fix ? command(each.fix) : null))) : null,
+      h("div", { class: "bar" }, searchBox(query, "Search runs"),
+        choice(query, "state", [["", "all states"], ["running,queued", "open"], ["completed", "completed"], ["failed,aborted,lost", "failed"], ["cancelled,stopped", "cancelled"]]),
+        choice(query, "workflow", [["", "all workflows"], ...names.map(name => [name, name])]),
+        h("input", { type: "date", class: "filter", "aria-label": "Day", value: query.get("day") || "", onchange: filter("day") })),
+      items.length ? h("div", { class: "sheet flat runs", "data-key": "runs" }, table(["State", "Workflow", "Arguments.wide", "Tasks", "Started", "Took.number", "What it does, or why it ended"], items.map(run => row(`/runs/${run.id}`, run.id,
+        td("", stateOf(run, run.now?.code)), td("name", link(`/runs/${run.id}`, run.name)), td("wide text mono", written(run.arguments)),
+        td("tight", h("progress", { class: run.state, max: run.counts.total || 1, value: run.counts.done, "aria-label": "Tasks done" }), ` ${run.counts.done}/${run.counts.total}`),
+        td("tight", when(run.started_at || run.start_at || run.created_at)), td("number", lasted(run.started_at, run.ended_at)), td("text reason", run.now?.text || firstLine(run.reason))))))
+        : h("div", { class: "sheet empty", "data-key": "none" }, query.size ? ["No run fits. ", link("/runs", "Show all")] : ["No run yet. Submit a workflow here, or in a terminal: ", command("meshflow submit simple")]),
+      runs.older ? h("p", {}, link(here({ before: runs.older }), "Older runs")) : null,
     ];
   },
 
   async run([id, dag, task], query) {
-    const shown = query.get("show") === "tasks" ? "tasks" : "overview";
-    const asked = { overview: ["graph", "timeline"], tasks: [`tasks?${new URLSearchParams({ q: query.get("q") || "", state: query.get("state") || "" })}`] };
-    const [run, content, times] = await Promise.all(["", ...asked[shown]].map(each => ask(`runs/${part(id)}${each && "/"}${each}`)));
-    const address = `/runs/${run.id}`, at = (...names) => go(`${address}/${names.map(part).join("/")}?${query}`);
+    const run = await ask(`runs/${part(id)}`), shown = Object.hasOwn(views, query.get("show")) ? query.get("show") : "overview";
     const chosen = dag && task ? { dag, task } : null;
-    const done = run.counts.done, total = run.counts.total, isOpen = !run.ended_at;
-    const views = { overview: () => [ content.items.map(each => drawGraph(each, chosen, at, name => go(`${address}?${new URLSearchParams({ show: "tasks", q: name })}`))), h("h2", {}, "Timeline"), drawTimeline(times, at)], tasks: () => listTasks(content, chosen, at, query, address) };
+    const [left, right] = await Promise.all([views[shown](run, query, chosen), (chosen ? taskPanel(run, chosen) : runPanel(run)).catch(error => sheet("Not shown", error.message))]);
+    const act = (verb, onclick) => button(capital(verb), onclick, { title: `meshflow ${verb} ${short(run)}`, "data-key": verb === "resume" ? "pause" : verb });
+    const hold = run.paused_at ? "resume" : "pause";
     return [
-      h("div", { class: "bar" }, h("h1", {}, run.name), state(run.state), h("span", { class: "soft" }, `${done}/${total} tasks, `, lasted(run.started_at, run.ended_at), ", started ", when(run.started_at || run.created_at)),
-        h("span", { class: "grow" }),
-        kept ? null : isOpen ? h("button", { type: "button", onclick: () => end(run, "stop") }, "Stop") : null,
-        kept ? null : isOpen ? h("button", { type: "button", onclick: () => end(run, "cancel") }, "Cancel") : h("button", { type: "button", onclick: () => retry(run) }, "Retry")),
-      h("div", { class: "split" },
-        h("div", {},
-          h("div", { class: "sheet" },
-            h("div", { class: "bar", role: "tablist" }, Object.keys(views).map(name => h("button", { type: "button", role: "tab", "aria-selected": name === shown, class: name === shown ? "main" : "", onclick: () => { const next = new URLSearchParams(query); next.set("show", name); go(`${location.hash.slice(1).split("?")[0]}?${next}`, true); } }, name[0].toUpperCase() + name.slice(1)))),
-            views[shown]())),
-        h("div", {}, chosen ? await taskPanel(run, chosen, address, query) : await runPanel(run))),
+      h("div", { class: "bar" }, h("h1", {}, run.name), h("span", { id: "state" }, stateOf(run, run.explanation.code)),
+        h("span", { class: "soft grow" }, link(here({ show: "tasks", state: "", q: "", offset: "" }), `${run.counts.done}/${run.counts.total} tasks`), run.started_at ? [", ", lasted(run.started_at, run.ended_at), ", started ", when(run.started_at)] : [", submitted ", when(run.created_at)]),
+        kept ? null : h("span", { class: "actions" }, run.ended_at ? act("retry", () => retry(run)) : [act(hold, () => atOnce(`runs/${run.id}/${hold}`)), act("stop", () => end(run, "stop")), act("cancel", () => end(run, "cancel"))],
+          h("a", { class: "button", href: `${api}/runs/${run.id}/report`, download: true, title: `meshflow report ${short(run)}` }, "Report"))),
+      h("div", { class: "split", "data-key": run.id },
+        h("div", { class: "sheet" }, h("nav", { class: "tabs", "aria-label": "Views of the run" }, Object.keys(views).map(name => h("a", { href: `#${here({ show: name === "overview" ? "" : name, file: "", line: "" })}`, "aria-current": name === shown && "page" }, capital(name)))),
+          h("div", { "data-key": shown }, left)),
+        h("div", { class: "side", "data-key": `${dag}/${task}` }, right)),
     ];
   },
 
   async nodes() {
-    const mesh = await ask("mesh");
-    const queues = [...new Set([...mesh.nodes.items.flatMap(node => node.queues), ...Object.keys(mesh.waiting)])].sort();
+    const [mesh, queues] = await Promise.all([ask("mesh"), ask("queues")]);
+    const drain = node => confirmed(`Drain ${node.name}?`, [h("p", {}, "It finishes its tasks, takes no new ones, and then ends."), command(`meshflow stop ${quoted(node.name)}`)], () => ask(`nodes/${part(node.id)}/drain`, {}), "Drain the node");
     return [
       h("div", { class: "bar" }, h("h1", {}, "Nodes")),
-      h("div", { class: "cards" }, mesh.nodes.items.map(node => h("section", { class: "sheet" },
-        h("div", { class: "bar" }, h("b", {}, node.name), state(node.state)),
+      h("div", { class: "cards" }, mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
+        h("div", { class: "bar" }, h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
         h("div", { class: "slots" }, [...Array(Math.max(node.slots, (node.running || []).length))].map((_, slot) => {
           const busy = (node.running || [])[slot];
-          return busy ? h("a", { class: "slot busy", href: `#/runs/${busy.run.split("/")[0]}`, title: `${busy.task} of ${busy.run}, for ${took(busy.running_s)}` }, busy.task) : h("span", { class: "slot", title: "A free slot" }, "\u00a0");
+          return busy ? h("a", { class: "slot busy", href: `#/runs/${[...busy.run.split("/"), busy.task].map(part).join("/")}`, title: `${busy.task}, for ${took(busy.running_s)}` }, busy.task) : h("span", { class: "slot" }, "free");
         })),
-        h("dl", {}, h("dt", {}, "Queues"), h("dd", {}, node.queues.join(", ")), h("dt", {}, "Address"), h("dd", { class: "mono" }, node.address), h("dt", {}, "Up"), h("dd", {}, took(node.uptime_s)), h("dt", {}, "Tasks done"), h("dd", {}, node.done_count ?? ""),
-          node.store_error ? [h("dt", {}, "Store"), h("dd", { class: "problem" }, node.store_error)] : null)))),
+        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
       h("h2", {}, "Queues"),
-      h("div", { class: "sheet flat" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Queue"), h("th", { class: "number" }, "Waiting"), h("th", {}, "Served by"))),
-        h("tbody", {}, queues.map(queue => { const by = mesh.nodes.items.filter(node => node.queues.includes(queue)).map(node => node.name); return h("tr", {}, h("td", {}, queue), h("td", { class: "number" }, mesh.waiting[queue] || 0), h("td", {}, by.join(", ") || [h("span", { class: "problem" }, "no node  "), command(`meshflow node --queues ${queue}`)])); })))),
+      h("div", { class: "sheet flat" }, table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
+        td("", queue.nodes.join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
+        td("", queue.runs.map(run => h("div", {}, link(`/runs/${run.id}?show=tasks&state=queued`, run.name), h("span", { class: "soft" }, ` ${counted(run.count, "job")}, for ${lasted(run.since)}`)))))))),
     ];
   },
 
   async schedules() {
     const found = await ask("schedules");
+    const turn = (each, verb) => button(capital(verb), () => atOnce(`schedules/${each.id}/${verb}`), { title: `meshflow schedule ${verb} ${short(each)}` });
     return [
       h("div", { class: "bar" }, h("h1", {}, "Schedules")),
-      found.items.length ? h("div", { class: "sheet flat" }, h("table", {},
-        h("thead", {}, h("tr", {}, ["Workflow", "When", "Next run", "Last run", "Arguments"].map(each => h("th", {}, each)))),
-        h("tbody", {}, found.items.map(each => h("tr", {}, h("td", {}, each.workflow), h("td", { class: "mono" }, `${each.cron}  ${each.timezone}`), h("td", {}, each.is_paused ? "paused" : when(each.next_at)),
-          h("td", {}, each.last_run ? h("a", { href: `#/runs/${each.last_run}` }, state(each.last_state)) : "none yet"), h("td", { class: "text mono" }, written(each.arguments)))))))
+      found.items.length ? h("div", { class: "sheet flat" }, table(["Workflow", "When", "Next run", "Last run.wide", "Arguments.wide", "Action.number"], found.items.map(each => h("tr", { "data-key": each.id },
+        td("", link(`/runs?workflow=${part(each.workflow)}`, each.workflow)), td("mono", `${each.cron}  ${each.timezone}`), td("", each.is_paused ? state("paused") : when(each.next_at)),
+        td("wide", each.last_run ? link(`/runs/${each.last_run}`, state(each.last_state)) : "none yet"), td("wide text mono", written(each.arguments)), td("number", turn(each, each.is_paused ? "resume" : "pause"))))))
         : h("div", { class: "sheet empty" }, "Nothing is scheduled. ", command('meshflow schedule add "0 6 * * mon-fri" WORKFLOW')),
     ];
   },
 
   async submit([name]) {
-    const found = await ask("workflows");
-    const chosen = found.items.find(each => each.name === name);
-    const problem = h("p", { class: "problem", role: "alert" });
-    const fields = chosen ? chosen.parameters.map(each => {
-      const id = `field-${each.name}`, value = each.default === null || each.default === undefined ? "" : typeof each.default === "string" ? each.default : JSON.stringify(each.default);
-      return [h("label", { for: id }, each.name, " ", h("span", { class: "soft" }, [each.type, each.help].filter(Boolean).join(": "))), h("input", { id, name: each.name, value, "data-was": value, required: each.required })];
-    }) : [];
-    const send = async event => {
-      event.preventDefault();
-      const given = [...event.target.querySelectorAll("input[name]")].filter(each => each.value !== each.dataset.was || each.required);
-      const button = event.target.querySelector("button");
-      button.disabled = true;
-      try { go(`/runs/${(await ask("runs", { workflow: chosen.name, arguments: Object.fromEntries(given.map(each => [each.name, each.value])) })).id}`); }
-      catch (error) { problem.textContent = error.message; button.disabled = false; }
-    };
+    const found = await ask("workflows"), chosen = found.items.find(each => each.name === name);
     return [
       h("div", { class: "bar" }, h("h1", {}, chosen ? `Submit ${chosen.name}` : "Submit a workflow")),
-      chosen ? h("form", { class: "sheet", onsubmit: send }, h("pre", { class: "soft" }, chosen.help || ""), fields, h("div", { class: "bar" }, h("p", {}, h("button", { class: "main" }, "Submit"), " ", command(`meshflow submit ${chosen.name}`))), problem)
-        : h("div", { class: "sheet flat" }, h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "Workflow"), h("th", {}, "What it does"), h("th", { class: "wide" }, "Parameters"))),
-          h("tbody", {}, found.items.map(each => h("tr", rowsThatOpen(() => go(`/submit/${part(each.name)}`)), h("td", {}, h("a", { href: `#/submit/${part(each.name)}`, tabindex: -1 }, each.name)), h("td", { class: "text" }, (each.help || "").split("\n")[0]), h("td", { class: "wide text mono" }, each.parameters.map(one => one.name).join(", "))))))),
-      (found.warnings || []).length ? h("ul", { class: "needs" }, found.warnings.map(each => h("li", {}, each))) : null,
+      chosen ? form(chosen) : h("div", { class: "sheet flat" }, table(["Workflow", "What it does", "Parameters.wide"], found.items.map(each => row(`/submit/${part(each.name)}`, each.name,
+        td("name", link(`/submit/${part(each.name)}`, each.name)), td("", firstLine(each.help)), td("wide text mono", each.parameters.map(one => one.name).join(", ")))))),
+      !chosen && (found.warnings || []).length ? h("ul", { class: "needs" }, found.warnings.map(each => h("li", {}, each))) : null,
     ];
   },
 };
 
+function form(workflow) {
+  const problem = h("p", { class: "problem", role: "alert" }), same = h("span", {}), submit = h("button", { class: "main" }, "Submit");
+  const inputs = workflow.parameters.map((each, place) => {
+    const value = each.default === null || each.default === undefined ? "" : asText(each.default), own = { id: `field-${place}`, name: each.name, "data-was": value, required: each.required };
+    return each.type === "bool" ? h("select", own, [...new Set([value, "true", "false"])].map(text => h("option", {}, text))) : h("input", { ...own, value });
+  });
+  const given = () => inputs.filter(each => each.value !== each.dataset.was).map(each => [each.name, each.value]);
+  const oninput = () => same.replaceChildren(command(["meshflow", "submit", workflow.name, ...given().map(pair => pair.join("="))].map(quoted).join(" ")));
+  const onsubmit = async event => {
+    event.preventDefault();
+    submit.disabled = true;
+    try { go(`/runs/${(await ask("runs", { workflow: workflow.name, arguments: Object.fromEntries(given()) })).id}`); }
+    catch (error) { problem.textContent = error.message; submit.disabled = false; }
+  };
+  oninput();
+  return h("form", { class: "sheet", "data-key": workflow.name, onsubmit, oninput }, h("pre", { class: "soft" }, workflow.help || ""),
+    workflow.parameters.map((each, place) => [h("label", { for: `field-${place}` }, each.name, " ", h("span", { class: "soft" }, [each.type, each.help].filter(Boolean).join(": "))), inputs[place]]), h("p", {}, submit, " ", same), problem);
+}
+
 // --- a run ---
 
-const BOX = { width: 156, height: 44, right: 44, below: 14 };
+const ofTask = (run, dag, task) => here({}, `/runs/${run.id}/${part(dag)}/${part(task)}`);
+const madeBy = run => later(`runs/${run.id}/made`, `${run.counts.done} ${run.state}`);
+const unread = made => made.results.unread ? soft(`${counted(made.results.unread, "more task")} not read here.`, kept ? "" : " Choose a task to see what it has made.") : null;
+const PAGE = 200;
 
-function drawGraph(graph, chosen, at, list) {
+const views = {
+  async overview(run, _, chosen) {
+    const [graphs, slots] = await Promise.all([ask(`runs/${run.id}/graph`), ask(`runs/${run.id}/slots`)]);
+    let boxes = 0;
+    const use = (title, items) => table([title, "Attempts.number", "Time.number", "Longest.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)))));
+    return [
+      h("div", {}, graphs.items.map((graph, place) => {
+        boxes += Math.max(graph.boxes.length, 10);
+        return h("details", { "data-key": graph.name, open: !place || boxes <= 60 }, h("summary", {}, graph.name.replace(/:1$/, ""), " ", graphs.items.length > 1 ? state(graph.state) : null), drawGraph(run, graph, chosen));
+      })),
+      slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Time in slots"), h("div", { class: "pair" }, use("Task", slots.by_task), use("Node", slots.by_node))] : soft("No task has started."),
+    ];
+  },
+
+  async tasks(run, query, chosen) {
+    const offset = kept ? 0 : Number(query.get("offset")) || 0, states = {};
+    const found = await ask(`runs/${run.id}/tasks?${new URLSearchParams({ q: query.get("q") || "", state: query.get("state") || "", offset, limit: PAGE })}`), last = offset + found.items.length;
+    if (query.get("state")) states[query.get("state")] = 0;
+    for (const dag of run.dags) for (const [word, count] of Object.entries(dag.states)) states[word] = (states[word] || 0) + count;
+    return [
+      h("div", { class: "bar" }, searchBox(query, "Search tasks"), choice(query, "state", [["", "all states"], ...Object.keys(states).sort().map(word => [word, `${word} (${states[word]})`])]), h("span", { class: "grow" }),
+        h("span", { class: "soft" }, found.total > found.items.length ? `${offset + 1} to ${last} of ` : "", counted(found.total, "task")),
+        offset ? link(here({ offset: Math.max(0, offset - PAGE) }), "Previous") : null, last < found.total && !kept ? link(here({ offset: last }), "Next") : null),
+      table(["State", "Task", "Attempts.number", "Node.wide", "Took.number", "Reason.wide"], found.items.map(task => make(row(ofTask(run, task.dag, task.name), task.id,
+        td("", state(task.state)), td("name", run.dags.length > 1 ? h("span", { class: "soft" }, `${task.dag}/`) : null, link(ofTask(run, task.dag, task.name), task.name)), td("number", task.attempt || ""), td("wide", task.node),
+        td("number", task.state === "running" ? lasted(task.started_at) : took(task.duration_s)), td("wide text reason", firstLine(task.reason))), { "aria-current": chosen?.dag === task.dag && chosen.task === task.name }, []))),
+    ];
+  },
+
+  results: run => whenRead(madeBy(run), made => [
+    made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task)), each.parts.map(drawPart))),
+    made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
+
+  files: run => whenRead(madeBy(run), made => [drawFiles(made.files), made.files.total ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
+
+  document: run => whenRead(madeBy(run), made => made.document.length ? made.document.map(drawPart)
+    : soft("The document has the data that tasks keep with store.set(). It is empty, or was removed when the run completed; submit with --keep-data to keep it.")),
+
+  async code(run, query) {
+    const found = await ask(`runs/${run.id}/code`), wanted = query.get("file") || "";
+    const fitting = found.items.filter(each => `/${wanted}`.endsWith(`/${each.id}`)).sort((a, b) => b.id.length - a.id.length)[0];
+    const shown = fitting || found.items.find(each => each.id === `${run.name}.py`) || found.items[0];
+    return [
+      h("h2", {}, "Made with"), fields(Object.entries(found.versions)), h("h2", {}, "Code as it was submitted"),
+      wanted && !fitting ? soft(`${wanted} was not submitted with the run.`) : null,
+      shown ? [h("p", { class: "bar" }, found.items.map(each => each === shown ? h("b", {}, each.id) : link(here({ file: each.id, line: "" }), each.id))),
+        shown.text === null ? soft(`${size(shown.size_bytes)}, not shown`) : h("pre", { class: "lines source", tabindex: 0, "data-key": shown.id }, shown.text.trimEnd().split("\n").map((text, place) => h("div", { class: fitting && place + 1 === Number(query.get("line")) ? "marked" : null }, text || " ")))]
+        : soft("No files were submitted: the code is installed, or came from a notebook."),
+    ];
+  },
+};
+
+const BOX = { width: 132, height: 44, right: 32, below: 14 };
+
+function drawGraph(run, graph, chosen) {
   const rows = [];
   for (const box of graph.boxes) rows[box.layer] = Math.max(rows[box.layer] || 0, box.row + 1);
-  const most = Math.max(...rows, 1);
+  const most = Math.max(...rows.filter(Boolean), 1);
   const x = box => 4 + box.layer * (BOX.width + BOX.right), y = box => 4 + (box.row + (most - rows[box.layer]) / 2) * (BOX.height + BOX.below);
-  const width = Math.max(...graph.boxes.map(x), 0) + BOX.width + 8, height = Math.max(...graph.boxes.map(y), 0) + BOX.height + 8;
+  const width = Math.max(...graph.boxes.map(x), 0) + BOX.width + 8, height = Math.max(...graph.boxes.map(y), 0) + BOX.height + 10;
   const arrows = graph.arrows.map(([from, to]) => {
-    const a = graph.boxes[from], b = graph.boxes[to], x1 = x(a) + BOX.width, y1 = y(a) + BOX.height / 2, x2 = x(b), y2 = y(b) + BOX.height / 2, middle = (x1 + x2) / 2;
-    return s("path", { class: "arrow", d: `M${x1} ${y1}C${middle} ${y1} ${middle} ${y2} ${x2} ${y2}` });
+    const a = graph.boxes[from], b = graph.boxes[to], x1 = x(a) + BOX.width, y1 = y(a) + BOX.height / 2, x2 = x(b), y2 = y(b) + BOX.height / 2;
+    // An arrow that skips layers passes below the boxes in its way.
+    const between = graph.boxes.find(box => box.layer > a.layer && box.layer < b.layer && Math.abs(y(box) - y(a)) < BOX.height / 2 + 4);
+    const lane = between ? y(between) + BOX.height + BOX.below / 2 : y1, bend = (left, from, to) => `C${left + BOX.right / 2} ${from} ${left + BOX.right / 2} ${to} ${left + BOX.right} ${to}`;
+    const d = `M${x1} ${y1}${b.layer > a.layer + 1 ? `${bend(x1, y1, lane)}H${x2 - BOX.right}` : ""}${bend(x2 - BOX.right, lane, y2)}`;
+    return s("path", { class: `arrow${a.is_critical && b.is_critical ? " decides" : ""}`, d });
   });
   const boxes = graph.boxes.map(box => {
     let left = 0;
-    const parts = Object.entries(box.states).map(([word, count]) => { const wide = (BOX.width - 16) * count / box.count, rect = s("rect", { class: `s-${word}`, x: 8 + left, y: BOX.height - 11, width: wide, height: 5 }); left += wide; return rect; });
-    const text = Object.entries(box.states).map(([word, count]) => box.count > 1 ? `${count} ${word}` : word).join(", ");
-    const open = () => box.count === 1 ? at(graph.name, box.tasks[0]) : list(box.name);
-    const name = box.name.length > 19 ? `${box.name.slice(0, 18)}…` : box.name;
-    return s("g", { class: "box", transform: `translate(${x(box)} ${y(box)})`, tabindex: 0, role: "button", "aria-pressed": Boolean(chosen && chosen.dag === graph.name && box.tasks.includes(chosen.task)), "aria-label": `${box.name}: ${text}`, onclick: open, onkeydown: event => { if (event.key === "Enter") open(); } },
-      s("title", {}, `${box.name}: ${text}`), s("rect", { class: `back${box.is_critical ? " critical" : ""}`, width: BOX.width, height: BOX.height, rx: 7 }), s("text", { x: 8, y: 19 }, name), box.count > 1 ? s("text", { class: "count", x: BOX.width - 8, y: 19, "text-anchor": "end" }, `×${box.count}`) : null, parts);
+    const parts = Object.entries(box.states).sort().map(([word, count]) => { const wide = (BOX.width - 16) * count / box.count, rect = s("rect", { class: `s-${word}`, x: 8 + left, y: BOX.height - 8, width: Math.max(wide, 2), height: 4 }); left += wide; return rect; });
+    const word = ["failed", "lost", "aborted", "running", "queued", "waiting"].find(each => box.states[each]) || Object.keys(box.states)[0];
+    const text = Object.entries(box.states).map(([each, count]) => box.count > 1 ? `${count} ${each}` : each).join(", ");
+    const name = box.count > 1 && box.name.replace(/[\W_\d]+$/, "") || box.name;
+    const address = box.count === 1 ? ofTask(run, graph.name, box.tasks[0]) : here({ show: "tasks", q: `${graph.name}/${name}`, state: "", offset: "" });
+    return s("a", { class: "box", href: `#${address}`, transform: `translate(${x(box)} ${y(box)})`, "aria-current": chosen?.dag === graph.name && box.tasks.includes(chosen.task), "aria-label": `${name}: ${text}` },
+      s("title", {}, `${name}: ${text}`), s("rect", { class: `back ${word}`, width: BOX.width, height: BOX.height, rx: 6 }), s("text", { x: 8, y: 16 }, name.length > 17 ? `${name.slice(0, 16)}…` : name),
+      s("text", { class: `count ${word}`, x: 8, y: 31 }, box.count === 1 ? word : box.states[word] === box.count ? `${box.count} ${word}` : `${box.states[word]}/${box.count} ${word}`), parts);
   });
-  return h("section", {}, h("h2", {}, graph.name.replace(/:1$/, "")), h("div", { class: "drawing" }, s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: width < 1050 ? "fits" : "", role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes)));
+  return h("div", { class: "drawing" }, s("svg", { width, height, viewBox: `0 0 ${width} ${height}`, class: width < 1050 ? "fits" : null, role: "group", "aria-label": `Graph of ${graph.name}` }, arrows, boxes));
 }
 
-function drawTimeline(found, at) {
-  if (!found.items.length) return h("div", { class: "empty" }, "No task has started.");
-  const start = Math.min(...found.items.map(each => new Date(each.start))), end = Math.max(...found.items.map(each => new Date(each.end)), start + 1);
-  const width = 900, lanes = [], label = 130;
-  for (const span of found.items) {
-    let lane = lanes.find(each => each.node === span.node && each.until <= new Date(span.start));
-    if (!lane) lanes.push(lane = { node: span.node, spans: [] });
-    lane.until = new Date(span.end);
-    lane.spans.push(span);
-  }
-  lanes.sort((a, b) => a.node.localeCompare(b.node));
-  const place = text => label + (new Date(text) - start) / (end - start) * (width - label - 4);
-  const rows = lanes.map((lane, row) => [
-    row && lanes[row - 1].node === lane.node ? null : s("text", { x: 0, y: row * 22 + 15 }, lane.node.slice(0, 18)),
-    lane.spans.map(span => s("rect", { class: `span s-${span.state}${span.is_critical ? " critical" : ""}`, x: place(span.start), y: row * 22 + 2, width: Math.max(1.5, place(span.end) - place(span.start)), height: 18, rx: 2, tabindex: 0, role: "button", onclick: () => at(span.dag, span.task), onkeydown: event => { if (event.key === "Enter") at(span.dag, span.task); } },
-      s("title", {}, `${span.dag}/${span.task}${span.attempt > 1 ? ` (attempt ${span.attempt})` : ""}: ${span.state}, ${lasted(span.start, span.end)} on ${span.node}`)))]);
-  return [h("div", { class: "drawing" }, s("svg", { viewBox: `0 0 ${width} ${lanes.length * 22 + 4}`, width: "100%", role: "group", "aria-label": "Timeline" }, rows)),
-    h("p", { class: "soft" }, `${took((end - start) / 1000)} in all; a row for each slot`, found.items.some(each => each.is_critical) ? "; the outlined tasks decide how long it takes" : "", found.total > found.items.length ? `; the longest ${found.items.length} of ${found.total} attempts` : "")];
-}
-
-function listTasks(found, chosen, at, query, address) {
-  const change = (name, value) => { const next = new URLSearchParams(query); value ? next.set(name, value) : next.delete(name); go(`${address}?${next}`, true); };
+function drawTimeline(run, slots) {
+  const all = slots.items.flatMap(slot => slot.bars), height = slots.items.length * 20;
+  const start = Math.min(...all.map(each => Date.parse(each.start))), whole = Math.max(...all.map(each => Date.parse(each.end)), start + 1) - start;
+  const share = (from, to) => `${(100 * (to - from) / whole).toFixed(3)}%`;
+  const bars = slots.items.map((slot, place) => s("g", {}, slot.bars.map(bar => {
+    const from = Date.parse(bar.start), name = bar.count > 1 ? `${bar.count} attempts, from ${bar.task} on` : `${bar.task}${bar.attempt > 1 ? ` (attempt ${bar.attempt})` : ""}`;
+    return s("rect", { class: `span s-${bar.state}${bar.is_critical ? " critical" : ""}`, x: share(start, from), y: place * 20 + 2, width: share(from, Math.max(Date.parse(bar.end), from + whole / 400)), height: 16, rx: 2, onclick: () => go(ofTask(run, bar.dag, bar.task)) },
+      s("title", {}, `${name}: ${bar.state}, ${lasted(bar.start, bar.end)} on ${bar.node}`));
+  })));
+  const decisive = [...new Map(all.filter(each => each.is_critical).sort((a, b) => a.start.localeCompare(b.start)).map(each => [`${each.dag}/${each.task}`, each])).values()];
   return [
-    h("div", { class: "bar" }, h("input", { type: "search", id: "search", placeholder: "Search tasks  /", "aria-label": "Search tasks", value: query.get("q") || "", onchange: event => change("q", event.target.value) }),
-      h("select", { "aria-label": "State", onchange: event => change("state", event.target.value) }, ["", "running", "queued", "waiting", "completed", "failed", "skipped", "stopped", "cancelled"].map(each => h("option", { value: each, selected: each === (query.get("state") || "") }, each || "all states")))),
-    h("table", {}, h("thead", {}, h("tr", {}, h("th", {}, "State"), h("th", {}, "Task"), h("th", {}, "Node"), h("th", { class: "number" }, "Took"), h("th", { class: "wide" }, "Reason"))),
-      h("tbody", {}, found.items.map(task => h("tr", { ...rowsThatOpen(() => at(task.dag, task.name)), "aria-selected": Boolean(chosen && chosen.dag === task.dag && chosen.task === task.name) },
-        h("td", {}, state(task.state)), h("td", {}, task.name, task.attempt > 1 ? h("span", { class: "soft" }, ` attempt ${task.attempt}`) : null), h("td", {}, task.node || ""), h("td", { class: "number" }, task.state === "running" ? lasted(task.started_at) : took(task.duration_s)), h("td", { class: "wide text", title: task.reason || "" }, (task.reason || "").split("\n")[0]))))),
-    found.total > found.items.length ? h("p", { class: "soft" }, `${found.items.length} of ${found.total} tasks; search for others`) : null,
+    h("div", { class: "drawing timeline" }, h("div", {}, slots.items.map((slot, place) => h("div", {}, slots.items[place - 1]?.node === slot.node ? "\u00a0" : slot.node))),
+      s("svg", { width: "100%", height: height + 20, role: "img", "aria-label": "Timeline; the view Tasks has the same as a table" },
+        [0, 1, 2, 3, 4].map(step => [s("line", { x1: `${step * 25}%`, x2: `${step * 25}%`, y2: height + 4 }), s("text", { class: "count soft", x: `${step * 25}%`, y: height + 16, "text-anchor": step ? step < 4 ? "middle" : "end" : "start" }, step ? took(whole * step / 4000) : "0")]), bars)),
+    soft(`${counted(slots.total, "attempt")}, a row for each slot. `, decisive.length ? ["Critical path, outlined: ", decisive.slice(0, 12).map((each, place) => [place ? " → " : "", link(ofTask(run, each.dag, each.task), each.task)]), decisive.length > 12 ? " …" : ""] : ""),
   ];
 }
 
-function printed(lines, isAll) {
-  if (!lines.items.length) return h("p", { class: "soft" }, "Nothing was printed.");
-  const box = h("pre", { class: "lines", tabindex: 0, "aria-label": "Output" }, lines.items.map(line => h("div", { class: line.stream === "stderr" ? "stderr" : "", title: new Date(line.at).toLocaleString() }, isAll ? h("span", { class: "from" }, `${line.task} | `) : null, line.text || " ")));
-  requestAnimationFrame(() => { box.scrollTop = box.scrollHeight; });
-  return [box, lines.total > lines.items.length ? h("p", { class: "soft" }, `the last ${lines.items.length} of ${lines.total} lines`) : null];
+function drawPart(each) {
+  const content = each.form === "picture" ? h("img", { src: each.url, alt: each.name || "A picture that the task has made" })
+    : each.form !== "table" ? h("pre", { class: { code: "lines", problem: "problem" }[each.form] }, each.text)
+    : [h("div", { class: "values", tabindex: 0 }, each.columns.length ? h("table", {}, h("thead", {}, h("tr", {}, each.columns.map(name => h("th", { scope: "col" }, name)))), h("tbody", {}, each.rows.map(cells => h("tr", {}, cells.map(cell => h("td", {}, cell)))))) : fields(each.rows)),
+      each.total > each.rows.length ? soft(`the first ${each.rows.length} of ${counted(each.total, "row")}`) : null];
+  return h("figure", {}, each.name ? h("figcaption", {}, each.name) : null, content);
 }
 
-function results(run, task) {
-  const place = h("div", {});
-  const show = async () => {
-    place.replaceChildren(h("p", { class: "soft" }, "Reading the result…"));
-    try {
-      const found = await ask(`runs/${run.id}/result${task ? `?task=${part(task)}` : ""}`), value = found.value;
-      const isTable = Array.isArray(value) && value.length && value.every(row => row && typeof row === "object" && !Array.isArray(row));
-      const columns = isTable ? [...new Set(value.flatMap(Object.keys))] : [];
-      place.replaceChildren(isTable ? h("div", { class: "lines" }, h("table", {}, h("thead", {}, h("tr", {}, columns.map(each => h("th", {}, each)))), h("tbody", {}, value.slice(0, 200).map(row => h("tr", {}, columns.map(each => h("td", {}, typeof row[each] === "object" ? JSON.stringify(row[each]) : String(row[each] ?? ""))))))))
-        : h("pre", { class: "lines" }, typeof value === "string" ? value : JSON.stringify(value, null, 2)));
-    } catch (error) { place.replaceChildren(h("p", { class: "problem" }, error.message)); }
-  };
-  return h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h2", { class: "grow" }, "Result"), h("button", { type: "button", onclick: show }, "Show"), command(`meshflow result ${run.id.slice(0, 8)}${task ? `/${task}` : ""}`)), place);
+const drawFiles = files => [files.items.map((file, place) => h("details", { class: "made", "data-key": `${file.task} ${file.id}`, open: place < 8 }, h("summary", {}, file.key, h("span", { class: "soft" }, ` ${size(file.size_bytes)}, by ${file.task}`)),
+  h("p", { class: "soft mono" }, file.id), file.parts.map(drawPart))), files.total > files.items.length ? soft(`the first ${files.items.length} of ${files.total} files`) : null];
+
+function printed(lines, isAll) {
+  if (!lines.items.length) return soft("Nothing was printed.");
+  const first = lines.total - lines.items.length;
+  return [h("pre", { class: "lines follows", tabindex: 0, "aria-label": "Output" }, lines.items.map((line, place) => h("div", { class: line.stream, "data-key": `line ${first + place}`, title: new Date(line.at).toLocaleString() },
+    h("span", { class: "from" }, isAll ? `${line.task} | ` : lines.items[0].attempt === lines.items.at(-1).attempt ? "" : `attempt ${line.attempt} | `), line.text || " "))),
+  first ? soft(`the last ${lines.items.length} of ${counted(lines.total, "line")}`) : null];
 }
+
+// A traceback, in which each place leads to its line of the code.
+const traced = text => h("pre", { class: "lines" }, text.split(/(File "[^"\n]+", line \d+)/).map((piece, place) => {
+  const [, file, line] = place % 2 ? piece.match(/"(.+)", line (\d+)/) : [];
+  return file ? h("a", { href: `#${here({ show: "code", file, line })}`, title: file }, `File "${file.split("/").at(-1)}", line ${line}`) : piece;
+}));
 
 async function runPanel(run) {
   const lines = await ask(`runs/${run.id}/logs?limit=300`);
+  const failed = run.dags.some(dag => dag.states.failed) ? (await ask(`runs/${run.id}/tasks?state=failed&limit=1`)).items[0] : null;
   return [
-    h("section", { class: "sheet" }, h("h2", {}, "Why"), why(run.explanation), h("p", {}, command(`meshflow explain ${run.id.slice(0, 8)}`))),
-    h("section", { class: "sheet" }, h("h2", {}, "Run"), h("dl", {}, h("dt", {}, "Id"), h("dd", { class: "mono" }, run.id), Object.keys(run.arguments).length ? [h("dt", {}, "Arguments"), h("dd", { class: "mono" }, written(run.arguments))] : null, run.retry_of ? [h("dt", {}, "Retry of"), h("dd", {}, h("a", { href: `#/runs/${run.retry_of}` }, run.retry_of.slice(0, 8)), `, ${run.counts.reused} results kept`)] : null, run.owner ? [h("dt", {}, "Driven by"), h("dd", {}, run.owner)] : null)),
-    run.state === "completed" && (!kept || kept[`runs/${run.id}/result`]) ? results(run) : null,
-    h("section", { class: "sheet" }, h("h2", {}, "Output"), printed(lines, true)),
-    kept && Object.keys(kept.made_with).length ? h("section", { class: "sheet" }, h("h2", {}, "Made with"), h("dl", {}, Object.entries(kept.made_with).map(([name, version]) => [h("dt", {}, name), h("dd", {}, version)]))) : null,
-    kept ? Object.entries(kept.code).map(([name, text]) => h("section", { class: "sheet" }, h("details", {}, h("summary", {}, name), h("pre", { class: "lines" }, text)))) : null,
+    sheet("Why", why(run.explanation), h("p", {}, command(`meshflow explain ${short(run)}`))),
+    failed?.reason ? sheet("First failure", h("h3", {}, link(ofTask(run, failed.dag, failed.name), failed.name)), traced(failed.reason)) : null,
+    Object.keys(run.arguments).length ? sheet("Arguments", fields(Object.entries(run.arguments).map(([name, value]) => [name, h("span", { class: "mono" }, asText(value))]))) : null,
+    sheet("Output", printed(lines, true)),
+    sheet("Run", fields([["Id", h("span", { class: "mono" }, run.id)], run.retry_of && ["Retry of", [kept ? run.retry_of : link(`/runs/${run.retry_of}`, run.retry_of.slice(0, 8)), `, ${counted(run.counts.reused, "result")} kept`]], run.owner && ["Driven by", run.owner], run.ended_at && ["Ended", when(run.ended_at)]])),
   ];
 }
 
-async function taskPanel(run, { dag, task }, address, query) {
-  const [found, lines] = await Promise.all([ask(`runs/${run.id}/tasks/${part(dag)}/${part(task)}`), ask(`runs/${run.id}/logs?task=${part(`${dag}/${task}`)}`)]);
+async function taskPanel(run, { dag, task }) {
+  const name = part(`${dag}/${task}`), [found, lines] = await Promise.all([ask(`runs/${run.id}/tasks/${part(dag)}/${part(task)}`), ask(`runs/${run.id}/logs?task=${name}`)]);
   return [
-    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h1", { class: "grow" }, task), h("a", { href: `#${address}?${query}` }, "Back to the run")), why(found.explanation), h("p", {}, command(`meshflow explain ${run.id.slice(0, 8)}/${dag}/${task}`))),
-    found.attempts.length ? h("section", { class: "sheet" }, h("h2", {}, "Attempts"), found.attempts.map(each => h("div", {}, state(each.event), h("span", { class: "soft" }, ` ${each.attempt ? `attempt ${each.attempt}` : ""} ${each.node ? `on ${each.node}` : ""} ${took(each.duration_s)} `, when(each.at)), each.reason ? h("pre", { class: "lines" }, each.reason) : null))) : null,
-    h("section", { class: "sheet" }, h("h2", {}, "Output"), printed(lines, false)),
-    found.explanation.code === "completed" && !kept ? results(run, task) : null,
+    h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task), link(here({}, `/runs/${run.id}`), "Back to the run")), why(found.explanation), h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`))),
+    found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? traced(each.reason) : null))) : null,
+    sheet("Output", printed(lines, false)),
+    ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${run.state}`), made => [made.results.items.map(each => each.parts.map(drawPart)), drawFiles(made.files),
+      made.results.items.length || made.files.total ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")])) : null,
   ];
 }
 
@@ -291,113 +428,136 @@ async function taskPanel(run, { dag, task }, address, query) {
 function confirmed(title, content, action, text) {
   const problem = h("p", { class: "problem", role: "alert" });
   const act = async event => { event.target.disabled = true; try { await action(); dialog.close(); refresh(); } catch (error) { problem.textContent = error.message; event.target.disabled = false; } };
-  dialog.replaceChildren(h("h1", { id: "dialog-title" }, title), h("div", {}, content), problem, h("div", { class: "bar" }, h("button", { type: "button", onclick: () => dialog.close() }, "Close"), action ? h("button", { type: "button", class: "main", onclick: act }, text) : null));
-  dialog.showModal();
+  const close = button("Close", () => dialog.close());
+  dialog.replaceChildren(h("h1", { id: "dialog-title" }, title), h("div", {}, content), problem, h("div", { class: "bar" }, close, action ? button(text, act, { class: "main" }) : null));
+  if (!dialog.open) dialog.showModal();
+  close.focus();
 }
+
+const atOnce = path => ask(path, {}).then(refresh, error => confirmed("That did not work", h("p", {}, error.message)));
 
 function end(run, verb) {
   const says = verb === "stop" ? "Nothing new starts, and running tasks come to their end." : "Running tasks are killed.";
-  confirmed(`${verb[0].toUpperCase() + verb.slice(1)} ${run.name}?`, [h("p", {}, says), command(`meshflow ${verb} ${run.id.slice(0, 8)}`)], () => ask(`runs/${run.id}/${verb}`, {}), `${verb[0].toUpperCase() + verb.slice(1)} the run`);
+  confirmed(`${capital(verb)} ${run.name}?`, [h("p", {}, says), command(`meshflow ${verb} ${short(run)}`)], () => ask(`runs/${run.id}/${verb}`, {}), `${capital(verb)} the run`);
 }
 
 async function retry(run) {
-  confirmed(`Retry ${run.name}`, h("p", { class: "soft" }, "Looking at what would run again…"));
+  confirmed(`Retry ${run.name}`, soft("Looking at what would run again…"));
   try {
-    const plan = await ask(`runs/${run.id}/retry`, { dry_run: true });
-    const again = plan.again || [];
-    confirmed(`Retry ${run.name}?`, [h("p", {}, `${again.length} task${again.length === 1 ? "" : "s"} run again, ${plan.kept} keep their results.`), h("ul", {}, again.slice(0, 12).map(each => h("li", {}, typeof each === "string" ? each : `${each.task}: ${each.reason}`))), again.length > 12 ? h("p", { class: "soft" }, `and ${again.length - 12} more`) : null, command(`meshflow retry ${run.id.slice(0, 8)}`)],
+    const plan = await ask(`runs/${run.id}/retry`, { dry_run: true }), again = plan.again;
+    if (dialog.open) confirmed(`Retry ${run.name}?`, [h("p", {}, `To run again: ${counted(again.length, "task")}. To keep: ${counted(plan.kept, "result")}.`), plan.note ? soft(plan.note) : null, h("ul", {}, again.slice(0, 12).map(each => h("li", {}, `${each.task}: ${each.reason}`))), again.length > 12 ? soft(`and ${again.length - 12} more`) : null, command(`meshflow retry ${short(run)}`)],
       async () => go(`/runs/${(await ask(`runs/${run.id}/retry`, {})).id}`), "Run them again");
-  } catch (error) { confirmed(`${run.name} cannot be retried`, h("p", {}, error.message)); }
+  } catch (error) { if (dialog.open) confirmed(`${run.name} cannot be retried`, h("p", {}, error.message)); }
 }
 
 // --- going from place to place ---
 
-let turn = 0, shownHash = "";
+let turn = 0, shownHash = "", listHash = "#/runs", tick;
+const currentHash = () => location.hash.startsWith("#/") ? location.hash : kept ? `#/runs/${kept.run}` : "#/runs";
+const pathOf = hash => hash.slice(2).split("?")[0].split("/");
 
 function go(address, isReplaced) {
-  if (isReplaced) history.replaceState(null, "", `#${address}`); else history.pushState(null, "", `#${address}`);
+  history[isReplaced ? "replaceState" : "pushState"](null, "", `#${address}`);
   refresh();
 }
 
 async function refresh() {
-  const own = ++turn, hash = location.hash || (kept ? `#/runs/${kept.run}` : "#/runs");
-  const [path, search] = hash.slice(2).split("?"), names = path.split("/").map(decodeURIComponent), query = new URLSearchParams(search);
-  const place = names[0] === "runs" && names[1] ? "run" : names[0] in places ? names[0] : "runs";
-  for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#/${names[0]}`);
-  const late = setTimeout(() => { if (own === turn && shownHash !== hash) main.replaceChildren(h("p", { class: "empty" }, "One moment…")); }, 500);
-  let content;
-  try { content = await places[place](names.slice(1), query); }
-  catch (error) {
-    if (error instanceof TypeError) return lost("the page's server does not answer");
-    content = h("div", { class: "sheet empty" }, h("h1", {}, error.message), error.hint ? h("p", {}, error.hint) : null);
-  }
+  const own = ++turn, hash = currentHash(), names = pathOf(hash), began = performance.now();
+  const place = names[0] === "runs" && names[1] ? "run" : ["nodes", "schedules", "submit"].includes(names[0]) ? names[0] : "runs";
+  const isOther = String(pathOf(shownHash).slice(0, 2)) !== String(names.slice(0, 2));
+  if (place === "submit" && shownHash === hash) return;  // A form keeps what was typed.
+  for (const each of document.querySelectorAll("header nav a")) each.setAttribute("aria-current", each.hash === `#/${names[0]}` && "page");
+  const late = setTimeout(() => { if (own === turn && isOther) { shownHash = ""; main.replaceChildren(h("p", { class: "empty" }, "One moment…")); } }, 400);
+  let content, problem;
+  try { content = await places[place](names.slice(1).map(decodeURIComponent), new URLSearchParams(hash.split("?")[1])); }
+  catch (error) { problem = error; content = h("div", { class: "sheet empty" }, h("h1", {}, error.message), error.hint ? h("p", {}, error.hint) : null); }
   clearTimeout(late);
   if (own !== turn) return;
-  const focused = document.activeElement, isTyping = focused && main.contains(focused) && focused.matches("input, select, textarea");
-  if (shownHash === hash && isTyping) return;
-  const scrolls = [...main.querySelectorAll(".drawing, .lines")].map(each => [each.scrollTop, each.scrollLeft]);
-  const order = focused && main.contains(focused) ? [...main.querySelectorAll("[tabindex], a, button")].indexOf(focused) : -1;
-  main.replaceChildren(...[content].flat(Infinity).filter(Boolean));
-  if (shownHash === hash) {
-    [...main.querySelectorAll(".drawing")].forEach((each, place) => { if (scrolls[place]) [each.scrollTop, each.scrollLeft] = scrolls[place]; });
-    if (order >= 0) [...main.querySelectorAll("[tabindex], a, button")][order]?.focus({ preventScroll: true });
-  } else { window.scrollTo(0, 0); document.getElementById("told").textContent = document.querySelector("main h1")?.textContent || "Runs"; }
-  document.title = `${document.querySelector("main h1")?.textContent || "Runs"} – MeshFlow`;
-  shownHash = hash;
+  // Times grow older, and nodes come and go, without any news.
+  clearTimeout(tick);
+  if (!kept) tick = setTimeout(change, Math.max(place === "nodes" || problem?.isAway ? 2000 : 5000, 10 * (performance.now() - began)));
+  if (problem?.isAway) { lost(problem.message); if (!isOther) return; } else if (isListening) found();
+  show(h("div", {}, content), isOther, hash !== shownHash);
+  shownHash = problem ? "" : hash;
+  if (place === "runs") listHash = hash;
+}
+
+function show(content, isOther, hasMoved) {
+  const isAtEnd = box => box.scrollHeight - box.scrollTop - box.clientHeight < 8;
+  const read = [...main.querySelectorAll(".follows")].filter(box => !isAtEnd(box)), side = main.querySelector(".side");
+  if (isOther) { main.replaceChildren(...content.childNodes); scrollTo(0, 0); if (shownHash) main.focus({ preventScroll: true }); } else patch(main, content);
+  for (const box of main.querySelectorAll(".follows")) if (!read.includes(box)) box.scrollTop = box.scrollHeight;
+  if (hasMoved && side && !side.isConnected && !isOther) main.querySelector(".side").firstChild.scrollIntoView({ block: "nearest" });
+  if (hasMoved) main.querySelector(".marked")?.scrollIntoView({ block: "center" });
+  const title = [main.querySelector("h1")?.textContent, document.getElementById("state")?.textContent].filter(Boolean).join(": ");
+  if (document.title !== `${title} – MeshFlow`) tell(title);
+  document.title = `${title} – MeshFlow`;
 }
 
 // --- news ---
 
-let lostAt = null, isChanging = false, hasChanged = false;
+let lostAt = null, isChanging = false, hasChanged = false, isListening = true;
 const connection = document.getElementById("connection");
 
 function lost(text) {
   lostAt ??= new Date();
-  connection.textContent = `${text}, since ${lostAt.toLocaleTimeString()}`;
+  const said = `${text}, since ${lostAt.toLocaleTimeString()}`;
+  if (connection.textContent !== said) connection.textContent = said;
   main.classList.add("old");
 }
 function found() { lostAt = null; connection.textContent = ""; main.classList.remove("old"); }
 
-// One look at a time: a run that changes all the time would otherwise have each look given up for the next.
+// One look at a time, and after a slow one a longer rest: a large run changes all the time.
 async function change() {
   hasChanged = true;
   if (isChanging) return;
   isChanging = true;
   while (hasChanged && !document.hidden) {
     hasChanged = false;
-    await new Promise(resolve => setTimeout(resolve, 400));
+    const began = performance.now();
     await refresh();
+    await new Promise(resolve => setTimeout(resolve, Math.min(5000, Math.max(700, 3 * (performance.now() - began)))));
   }
   isChanging = false;
 }
 
+// A browser has only six connections for a server, so hidden pages give theirs up.
+let source;
 function listen() {
-  const source = new EventSource(`${api}/events`);
-  source.onopen = () => { if (lostAt) { found(); refresh(); } };
-  source.onerror = () => lost("connection lost");
+  source?.close();
+  if (document.hidden) return;
+  source = new EventSource(`${api}/events`);
+  source.onopen = () => { isListening = true; if (shownHash || lostAt) change(); };
+  source.onerror = () => { isListening = false; lost("connection lost"); if (source.readyState === EventSource.CLOSED) setTimeout(listen, 2000); };
   source.onmessage = message => {
-    const news = JSON.parse(message.data);
-    if (news.problem) lost(`the mesh does not answer: ${news.problem}`); else if (lostAt) found();
-    const [, place, run] = (location.hash || "#/runs").split(/[/?]/);
-    const isOurs = place === "runs" && (!run || location.hash.startsWith("#/runs?") || news.runs.some(each => each.startsWith(run)));
-    if (isOurs || place === "nodes") change();
+    const news = JSON.parse(message.data), [place, run] = pathOf(currentHash());
+    if (news.problem) lost(`the mesh does not answer: ${news.problem}`);
+    else if (lostAt || place !== "runs" || !run || news.runs.includes(main.querySelector(".split")?.dataset.key)) change();
   };
 }
 
 document.addEventListener("keydown", event => {
-  if (event.target.matches("input, select, textarea") || event.ctrlKey || event.metaKey || event.altKey || dialog.open) return;
-  const rows = [...main.querySelectorAll("tbody tr[tabindex]")], at = rows.indexOf(document.activeElement);
+  if (event.ctrlKey || event.metaKey || event.altKey || dialog.open) return;
+  if (event.target.matches("input, select, textarea")) {
+    if (event.key === "Escape" || (event.key === "Enter" && event.target.id === "search")) { event.preventDefault(); main.focus({ preventScroll: true }); }
+    return;
+  }
+  const rows = [...main.querySelectorAll("tr[tabindex], .box")], at = rows.indexOf(document.activeElement), names = pathOf(currentHash());
   if (event.key === "/") { document.getElementById("search")?.focus(); event.preventDefault(); }
   else if (event.key === "j") rows[Math.min(rows.length - 1, at + 1)]?.focus();
   else if (event.key === "k") rows[Math.max(0, at - 1)]?.focus();
-  else if (event.key === "Escape") history.back();
+  else if (event.key === "Enter" && event.target.matches("tr")) event.target.click();
+  else if (event.key === "Escape" && names.length > 2) go(here({}, `/runs/${names[1]}`));
+  else if (event.key === "Escape" && names.length > 1 && !kept) go(names[0] === "runs" ? listHash.slice(1) : `/${names[0]}`);
   else if (event.key === "?") keys();
 });
-const keys = () => confirmed("Keys", h("dl", {}, [["/", "search"], ["j  k", "next and last row"], ["Enter", "open"], ["Esc", "back"], ["?", "this list"]].map(([key, what]) => [h("dt", { class: "mono" }, key), h("dd", {}, what)])));
-document.getElementById("keys").addEventListener("click", keys);
-document.addEventListener("visibilitychange", () => { if (!document.hidden) refresh(); });
+const keys = () => confirmed("Keys", fields([["/", "search"], ["j  k", "next and previous row or box"], ["Enter", "open"], ["Esc", "back"], ["?", "this list"]]));
+document.getElementById("keys").onclick = keys;
+document.querySelector(".skip").onclick = event => { event.preventDefault(); main.focus(); };
 window.addEventListener("hashchange", refresh);
-window.addEventListener("popstate", refresh);
 if (location.search.includes("token=")) history.replaceState(null, "", location.pathname + location.hash);  // A cookie has it now.
 refresh();
-if (kept) document.querySelector("nav").replaceChildren(); else listen();
+if (kept) {
+  document.querySelector("header nav").replaceChildren(h("span", { class: "soft" }, "Report of ", when(kept.at), `, by version ${kept.version}`));
+  document.querySelector(".brand").href = `#/runs/${kept.run}`;
+} else { listen(); document.addEventListener("visibilitychange", listen); }

@@ -1,0 +1,165 @@
+"""What a run has made, as parts for the page: the results of its tasks, its files, and its document.
+
+This unpickles the data of users. So it runs in a command (`cli/page_values.py`, `meshflow report`), never in the
+server of the page.
+
+Invariant: a value that cannot be read or shown is replaced by the reason, and does not hide the others.
+"""
+
+import json
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import TYPE_CHECKING, Any
+
+from meshflow.cli.output import Document, document, listing
+from meshflow.client.references import NotFound
+from meshflow.client.results import all_results, find_result, want_from
+from meshflow.errors import MeshflowError
+from meshflow.models.datastore import decode
+from meshflow.models.parcels import load_data
+from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_of
+from meshflow.protocol.records import State
+from meshflow.protocol.requests import GetField
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.made_files import HAD, MADE, made_by
+from meshflow.web.parts import MOST_BYTES, Part, parts_of, parts_of_file, text_part
+
+if TYPE_CHECKING:
+    from meshflow.client.client import Client
+    from meshflow.client.run_view import DagView, RunView, TaskView
+
+_MOST_TASKS = 100
+_MOST_INSTANCES = 200
+_MOST_FILES = 500
+_MOST_SHOWN_FILES = 50
+_MOST_CHARS = 24 * 1024 * 1024
+"""The size of all parts together. Further ones are left out."""
+
+
+def made(client: "Client", view: "RunView", task: str = "") -> Document:
+    """The results and files of a run and its document, or those of one task, `DAG/NAME`. At most `_MOST_TASKS` tasks
+    are read.
+
+    Raises:
+        NoMesh, StoreUnavailable: the mesh does not answer.
+    """
+    reader, total = _Reader(client, view), 0
+    for dag in view.dags.values():
+        found = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else _by_interest(dag)
+        found = [each for each in found if each.state is State.COMPLETED]
+        reader.read(dag, found[: max(0, _MOST_TASKS - total)])
+        total += len(found)
+    return document(
+        "made",
+        view.run,
+        results=listing("results", reader.results, unread=max(0, total - _MOST_TASKS)),
+        files=listing("files", reader.files[:_MOST_FILES], total=len(reader.files)),
+        document=[] if task else reader.shown(partial(_document, client, view)),
+    )
+
+
+def _by_interest(dag: "DagView") -> list["TaskView"]:
+    """The task with the result of the dag, those with files, and then the others from the last to the first."""
+    ranks = [(spec.name == dag.result, spec.has_files) for spec in dag.spec.tasks] if dag.spec else []
+    return [dag.tasks[place] for place in sorted(range(len(ranks)), key=ranks.__getitem__)[::-1]]
+
+
+class _Reader:
+    """Collects the results and files of tasks."""
+
+    def __init__(self, client: "Client", view: "RunView") -> None:
+        self.results: list[Document] = []
+        self.files: list[Document] = []
+        self._client, self._view = client, view
+        self._room = _MOST_CHARS
+
+    def read(self, dag: "DagView", tasks: Sequence["TaskView"]) -> None:
+        if not tasks:
+            return
+        names = {name for task in tasks for name in _sources(dag, task)}
+        try:
+            pickles = all_results(self._client.ask, self._view, dag.name, names)  # Reads the log only once.
+        except NotFound:
+            pickles = {}
+        for task in tasks:
+            if parts := self.shown(partial(self._result, dag, task, pickles)):
+                shown = document("shown", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, parts=parts)
+                self.results.append(shown)
+
+    def shown(self, make: Callable[[], list[Part]]) -> list[Part]:
+        try:
+            parts = make()
+        except MeshflowError as problem:
+            return [text_part(str(problem), form="problem")]
+        except Exception as problem:  # Unpickling and drawing run code of users, which may raise anything.
+            return [text_part(f"this cannot be shown here: {type(problem).__name__}: {problem}", form="problem")]
+        length = len(json.dumps(parts))
+        if length > self._room:
+            return [text_part("left out, because the run has made more than one page can show", form="problem")]
+        self._room -= length
+        return parts
+
+    def _result(self, dag: "DagView", task: "TaskView", pickles: dict[str, bytes]) -> list[Part]:
+        loaded = [self._load(dag, name, pickles) for name in _sources(dag, task)]
+        if task.instances is None:
+            value = _plain(loaded[0])
+            return [] if value is None else parts_of(value)
+        items = no_items()
+        for data in loaded:
+            add_item(items, data)
+        is_cut = len(loaded) < len(task.instances)
+        return parts_of(_plain(items), f"the first {len(loaded)} of {len(task.instances)}" if is_cut else "")
+
+    def _load(self, dag: "DagView", name: str, pickles: dict[str, bytes]) -> MultiTaskData:
+        found = pickles.get(name) or find_result(
+            self._client.ask, self._view, name, dag.name, want=want_from(self._client.mesh)
+        )
+        assert isinstance(found, bytes)
+        data = load_data(found)
+        for file in {each.key: each for each in (*made_by(data, name), *_returned_files(data))}.values():
+            is_shown = len(self.files) < _MOST_SHOWN_FILES and file.size <= MOST_BYTES
+            parts = self.shown(partial(_content, file)) if is_shown else []
+            place = f"{file.volume.url.rstrip('/')}/{file.key}"
+            more = {"key": file.key, "size_bytes": file.size, "sha256": file.sha256, "parts": parts}
+            self.files.append(document("file", place, dag=dag.name, task=name, volume=file.volume.name, **more))
+        return data
+
+
+def _sources(dag: "DagView", task: "TaskView") -> list[str]:
+    """The tasks whose values are the result of this one."""
+    if task.instances is None:
+        return [task.name]
+    return [dag.tasks[place].name for place in task.instances[:_MOST_INSTANCES]]
+
+
+def _plain(data: MultiTaskData) -> Any:
+    """What a task has returned, or the data that it has passed on; None: nothing."""
+    value = value_of(data) if list(data) else None
+    if not isinstance(value, MultiTaskData):
+        return value
+    return {key: each for key, each in value.default_dataset.data.items() if key not in (MADE, HAD)} or None
+
+
+def _returned_files(data: MultiTaskData) -> list[FileRef]:
+    """The files that a decorated task has returned, alone or in a list or a dictionary."""
+    value = value_of(data) if list(data) else None
+    found = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else [value]
+    return [each for each in found if isinstance(each, FileRef)]
+
+
+def _content(file: FileRef) -> list[Part]:
+    from meshflow.volumes.storage import Storage  # It needs the extra `volumes`.
+
+    with TemporaryDirectory(prefix="meshflow-page-") as folder:
+        Storage(file.volume).fetch_version(file, copy := Path(folder, "file"))
+        copy.chmod(0o600)
+        return parts_of_file(file.key, copy.read_bytes())
+
+
+def _document(client: "Client", view: "RunView") -> list[Part]:
+    match client.ask(GetField(view.run, "data", "")):
+        case (True, dict() as fields) if fields:
+            return parts_of(decode(fields, "data"))
+    return []

@@ -1,0 +1,309 @@
+"""The page and the report in a real browser, with one mesh for all tests.
+
+Each test also fails if the page writes an error to the console, or sends a request to another server.
+"""
+
+import re
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from meshflow.client.run_handle import RunHandle
+from meshflow.protocol.records import State
+from tests.patience import PATIENCE_S
+from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish
+
+pytest.importorskip("playwright", reason="the tests in a browser need the package playwright")
+
+from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
+
+CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
+
+pytestmark = [pytest.mark.system, pytest.mark.skipif(CHROMIUM is None, reason="the program chromium is not on PATH")]
+
+EVIL = "<img src=x onerror=alert(1)>"
+
+SCAN = """
+import os
+from pathlib import Path
+from meshflow import task, workflow
+from meshflow.volumes import Volume, save_file
+
+FOLDER = Path(os.environ.get("MESHFLOW_TEST_FOLDER", "/"))
+PLOT = '<svg xmlns="http://www.w3.org/2000/svg" width="40" height="30" onload="alert(1)"/>'
+
+@task
+def measure(sample, lamp, *, store):
+    print("measuring", sample)
+    if lamp and not (FOLDER / lamp).exists():
+        raise RuntimeError(f"lamp is cold for {sample}")
+    store.set("note", sample)
+    return save_file(f"hour,area\\n1,{sample}\\n".encode(), "areas.bin.csv", Volume("lab", FOLDER), "bytes")
+
+@task
+def fit(file, sample):
+    return {"peaks": [{"sample": sample, "height": 7}], "plot": PLOT}
+
+@workflow
+def scan(sample: str = "S1", lamp: str = "", dark: bool = False):
+    return fit(measure(sample, lamp), sample)
+"""
+
+GATED = """
+import os, time
+from pathlib import Path
+from meshflow import task, workflow
+
+@task
+def hold(gate):
+    for step in ("first", "second"):
+        print("waiting for", step, flush=True)
+        while not Path(os.environ["MESHFLOW_TEST_FOLDER"], f"{gate}.{step}").exists():
+            time.sleep(0.02)
+
+@task
+def after(_): ...
+
+@workflow
+def gated(gate: str):
+    return after(hold(gate))
+"""
+
+WIDE = f"""
+from meshflow.models import Dag
+from meshflow.tasks import PythonTask
+
+def work(data, store, signal, context):
+    print("output of", context.task_name)
+    if context.task_name.startswith("<"):
+        raise ValueError("the last one")
+
+first = [PythonTask(f"part_{{number}}", work) for number in range(1100)]
+wide = Dag("wide")
+last = PythonTask({EVIL!r}, work)
+wide.define({{task: last for task in first}})
+"""
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
+    """One node, which serves the page."""
+    made = RealMesh(tmp_path_factory.mktemp("browser") / "mesh")
+    try:
+        for name, text in {"scan.py": SCAN, "gated.py": GATED, "wide.py": WIDE}.items():
+            made.write(name, text)
+        made.start("lab1", DEFAULT_QUEUES, 2, "--web", "0")
+        made.await_ready()
+        yield made
+    finally:
+        made.close()
+        print(made.logs())
+
+
+@pytest.fixture(scope="module")
+def address(mesh: RealMesh) -> str:
+    """Of the page."""
+    return str(eventually(lambda: re.findall(r"http://\S+", mesh.log("lab1").read_text()), "the page is served")[0])
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    """The browser of this computer."""
+    quiet = ["--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-quic"]
+    expect.set_options(timeout=PATIENCE_S * 1000)
+    with sync_playwright() as playwright, playwright.chromium.launch(executable_path=CHROMIUM, args=quiet) as made:
+        yield made
+
+
+@pytest.fixture
+def page(browser: Browser, address: str) -> Iterator[Page]:
+    """A new tab, whose addresses are relative to the page."""
+    wrong: list[str] = []
+    with browser.new_context(base_url=address) as context:
+        tab = context.new_page()
+        tab.set_default_timeout(PATIENCE_S * 1000)
+        tab.on("console", lambda message: wrong.append(message.text) if message.type == "error" else None)
+        tab.on("pageerror", lambda error: wrong.append(str(error)))
+        tab.on("dialog", lambda dialog: wrong.append("a script of a user has run"))
+        tab.on("request", lambda sent: None if sent.url.startswith((address, "file:")) else wrong.append(sent.url))
+        yield tab
+    assert not wrong
+
+
+@pytest.fixture(scope="module")
+def scanned(mesh: RealMesh) -> RunHandle:
+    """A completed run with markup in its arguments, output, result, file and document."""
+    run = mesh.submit(mesh.work / "scan.py", {"sample": EVIL}, keep_data=True)
+    assert finish(run) is State.COMPLETED, run.reason
+    return run
+
+
+@pytest.fixture(scope="module")
+def wide(mesh: RealMesh) -> RunHandle:
+    """A run of many tasks. The last one has failed, and has markup as its name."""
+    run = mesh.submit(mesh.work / "wide.py")
+    assert finish(run) is State.FAILED
+    return run
+
+
+def press(page: Page, name: str) -> None:
+    page.get_by_role("button", name=name, exact=True).click()
+
+
+def follow(page: Page, name: str) -> None:
+    page.get_by_role("link", name=name, exact=True).first.click()
+
+
+def panel(page: Page, title: str) -> Locator:
+    return page.locator(".side section", has=page.get_by_role("heading", name=title, exact=True))
+
+
+def check_what_was_made(page: Page) -> None:
+    expect(panel(page, "Arguments")).to_contain_text(EVIL)
+    expect(panel(page, "Output")).to_contain_text(f"measuring {EVIL}")
+    expect(page.get_by_text("Critical path")).to_contain_text("measure → fit")
+    expect(page.get_by_role("cell", name="lab1")).to_be_visible()
+    follow(page, "Results")
+    expect(page.get_by_role("row", name=f"{EVIL} 7")).to_be_visible()
+    expect(page.get_by_role("img", name="plot")).to_have_js_property("naturalWidth", 40)
+    follow(page, "Files")
+    expect(page.get_by_role("row", name=f"1 {EVIL}")).to_be_visible()
+    follow(page, "Document")
+    expect(page.locator("figure")).to_contain_text(f"note{EVIL}")
+    follow(page, "Code")
+    expect(page.get_by_text("Python", exact=True)).to_be_visible()
+    expect(page.locator(".source")).to_contain_text("def measure(")
+    follow(page, "Overview")
+    follow(page, "fit: completed")
+    expect(panel(page, "Attempts")).to_contain_text("attempt 1, on lab1")
+    expect(panel(page, "Result").get_by_role("img")).to_be_visible()
+
+
+def test_a_run_shows_all_that_it_has_made_and_markup_stays_text(page: Page, scanned: RunHandle) -> None:
+    page.goto(f"#/runs/{scanned.id}")
+    check_what_was_made(page)
+
+
+def test_its_report_shows_the_same_offline(page: Page, scanned: RunHandle, tmp_path: Path) -> None:
+    page.goto(f"#/runs/{scanned.id}")
+    with page.expect_download() as download:
+        follow(page, "Report")
+    assert download.value.suggested_filename == f"scan-{scanned.id[:8]}.html"
+    download.value.save_as(file := tmp_path / "report.html")
+    page.goto(file.as_uri())
+    page.context.set_offline(True)
+    check_what_was_made(page)
+    expect(page.get_by_role("button", name="Retry")).to_have_count(0)
+
+
+def test_many_tasks_fold_and_are_listed_in_pieces(page: Page, wide: RunHandle) -> None:
+    page.goto(f"#/runs/{wide.id}")
+    expect(page.locator(".box")).to_have_count(2)
+    follow(page, "part: 1100 completed")
+    follow(page, "Next")
+    expect(page.get_by_text("201 to 400 of 1,100 tasks")).to_be_visible()
+    page.get_by_label("Search tasks").fill("")
+    page.get_by_label("State").select_option("failed")
+    expect(page.locator("tbody tr")).to_have_count(1)
+    page.get_by_role("cell", name="failed").click()
+    expect(panel(page, EVIL)).to_contain_text("ValueError: the last one")
+
+
+def test_the_report_of_many_tasks_has_the_failure(page: Page, mesh: RealMesh, wide: RunHandle) -> None:
+    assert mesh.cli("report", wide.id, "-O", "wide.html").returncode == 0
+    page.goto((mesh.work / "wide.html").as_uri())
+    follow(page, f"{EVIL}: failed")
+    expect(panel(page, "Output")).to_have_text(f"Outputoutput of {EVIL}")
+    panel(page, "Attempts").get_by_role("link", name="wide.py").click()
+    expect(page.locator(".marked")).to_contain_text('raise ValueError("the last one")')
+
+
+def test_a_form_submits_and_a_failed_run_is_retried(page: Page, mesh: RealMesh) -> None:
+    page.goto("#/submit/scan")
+    page.get_by_label("lamp").fill("warm lamp")
+    page.get_by_label("dark").select_option("true")
+    expect(page.locator("form code")).to_have_text("meshflow submit scan 'lamp=warm lamp' dark=true")
+    press(page, "Submit")
+    expect(panel(page, "First failure")).to_contain_text("RuntimeError: lamp is cold for S1")
+    mesh.write("warm lamp", "")
+    press(page, "Retry")
+    expect(page.get_by_role("dialog")).to_contain_text("To run again: 2 tasks")
+    press(page, "Run them again")
+    expect(page.locator("#state")).to_have_text("completed")
+    expect(panel(page, "Run")).to_contain_text("Retry of")
+
+
+def test_output_is_followed_and_a_run_is_paused_resumed_and_cancelled(page: Page, mesh: RealMesh) -> None:
+    run = mesh.submit(mesh.work / "gated.py", {"gate": "a"})
+    page.goto("#/nodes")
+    page.locator(".slot.busy").click()
+    expect(panel(page, "Output")).to_contain_text("waiting for first")
+    mesh.write("a.first", "")
+    expect(panel(page, "Output")).to_contain_text("waiting for second")
+    press(page, "Pause")
+    expect(page.locator("#state")).to_have_text("paused")
+    assert run.record.paused_at is not None
+    press(page, "Resume")
+    expect(page.locator("#state")).to_have_text("running")
+    run.pause()
+    expect(page.locator("#state")).to_have_text("paused")
+    press(page, "Cancel")
+    press(page, "Cancel the run")
+    expect(page.locator("#state")).to_have_text("cancelled")
+
+
+def test_filters_are_in_the_address_and_keys_lead_there_and_back(
+    page: Page, scanned: RunHandle, wide: RunHandle
+) -> None:
+    page.goto("#/runs?state=completed")
+    expect(page.get_by_label("State")).to_have_value("completed")
+    page.keyboard.press("/")
+    page.keyboard.type("sample=<img")
+    expect(page).to_have_url(re.compile(r"state=completed&q=sample%3D%3Cimg$"))
+    expect(page.locator("tbody tr")).to_have_count(1)
+    for key in ("Enter", "j", "Enter"):
+        page.keyboard.press(key)
+    expect(panel(page, "Run")).to_contain_text(scanned.id)
+    page.keyboard.press("Escape")
+    expect(page.get_by_label("Search runs")).to_have_value("sample=<img")
+    page.get_by_label("Day").fill("2001-02-03")
+    expect(page.get_by_text("No run fits")).to_be_visible()
+    page.get_by_label("Day").blur()
+    page.keyboard.press("?")
+    expect(page.get_by_role("dialog")).to_contain_text("search")
+
+
+def test_a_new_run_does_not_move_what_is_read(page: Page, mesh: RealMesh, scanned: RunHandle) -> None:
+    page.goto("#/runs")
+    page.locator("tbody tr").first.focus()
+    run = mesh.submit(mesh.work / "scan.py", queue="gpu")
+    expect(page.get_by_role("button", name="1 new")).to_be_visible()
+    expect(page.locator("tbody tr").first).to_be_focused()
+    press(page, "1 new")
+    expect(page.locator("tbody tr").first).to_contain_text("no node serves queue 'gpu'")
+    follow(page, "Nodes")
+    expect(page.get_by_role("row", name="gpu")).to_contain_text(re.compile("meshflow node --queues gpu.*scan 1 job"))
+    press(page, "Drain")
+    expect(page.get_by_role("dialog")).to_contain_text("meshflow stop lab1")
+    run.cancel()
+
+
+def test_a_schedule_is_paused_and_resumed(page: Page, mesh: RealMesh) -> None:
+    mesh.client().schedules.add("0 6 29 2 *", mesh.work / "scan.py")
+    page.goto("#/schedules")
+    press(page, "Pause")
+    expect(page.get_by_role("row", name="scan")).to_contain_text("paused")
+    press(page, "Resume")
+    expect(page.get_by_role("row", name="scan")).not_to_contain_text("paused")
+
+
+def test_each_place_fits_a_phone(page: Page, scanned: RunHandle) -> None:
+    page.set_viewport_size({"width": 360, "height": 700})
+    page.emulate_media(color_scheme="dark")
+    places = {"runs": "Runs", f"runs/{scanned.id}": "scan", "nodes": "Nodes", "submit": "Submit a workflow"}
+    for place, title in places.items():
+        page.goto(f"#/{place}")
+        expect(page.get_by_role("heading", level=1)).to_have_text(title)
+        assert page.evaluate("() => document.documentElement.scrollWidth") == 360, place
