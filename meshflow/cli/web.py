@@ -2,6 +2,7 @@
 
 import secrets
 import socket
+import threading
 import webbrowser
 from contextlib import suppress
 
@@ -30,6 +31,7 @@ def web(port: int, host: str, certificate: str | None, private_key: str | None, 
     check_packages()
     import uvicorn
 
+    from meshflow.web.folding import prepare
     from meshflow.web.server import application, is_local
 
     if not is_local(host) and (certificate is None or private_key is None):
@@ -51,6 +53,7 @@ def web(port: int, host: str, certificate: str | None, private_key: str | None, 
             end_with_input()
         if opens:
             webbrowser.open(shown)
+        threading.Thread(target=prepare, name="meshflow-web-prepare", daemon=True).start()
         app = application(client, options, [host], token)
         settings = uvicorn.Config(
             app,

@@ -15,6 +15,11 @@ _MANY = 1000
 _NUMBER = "0123456789_-.[] "
 
 
+def prepare() -> None:
+    """Load what the first drawing needs, so that nobody waits for it."""
+    drawn(DagSpec("", True, "", (), ()), [])
+
+
 def stem(name: str) -> str:
     """The name of a task without the number at its end."""
     return name.rstrip(_NUMBER) or name

@@ -24,7 +24,7 @@ from meshflow.cli.output import (
 )
 from meshflow.client.drawing import critical
 from meshflow.client.explanation import explained, nodes_of, what_tasks_wait_for
-from meshflow.client.timeline import Span, lanes, spans_of
+from meshflow.client.timeline import Span, lanes
 from meshflow.client.troubles import find_troubles, waiting_by_queue
 from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
@@ -41,7 +41,6 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.node_report import NodeReport
     from meshflow.client.run_view import RunView
-    from meshflow.queue.models import JobEvent
 
 _MOST_CODE_BYTES = 256 * 1024
 """Larger files are only named."""
@@ -264,7 +263,7 @@ def _graphs(view: "RunView") -> Iterator[Document]:
 def timeline(site: Site, asked: Asked) -> Document:
     """The times and nodes of the attempts of a run."""
     with site.views.see(asked.path_params["run"]) as seen:
-        spans, decisive = spans_of(seen.events, time.time()), _decisive(seen.view)
+        spans, decisive = seen.spans(), _decisive(seen.view)
     longest = sorted(spans, key=lambda span: span.start - span.end)[: _limit(asked, _MOST_SPANS, _MOST_SPANS)]
     items = [_span(span, span.end, decisive) for span in sorted(longest, key=lambda span: span.start)]
     return listing("spans", items, total=len(spans))
@@ -273,7 +272,7 @@ def timeline(site: Site, asked: Asked) -> Document:
 def slots(site: Site, asked: Asked) -> Document:
     """What each slot did for a run, and which nodes and tasks have used how much time."""
     with site.views.see(asked.path_params["run"]) as seen:
-        return seen.once("slots", lambda: _slots(spans_of(seen.events, time.time()), _decisive(seen.view)))
+        return seen.once("slots", lambda: _slots(seen.spans(), _decisive(seen.view)))
 
 
 def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Document:
@@ -335,39 +334,27 @@ def task(site: Site, asked: Asked) -> Document:
     """A task with its attempts."""
     run, dag, task = (asked.path_params[name] for name in ("run", "dag", "task"))
     with site.views.see(run) as seen:
-        events = [event for event in seen.events if event.name == task and event.dag == dag]
+        events = seen.attempts([(dag, task)])[dag, task]
         return task_detail(seen, [] if seen.view.state.is_final else site.client.nodes(), dag, task, events)
 
 
 def task_detail(
-    seen: Seen, reports: Sequence["NodeReport"], dag: str, task: str, events: Sequence["JobEvent"]
+    seen: Seen, reports: Sequence["NodeReport"], dag: str, task: str, events: Sequence[Document]
 ) -> Document:
-    """The document of a task, from its own events.
+    """The document of a task, from its part of `Seen.attempts`.
 
     Raises:
         NotFound: the run has no such task.
     """
-    attempts = [
-        {
-            "attempt": event.attempt,
-            "event": event.word,
-            "node": event.hostname or None,
-            "at": instant(event.event_time),
-            "duration_s": event.duration,
-            "reason": event.reason or None,
-        }
-        for event in events
-        if event.word not in ("queued", "started")
-    ]
-    started = [event for event in events if event.word == "started"]
+    started = [event for event in events if event["event"] == "started"]
     return document(
         "task_detail",
         f"{seen.run.id}/{dag}/{task}",
         name=task,
         dag=dag,
         explanation=reason_document(explained(seen.run, reports, f"{dag}/{task}", view=seen.view)),
-        attempts=attempts,
-        started_at=instant(started[-1].event_time) if started else None,
+        attempts=[event for event in events if event["event"] != "started"],
+        started_at=started[-1]["at"] if started else None,
     )
 
 

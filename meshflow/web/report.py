@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.run_handle import RunHandle
     from meshflow.client.run_view import TaskView
-    from meshflow.queue.models import JobEvent
 
 _MOST_TASKS = 1000
 _MOST_LINES = 5000
@@ -69,9 +68,7 @@ def report(client: "Client", run: "RunHandle") -> str:
         every = [(dag, task) for dag in seen.view.dags.values() for task in dag.tasks]
         chosen = sorted(every, key=lambda pair: _interest(pair[1]))[:_MOST_TASKS]
         kept[f"{address}/tasks"] = listing("tasks", [task_document(*pair) for pair in chosen], total=len(every))
-        events: dict[tuple[str, str], list[JobEvent]] = {(dag.name, task.name): [] for dag, task in chosen}
-        for event in seen.events:
-            events.get((event.dag, event.name), []).append(event)
+        events = seen.attempts([(dag.name, task.name) for dag, task in chosen])
         reports = [] if seen.view.state.is_final else client.nodes()
         for (dag, task), found in events.items():
             kept[f"{address}/tasks/{dag}/{task}"] = looks.task_detail(seen, reports, dag, task, found)

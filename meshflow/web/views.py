@@ -1,20 +1,26 @@
 """Runs in the form for the page. Each run is read once completely; later, only new entries of its logs are read.
 
 Invariants:
-1. At most `_MOST` runs are kept, and besides the newest only `_MOST_EVENTS` events. The run that was not viewed for the
+1. At most `_MOST` runs are kept, and besides the newest only `_MOST_TASKS` tasks. The run that was not viewed for the
    longest time is removed first.
 2. A view does not change while a thread looks at it.
 """
 
 import threading
+import time
 from collections import OrderedDict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
+from datetime import datetime
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from meshflow.cli.output import Document
+from meshflow.cli.output import Document, elapsed, instant
 from meshflow.client.follow import Follower
+from meshflow.client.run_view import TaskView
 from meshflow.client.subscriptions import Following
+from meshflow.client.timeline import Span, spans_of
+from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 
@@ -24,30 +30,77 @@ if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle
 
 _MOST = 32
-_MOST_EVENTS = 1_000_000
+_MOST_TASKS = 300_000
+_MANY = 1000
+"""Runs with more tasks are large."""
 
 
 class Seen:
-    """A run with its state and all its events."""
+    """A run with its state and its attempts.
 
-    def __init__(self, run: "RunHandle", mesh: "Mesh") -> None:
+    Events take most of the time of reading. So of a large run that has ended, they are read only for tasks that were
+    repeated. Other tasks have their only attempt in the view.
+    """
+
+    def __init__(self, run: "RunHandle", mesh: "Mesh", mesh_lock: threading.Lock) -> None:
         self.run = run
         self.lock = threading.Lock()
         self.events: list[JobEvent] = []
+        """Those that were read so far."""
+        self._mesh_lock = mesh_lock
         self._follower = Follower(run.id, node_name=mesh.node_name, with_output=False)
         self._following = Following(mesh, self._follower)
         self._documents: dict[str, Document] = {}
+        self._is_skimmed = False
+        self.task_count = 0
         self.view = self._follower.view
 
     @property
     def is_done(self) -> bool:
         """Whether it will not change any more."""
-        return self._follower.is_done
+        return self._is_skimmed or self._follower.is_done
 
     def catch_up(self) -> None:
         """Read what is new in the logs."""
-        self._follower.look_again()
-        self.events += [news for news in self._following.catch_up() if isinstance(news, JobEvent)]
+        if self.is_done:
+            return
+        if not self.events and (record := self.run.record).state.is_final and record.total > _MANY:
+            self.view, self._is_skimmed = self.run.view(), True
+        else:
+            self._read_events()
+        self.task_count = self.view.task_count
+
+    def _read_events(self) -> list[JobEvent]:
+        if not self._follower.is_done:
+            with self._mesh_lock:
+                self._follower.look_again()
+                self.events += [news for news in self._following.catch_up() if isinstance(news, JobEvent)]
+        return self.events
+
+    def spans(self) -> list[Span]:
+        """All attempts, in the order of their start."""
+        if not self._is_skimmed:
+            return spans_of(self.events, time.time())
+        if any(task.attempt > 1 for task in self.view.tasks):
+            return spans_of(self._read_events(), time.time())
+        found = [span for dag in self.view.dags.values() for span in _last_attempts(dag.name, dag.tasks)]
+        return sorted(found, key=attrgetter("start"))
+
+    def attempts(self, names: Collection[tuple[str, str]]) -> dict[tuple[str, str], list[Document]]:
+        """`{(dag run, task): the start and the end of each attempt, and its notes}`."""
+        found: dict[tuple[str, str], list[Document]] = {name: [] for name in names}
+        if self._is_skimmed:
+            dags = self.view.dags.values()
+            tasks = [(dag.name, task) for dag in dags for task in dag.tasks if (dag.name, task.name) in found]
+            if all(task.attempt <= 1 for _, task in tasks):
+                return found | {(dag, task.name): _of_view(task) for dag, task in tasks}
+            self._read_events()
+        for event in self.events:
+            if (own := found.get((event.dag, event.name))) is not None and event.word != "queued":
+                own.append(
+                    _told(event.attempt, event.word, event.hostname, event.event_time, event.duration, event.reason)
+                )
+        return found
 
     def once(self, name: str, make: Callable[[], Document]) -> Document:
         """The document that `make` returns. For a run that has ended, it is made only once."""
@@ -56,6 +109,32 @@ class Seen:
         if name not in self._documents:
             self._documents[name] = make()
         return self._documents[name]
+
+
+def _word(task: TaskView) -> str:
+    """The state of a task, as events call it."""
+    return "succeeded" if task.state is State.COMPLETED else task.state.value
+
+
+def _last_attempts(dag: str, tasks: Iterable[TaskView]) -> Iterator[Span]:
+    for task in tasks:
+        start, end = task.started_at, task.ended_at
+        if start is not None and end is not None and task.attempt and not task.is_reused:
+            yield Span(dag, task.name, task.attempt, task.node, _word(task), start, max(start, end))
+
+
+def _of_view(task: TaskView) -> list[Document]:
+    if task.is_reused:
+        return []
+    end = _told(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.reason)
+    return [end] if task.started_at is None else [_told(task.attempt, "started", task.node, task.started_at), end]
+
+
+def _told(
+    attempt: int, event: str, node: str, at: float | datetime | None, duration_s: float | None = None, reason: str = ""
+) -> Document:
+    more = {"duration_s": duration_s, "reason": reason or None}
+    return {"attempt": attempt, "event": event, "node": node or None, "at": instant(at), **more}
 
 
 class Views:
@@ -78,16 +157,14 @@ class Views:
         """
         run = self._client.run(reference)
         with self._lock:
-            seen = self._kept[run.id] = self._kept.get(run.id) or Seen(run, self._mesh)
+            seen = self._kept[run.id] = self._kept.get(run.id) or Seen(run, self._mesh, self._mesh_lock)
             self._kept.move_to_end(run.id)
             while len(self._kept) > 1 and self._is_full():
                 self._kept.popitem(last=False)
         with seen.lock, rarely_collected:
-            if not seen.is_done:
-                with self._mesh_lock:
-                    seen.catch_up()
+            seen.catch_up()
             yield seen
 
     def _is_full(self) -> bool:
         *older, _ = self._kept.values()
-        return len(older) >= _MOST or sum(len(each.events) for each in older) > _MOST_EVENTS
+        return len(older) >= _MOST or sum(each.task_count for each in older) > _MOST_TASKS

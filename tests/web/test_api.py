@@ -67,6 +67,16 @@ def test_a_run_tells_what_slots_did_and_its_tasks_in_pieces(page: TestClient) ->
     assert [each["name"] for each in page.get(f"/api/v1/runs/{RUN}/tasks?offset=1").json()["items"]] == ["print"]
 
 
+def test_a_large_run_is_told_the_same_without_its_events(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    def told() -> list[object]:
+        page = TestClient(application(client), base_url=HERE)
+        return [page.get(f"/api/v1/runs/{RUN}{path}").json() for path in ("", "/slots", "/tasks/main_dag:1/put")]
+
+    with_events = told()
+    monkeypatch.setattr("meshflow.web.views._MANY", 1)
+    assert told() == with_events
+
+
 def test_a_run_is_told_with_its_graph_times_tasks_and_output(page: TestClient) -> None:
     run = page.get(f"/api/v1/runs/{RUN[:6]}").json()
     assert (run["id"], run["explanation"]["code"], run["dags"][0]["states"]) == (RUN, "completed", {"completed": 2})
