@@ -98,10 +98,11 @@ function took(seconds) {
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
   return seconds < 172800 ? `${(seconds / 3600).toFixed(1)} h` : `${Math.round(seconds / 86400)} days`;
 }
+const moment = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 const now = () => kept ? Date.parse(kept.at) : Date.now();
 function when(text) {
   if (!text) return "";
-  const at = new Date(text), ago = (now() - at) / 1000, whole = at.toLocaleString();
+  const at = new Date(text), ago = (now() - at) / 1000, whole = moment.format(at);
   const shown = kept || ago > 86400 ? whole : ago < -1 ? `in ${took(-ago)}` : ago < 60 ? "just now" : ago < 120 ? "1 min ago" : `${took(ago)} ago`;
   return h("time", { datetime: text, title: whole }, shown);
 }
@@ -389,7 +390,7 @@ const drawFiles = files => [files.items.map((file, place) => h("details", { clas
 function printed(lines, isAll) {
   if (!lines.items.length) return soft("Nothing was printed.");
   const first = lines.total - lines.items.length;
-  return [h("pre", { class: "lines follows", tabindex: 0, "aria-label": "Output" }, lines.items.map((line, place) => h("div", { class: line.stream, "data-key": `line ${first + place}`, title: new Date(line.at).toLocaleString() },
+  return [h("pre", { class: "lines follows", tabindex: 0, "aria-label": "Output" }, lines.items.map((line, place) => h("div", { class: line.stream, "data-key": `line ${first + place}`, title: moment.format(new Date(line.at)) },
     h("span", { class: "from" }, isAll ? `${line.task} | ` : lines.items[0].attempt === lines.items.at(-1).attempt ? "" : `attempt ${line.attempt} | `), line.text || " "))),
   first ? soft(`the last ${lines.items.length} of ${counted(lines.total, "line")}`) : null];
 }
@@ -465,7 +466,7 @@ async function refresh() {
   const own = ++turn, hash = currentHash(), names = pathOf(hash), began = performance.now();
   const place = names[0] === "runs" && names[1] ? "run" : ["nodes", "schedules", "submit"].includes(names[0]) ? names[0] : "runs";
   const isOther = String(pathOf(shownHash).slice(0, 2)) !== String(names.slice(0, 2));
-  if (place === "submit" && shownHash === hash) return;  // A form keeps what was typed.
+  if (place === "submit" && shownHash === hash) return isListening && found();  // A form keeps what was typed.
   for (const each of document.querySelectorAll("header nav a")) each.setAttribute("aria-current", each.hash === `#/${names[0]}` && "page");
   const late = setTimeout(() => { if (own === turn && isOther) { shownHash = ""; main.replaceChildren(h("p", { class: "empty" }, "One moment…")); } }, 400);
   let content, problem;
@@ -527,7 +528,7 @@ function listen() {
   source?.close();
   if (document.hidden) return;
   source = new EventSource(`${api}/events`);
-  source.onopen = () => { isListening = true; if (shownHash || lostAt) change(); };
+  source.onopen = () => { isListening = true; setTimeout(change, lostAt ? 0 : 500); };  // Something may have changed before.
   source.onerror = () => { isListening = false; lost("connection lost"); if (source.readyState === EventSource.CLOSED) setTimeout(listen, 2000); };
   source.onmessage = message => {
     const news = JSON.parse(message.data), [place, run] = pathOf(currentHash());
