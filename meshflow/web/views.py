@@ -16,7 +16,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from meshflow.cli.output import Document, elapsed, instant
-from meshflow.client.follow import Follower
+from meshflow.client.follow import Follower, News
 from meshflow.client.run_view import TaskView
 from meshflow.client.subscriptions import Following
 from meshflow.client.timeline import Span, spans_of
@@ -38,64 +38,53 @@ _MANY = 1000
 class Seen:
     """A run with its state and its attempts.
 
-    Events take most of the time of reading. So of a large run that has ended, they are read only for tasks that were
-    repeated. Other tasks have their only attempt in the view.
+    Events take most of the time of reading. So they have their own follower, and of a large run they are read only for
+    tasks that were repeated. Other tasks have their only attempt in the view.
     """
 
     def __init__(self, run: "RunHandle", mesh: "Mesh", mesh_lock: threading.Lock) -> None:
         self.run = run
         self.lock = threading.Lock()
-        self.events: list[JobEvent] = []
-        """Those that were read so far."""
-        self._mesh_lock = mesh_lock
-        self._follower = Follower(run.id, node_name=mesh.node_name, with_output=False)
-        self._following = Following(mesh, self._follower)
-        self._documents: dict[str, Document] = {}
-        self._is_skimmed = False
         self.task_count = 0
-        self.view = self._follower.view
-
-    @property
-    def is_done(self) -> bool:
-        """Whether it will not change any more."""
-        return self._is_skimmed or self._follower.is_done
+        self._mesh, self._mesh_lock = mesh, mesh_lock
+        self._of_view = Follower(run.id, node_name=mesh.node_name, with_output=False)
+        self._of_events = Follower(run.id, node_name=mesh.node_name, with_output=False)
+        self._events: list[JobEvent] = []
+        self._documents: dict[str, Document] = {}
+        self.view = self._of_view.view
 
     def catch_up(self) -> None:
         """Read what is new in the logs."""
-        if self.is_done:
-            return
-        if not self.events and (record := self.run.record).state.is_final and record.total > _MANY:
-            self.view, self._is_skimmed = self.run.view(), True
-        else:
-            self._read_events()
+        self._news(self._of_view)
         self.task_count = self.view.task_count
 
-    def _read_events(self) -> list[JobEvent]:
-        if not self._follower.is_done:
-            with self._mesh_lock:
-                self._follower.look_again()
-                self.events += [news for news in self._following.catch_up() if isinstance(news, JobEvent)]
-        return self.events
+    def _all_events(self) -> list[JobEvent]:
+        self._events += [news for news in self._news(self._of_events) if isinstance(news, JobEvent)]
+        return self._events
+
+    def _news(self, follower: Follower) -> list[News]:
+        if follower.is_done and not follower.is_gone:
+            return []
+        with self._mesh_lock:
+            follower.look_again()
+            return Following(self._mesh, follower).catch_up()
 
     def spans(self) -> list[Span]:
         """All attempts, in the order of their start."""
-        if not self._is_skimmed:
-            return spans_of(self.events, time.time())
-        if any(task.attempt > 1 for task in self.view.tasks):
-            return spans_of(self._read_events(), time.time())
+        if self.task_count <= _MANY or any(task.attempt > 1 or task.failures for task in self.view.tasks):
+            return spans_of(self._all_events(), time.time())
         found = [span for dag in self.view.dags.values() for span in _last_attempts(dag.name, dag.tasks)]
         return sorted(found, key=attrgetter("start"))
 
     def attempts(self, names: Collection[tuple[str, str]]) -> dict[tuple[str, str], list[Document]]:
         """`{(dag run, task): the start and the end of each attempt, and its notes}`."""
         found: dict[tuple[str, str], list[Document]] = {name: [] for name in names}
-        if self._is_skimmed:
+        if self.task_count > _MANY:
             dags = self.view.dags.values()
             tasks = [(dag.name, task) for dag in dags for task in dag.tasks if (dag.name, task.name) in found]
-            if all(task.attempt <= 1 for _, task in tasks):
-                return found | {(dag, task.name): _of_view(task) for dag, task in tasks}
-            self._read_events()
-        for event in self.events:
+            if all(task.attempt <= 1 and task.state.is_final for _, task in tasks):
+                return found | {(dag, task.name): _only_attempt(task) for dag, task in tasks}
+        for event in self._all_events():
             if (own := found.get((event.dag, event.name))) is not None and event.word != "queued":
                 own.append(
                     _told(event.attempt, event.word, event.hostname, event.event_time, event.duration, event.reason)
@@ -104,7 +93,7 @@ class Seen:
 
     def once(self, name: str, make: Callable[[], Document]) -> Document:
         """The document that `make` returns. For a run that has ended, it is made only once."""
-        if not self.is_done:
+        if not self._of_view.is_done:
             return make()
         if name not in self._documents:
             self._documents[name] = make()
@@ -118,12 +107,12 @@ def _word(task: TaskView) -> str:
 
 def _last_attempts(dag: str, tasks: Iterable[TaskView]) -> Iterator[Span]:
     for task in tasks:
-        start, end = task.started_at, task.ended_at
+        start, end = task.started_at, time.time() if task.state is State.RUNNING else task.ended_at
         if start is not None and end is not None and task.attempt and not task.is_reused:
             yield Span(dag, task.name, task.attempt, task.node, _word(task), start, max(start, end))
 
 
-def _of_view(task: TaskView) -> list[Document]:
+def _only_attempt(task: TaskView) -> list[Document]:
     if task.is_reused:
         return []
     end = _told(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.reason)

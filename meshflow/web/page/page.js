@@ -215,11 +215,11 @@ const places = {
       h("div", { class: "bar" }, h("h1", {}, "Nodes")),
       h("div", { class: "cards" }, mesh.nodes.items.map(node => h("section", { class: "sheet", "data-key": node.id },
         h("div", { class: "bar" }, h("b", {}, node.name), state(node.state), h("span", { class: "grow" }), node.state === "alive" ? button("Drain", () => drain(node)) : null),
-        h("div", { class: "slots" }, [...Array(Math.max(node.slots, (node.running || []).length))].map((_, slot) => {
-          const busy = (node.running || [])[slot];
+        h("div", { class: "slots" }, [...Array(node.running ? Math.max(node.slots, node.running.length) : 0)].map((_, slot) => {
+          const busy = node.running[slot];
           return busy ? h("a", { class: "slot busy", href: `#/runs/${[...busy.run.split("/"), busy.task].map(part).join("/")}`, title: `${busy.task}, for ${took(busy.running_s)}` }, busy.task) : h("span", { class: "slot" }, "free");
         })),
-        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
+        fields([["Queues", node.queues.join(", ")], ["Host", node.host], ...node.running ? [["Version", node.version], ["Up", took(node.uptime_s)], ["Tasks done", node.done_count]] : [], node.store_error && ["Store", h("span", { class: "problem" }, node.store_error)]])))),
       h("h2", {}, "Queues"),
       h("div", { class: "sheet flat" }, table(["Queue", "Served by", "Waiting.number", "What waits"], queues.items.map(queue => h("tr", { "data-key": queue.id }, td("", queue.id),
         td("", queue.nodes.join(", ") || [h("span", { class: "problem" }, "no node "), command(`meshflow node --queues ${quoted(queue.id)}`)]), td("number", queue.waiting),
@@ -502,7 +502,7 @@ const connection = document.getElementById("connection");
 
 function lost(text) {
   lostAt ??= new Date();
-  const said = `${text}, since ${lostAt.toLocaleTimeString()}`;
+  const said = `${text.split(";")[0]}, since ${lostAt.toLocaleTimeString()}`;
   if (connection.textContent !== said) connection.textContent = said;
   main.classList.add("old");
 }
