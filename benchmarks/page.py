@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from playwright.sync_api import Browser
 
 _QUESTION = "How soon does the page show runs, and what does an open page cost?"
-_RUNS = 5
+_RUNS = 3
 _OLD_COUNT = 20_000
 _TOGETHER = 1_000
 _IDLE_S = 10.0
@@ -123,7 +123,7 @@ def _open(browser: "Browser", address: str, selector: str) -> float:
 
 
 def _of_run(browser: "Browser", mesh: PrivateMesh, run: str, count: int) -> list[Figure]:
-    views = {"graph and timeline": ("", ".span"), "table of tasks": ("?show=tasks", "tbody tr")}
+    views = {"graph": ("", ".box"), "timeline": ("", ".span"), "table of tasks": ("?show=tasks", "tbody tr")}
     found: dict[str, list[float]] = {}
     for _ in range(_RUNS):
         for name, (query, selector) in views.items():

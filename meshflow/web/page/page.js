@@ -150,7 +150,12 @@ function here(changes, path) {
   for (const [name, value] of Object.entries(changes)) value ? query.set(name, value) : query.delete(name);
   return `${path || own}${query.size ? "?" : ""}${query}`;
 }
-const filter = name => event => go(here({ [name]: event.target.value, offset: "", before: "" }), true);
+let typing;
+const filter = name => event => {
+  history.replaceState(null, "", `#${here({ [name]: event.target.value, offset: "", before: "" })}`);
+  clearTimeout(typing);
+  typing = setTimeout(refresh, name === "q" ? 200 : 0);  // A search may read all runs, so it waits for the last key.
+};
 const searchBox = (query, label) => h("input", { type: "search", id: "search", class: "filter", placeholder: `${label}  /`, "aria-label": label, value: query.get("q") || "", oninput: filter("q") });
 const choice = (query, name, options) => h("select", { class: "filter", "aria-label": capital(name), onchange: filter(name) },
   options.map(([value, text]) => h("option", { value, selected: value === (query.get(name) || "") }, text)));
@@ -278,7 +283,9 @@ const PAGE = 200;
 
 const views = {
   async overview(run, _, chosen) {
-    const [graphs, slots] = await Promise.all([ask(`runs/${run.id}/graph`), ask(`runs/${run.id}/slots`)]);
+    // The graph of a large run does not wait for its timeline.
+    const graphs = await ask(`runs/${run.id}/graph`), path = `runs/${run.id}/slots`;
+    const times = run.counts.total > 20000 ? later(path, `${run.counts.done} ${run.ended_at || Math.round(now() / 5000)}`) : await ask(path);
     let boxes = 0;
     const use = (title, items) => table([title, "Attempts.number", "Time.number", "Longest.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)))));
     return [
@@ -286,7 +293,7 @@ const views = {
         boxes += Math.max(graph.boxes.length, 10);
         return h("details", { "data-key": graph.name, open: !place || boxes <= 60 }, h("summary", {}, graph.name.replace(/:1$/, ""), " ", graphs.items.length > 1 ? state(graph.state) : null), drawGraph(run, graph, chosen));
       })),
-      slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Time in slots"), h("div", { class: "pair" }, use("Task", slots.by_task), use("Node", slots.by_node))] : soft("No task has started."),
+      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Time in slots"), h("div", { class: "pair" }, use("Task", slots.by_task), use("Node", slots.by_node))] : soft("No task has started.")),
     ];
   },
 
@@ -457,8 +464,8 @@ let turn = 0, shownHash = "", listHash = "#/runs", tick;
 const currentHash = () => location.hash.startsWith("#/") ? location.hash : kept ? `#/runs/${kept.run}` : "#/runs";
 const pathOf = hash => hash.slice(2).split("?")[0].split("/");
 
-function go(address, isReplaced) {
-  history[isReplaced ? "replaceState" : "pushState"](null, "", `#${address}`);
+function go(address) {
+  history.pushState(null, "", `#${address}`);
   refresh();
 }
 
