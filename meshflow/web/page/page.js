@@ -153,6 +153,7 @@ function here(changes, path) {
 let typing;
 const filter = name => event => {
   history.replaceState(null, "", `#${here({ [name]: event.target.value, offset: "", before: "" })}`);
+  if (!pathOf(currentHash())[1]) listHash = currentHash();
   clearTimeout(typing);
   typing = setTimeout(refresh, name === "q" ? 200 : 0);  // A search may read all runs, so it waits for the last key.
 };
@@ -473,6 +474,7 @@ async function refresh() {
   const own = ++turn, hash = currentHash(), names = pathOf(hash), began = performance.now();
   const place = names[0] === "runs" && names[1] ? "run" : ["nodes", "schedules", "submit"].includes(names[0]) ? names[0] : "runs";
   const isOther = String(pathOf(shownHash).slice(0, 2)) !== String(names.slice(0, 2));
+  if (place === "runs") listHash = hash;
   if (place === "submit" && shownHash === hash) return isListening && found();  // A form keeps what was typed.
   for (const each of document.querySelectorAll("header nav a")) each.setAttribute("aria-current", each.hash === `#/${names[0]}` && "page");
   const late = setTimeout(() => { if (own === turn && isOther) { shownHash = ""; main.replaceChildren(h("p", { class: "empty" }, "One moment…")); } }, 400);
@@ -487,7 +489,6 @@ async function refresh() {
   if (problem?.isAway) { lost(problem.message); if (!isOther) return; } else if (isListening) found();
   show(h("div", {}, content), isOther, hash !== shownHash);
   shownHash = problem ? "" : hash;
-  if (place === "runs") listHash = hash;
 }
 
 function show(content, isOther, hasMoved) {
