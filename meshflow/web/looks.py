@@ -392,39 +392,3 @@ def schedules(site: Site, asked: Asked) -> Document:
     from meshflow.cli.schedule import plan_document
 
     return listing("schedules", map(plan_document, site.client.schedules.all()))
-
-
-def metrics(site: Site) -> str:
-    """The metrics of the mesh in the text format of Prometheus."""
-    reports, jobs = site.client.nodes(), site.client.open_jobs()
-    waiting = waiting_by_queue(reports, jobs)
-    up = [report for report in reports if report.state in ("alive", "draining", "suspect")]
-    told = [report for report in up if report.status is not None]
-    by_node = [({"node": report.member.name}, report) for report in told]
-    figures: dict[tuple[str, str, str], list[tuple[dict[str, str], float]]] = {
-        ("nodes", "gauge", "Nodes that are up"): [({}, len(up))],
-        ("open_runs", "gauge", "Workflow runs that have not ended"): [({}, sum(job.parent is None for job in jobs))],
-        ("waiting_jobs", "gauge", "Jobs that wait, by queue"): [({"queue": name}, n) for name, n in waiting.items()],
-        ("slots", "gauge", "Tasks that a node runs at a time"): [(node, each.member.slots) for node, each in by_node],
-        ("running_tasks", "gauge", "Tasks that run on a node"): [
-            (node, len(each.status.running)) for node, each in by_node if each.status
-        ],
-        ("ended_tasks_total", "counter", "Attempts that have ended on a node since its start"): [
-            (node, each.status.done_count) for node, each in by_node if each.status
-        ],
-        ("store_errors", "gauge", "1 if a node cannot use its store"): [
-            (node, bool(each.status.store_error)) for node, each in by_node if each.status
-        ],
-    }
-    lines: list[str] = []
-    for (name, kind, text), values in figures.items():
-        lines += [f"# HELP meshflow_{name} {text}", f"# TYPE meshflow_{name} {kind}"]
-        lines += [f"meshflow_{name}{_labels(labels)} {float(value):g}" for labels, value in values]
-    return "\n".join(lines) + "\n"
-
-
-def _labels(labels: Mapping[str, str]) -> str:
-    escaped = {
-        name: text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n") for name, text in labels.items()
-    }
-    return "{" + ",".join(f'{name}="{text}"' for name, text in escaped.items()) + "}" if labels else ""
