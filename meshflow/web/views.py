@@ -1,21 +1,129 @@
 """Runs in the form for the page. Each run is read once completely; later, only new entries of its logs are read.
 
-Invariant: at most `_MOST` runs are kept. The one that was not viewed for the longest time is removed first.
+Invariants:
+1. At most `_MOST` runs are kept, and besides the newest only `_MOST_TASKS` tasks. The run that was not viewed for the
+   longest time is removed first.
+2. A view does not change while a thread looks at it.
 """
 
 import threading
+import time
 from collections import OrderedDict
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
-from meshflow.client.follow import Follower
-from meshflow.client.run_view import RunView
+from meshflow.cli.output import Document, elapsed, instant
+from meshflow.client.follow import Follower, News
+from meshflow.client.run_view import TaskView
 from meshflow.client.subscriptions import Following
+from meshflow.client.timeline import Span, spans_of
+from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
+from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
+    from meshflow.client.mesh import Mesh
+    from meshflow.client.run_handle import RunHandle
 
 _MOST = 32
+_MOST_TASKS = 300_000
+_MANY = 1000
+"""Runs with more tasks are large."""
+
+
+class Seen:
+    """A run with its state and its attempts.
+
+    Events take most of the time of reading. So they have their own follower, and of a large run they are read only for
+    tasks that were repeated. Other tasks have their only attempt in the view.
+    """
+
+    def __init__(self, run: "RunHandle", mesh: "Mesh", mesh_lock: threading.Lock) -> None:
+        self.run = run
+        self.lock = threading.Lock()
+        self.task_count = 0
+        self._mesh, self._mesh_lock = mesh, mesh_lock
+        self._of_view = Follower(run.id, node_name=mesh.node_name, with_output=False)
+        self._of_events = Follower(run.id, node_name=mesh.node_name, with_output=False)
+        self._events: list[JobEvent] = []
+        self._documents: dict[str, Document] = {}
+        self.view = self._of_view.view
+
+    def catch_up(self) -> None:
+        """Read what is new in the logs."""
+        self._news(self._of_view)
+        self.task_count = self.view.task_count
+
+    def _all_events(self) -> list[JobEvent]:
+        self._events += [news for news in self._news(self._of_events) if isinstance(news, JobEvent)]
+        return self._events
+
+    def _news(self, follower: Follower) -> list[News]:
+        if follower.is_done and not follower.is_gone:
+            return []
+        with self._mesh_lock:
+            follower.look_again()
+            return Following(self._mesh, follower).catch_up()
+
+    def spans(self) -> list[Span]:
+        """All attempts, in the order of their start."""
+        if self.task_count <= _MANY or any(task.attempt > 1 or task.failures for task in self.view.tasks):
+            return spans_of(self._all_events(), time.time())
+        found = [span for dag in self.view.dags.values() for span in _last_attempts(dag.name, dag.tasks)]
+        return sorted(found, key=attrgetter("start"))
+
+    def attempts(self, names: Collection[tuple[str, str]]) -> dict[tuple[str, str], list[Document]]:
+        """`{(dag run, task): the start and the end of each attempt, and its notes}`."""
+        found: dict[tuple[str, str], list[Document]] = {name: [] for name in names}
+        if self.task_count > _MANY:
+            dags = self.view.dags.values()
+            tasks = [(dag.name, task) for dag in dags for task in dag.tasks if (dag.name, task.name) in found]
+            if all(task.attempt <= 1 and task.state.is_final for _, task in tasks):
+                return found | {(dag, task.name): _only_attempt(task) for dag, task in tasks}
+        for event in self._all_events():
+            if (own := found.get((event.dag, event.name))) is not None and event.word != "queued":
+                own.append(
+                    _told(event.attempt, event.word, event.hostname, event.event_time, event.duration, event.reason)
+                )
+        return found
+
+    def once(self, name: str, make: Callable[[], Document]) -> Document:
+        """The document that `make` returns. For a run that has ended, it is made only once."""
+        if not self._of_view.is_done:
+            return make()
+        if name not in self._documents:
+            self._documents[name] = make()
+        return self._documents[name]
+
+
+def _word(task: TaskView) -> str:
+    """The state of a task, as events call it."""
+    return "succeeded" if task.state is State.COMPLETED else task.state.value
+
+
+def _last_attempts(dag: str, tasks: Iterable[TaskView]) -> Iterator[Span]:
+    for task in tasks:
+        start, end = task.started_at, time.time() if task.state is State.RUNNING else task.ended_at
+        if start is not None and end is not None and task.attempt and not task.is_reused:
+            yield Span(dag, task.name, task.attempt, task.node, _word(task), start, max(start, end))
+
+
+def _only_attempt(task: TaskView) -> list[Document]:
+    if task.is_reused:
+        return []
+    end = _told(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.reason)
+    return [end] if task.started_at is None else [_told(task.attempt, "started", task.node, task.started_at), end]
+
+
+def _told(
+    attempt: int, event: str, node: str, at: float | datetime | None, duration_s: float | None = None, reason: str = ""
+) -> Document:
+    more = {"duration_s": duration_s, "reason": reason or None}
+    return {"attempt": attempt, "event": event, "node": node or None, "at": instant(at), **more}
 
 
 class Views:
@@ -24,11 +132,13 @@ class Views:
     def __init__(self, client: "Client") -> None:
         self._client = client
         self._mesh = client.mesh.another()
+        self._mesh_lock = threading.Lock()
         self._lock = threading.Lock()
-        self._kept: OrderedDict[str, tuple[Follower, Following, list[JobEvent]]] = OrderedDict()
+        self._kept: OrderedDict[str, Seen] = OrderedDict()
 
-    def see(self, reference: str) -> tuple[RunView, list[JobEvent]]:
-        """The current state of a run, and all its events.
+    @contextmanager
+    def see(self, reference: str) -> Iterator[Seen]:
+        """The current state of a run, for a `with` block.
 
         Raises:
             NotFound: there is no such run.
@@ -36,14 +146,14 @@ class Views:
         """
         run = self._client.run(reference)
         with self._lock:
-            if run.id not in self._kept:
-                follower = Follower(run.id, node_name=self._mesh.node_name, with_output=False)
-                self._kept[run.id] = follower, Following(self._mesh, follower), []
+            seen = self._kept[run.id] = self._kept.get(run.id) or Seen(run, self._mesh, self._mesh_lock)
             self._kept.move_to_end(run.id)
-            follower, following, events = self._kept[run.id]
-            if not follower.is_done:
-                follower.look_again()
-                events += [news for news in following.catch_up() if isinstance(news, JobEvent)]
-            while len(self._kept) > _MOST:
+            while len(self._kept) > 1 and self._is_full():
                 self._kept.popitem(last=False)
-            return follower.view, list(events)
+        with seen.lock, rarely_collected:
+            seen.catch_up()
+            yield seen
+
+    def _is_full(self) -> bool:
+        *older, _ = self._kept.values()
+        return len(older) >= _MOST or sum(each.task_count for each in older) > _MOST_TASKS
