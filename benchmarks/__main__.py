@@ -19,7 +19,16 @@ QUESTIONS = (
     "redis",
     "peers",
 )
-LONG_QUESTIONS = ("blobs", "calls", "membership", "membership_sizes", "million", "scheduling_sizes", "short_tasks")
+LONG_QUESTIONS = (
+    "blobs",
+    "calls",
+    "membership",
+    "membership_sizes",
+    "million",
+    "page",
+    "scheduling_sizes",
+    "short_tasks",
+)
 """Each takes longer than all others together, so they have to be named."""
 
 

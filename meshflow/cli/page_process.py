@@ -22,7 +22,7 @@ def check_packages() -> None:
     """Raises:
     UsageError: the packages for the page are not installed.
     """
-    for name in ("starlette", "uvicorn"):
+    for name in ("prometheus_client", "starlette", "uvicorn"):
         if find_spec(name) is None:
             raise UsageError(
                 f"the page needs more packages; install MeshFlow with the extra 'web' (no module named {name!r})"

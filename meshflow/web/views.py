@@ -9,17 +9,16 @@ Invariants:
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from datetime import datetime
-from operator import attrgetter
 from typing import TYPE_CHECKING
 
 from meshflow.cli.output import Document, elapsed, instant
 from meshflow.client.follow import Follower, News
 from meshflow.client.run_view import TaskView
 from meshflow.client.subscriptions import Following
-from meshflow.client.timeline import Span, spans_of
+from meshflow.client.timeline import Span, spans_in
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
@@ -47,7 +46,7 @@ class Seen:
         self.lock = threading.Lock()
         self.task_count = 0
         self._mesh, self._mesh_lock = mesh, mesh_lock
-        self._of_view = Follower(run.id, node_name=mesh.node_name, with_output=False)
+        self._of_view = Follower(run.id, node_name=mesh.node_name, with_output=False, with_events=False)
         self._of_events = Follower(run.id, node_name=mesh.node_name, with_output=False)
         self._events: list[JobEvent] = []
         self._documents: dict[str, Document] = {}
@@ -71,10 +70,7 @@ class Seen:
 
     def spans(self) -> list[Span]:
         """All attempts, in the order of their start."""
-        if self.task_count <= _MANY or any(task.attempt > 1 or task.failures for task in self.view.tasks):
-            return spans_of(self._all_events(), time.time())
-        found = [span for dag in self.view.dags.values() for span in _last_attempts(dag.name, dag.tasks)]
-        return sorted(found, key=attrgetter("start"))
+        return spans_in(self.view, time.time())
 
     def attempts(self, names: Collection[tuple[str, str]]) -> dict[tuple[str, str], list[Document]]:
         """`{(dag run, task): the start and the end of each attempt, and its notes}`."""
@@ -103,13 +99,6 @@ class Seen:
 def _word(task: TaskView) -> str:
     """The state of a task, as events call it."""
     return "succeeded" if task.state is State.COMPLETED else task.state.value
-
-
-def _last_attempts(dag: str, tasks: Iterable[TaskView]) -> Iterator[Span]:
-    for task in tasks:
-        start, end = task.started_at, time.time() if task.state is State.RUNNING else task.ended_at
-        if start is not None and end is not None and task.attempt and not task.is_reused:
-            yield Span(dag, task.name, task.attempt, task.node, _word(task), start, max(start, end))
 
 
 def _only_attempt(task: TaskView) -> list[Document]:
