@@ -31,9 +31,12 @@ def add(data: Given, _store: Given, _signal: Given, context: Given) -> None:
 
 
 @pytest.fixture
-def in_peace(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No task takes long enough for a chain to be parted, however busy the machine is."""
+def in_peace(monkeypatch: pytest.MonkeyPatch, single: ExecutorBench) -> None:
+    """No task takes long enough for a chain to be parted, however busy the machine is. The process has imported this
+    module before, because that may take longer than the second after which it ends a chain by itself."""
     monkeypatch.setattr(split, "_LONG_S", PATIENCE_S)
+    assert single.run(add).state is State.COMPLETED
+    single.ends.clear()
 
 
 @pytest.mark.usefixtures("in_peace")
