@@ -1,7 +1,10 @@
 """`meshflow node --web`: the page lives as long as its node."""
 
+import errno
 import re
+import socket
 import urllib.error
+import urllib.parse
 import urllib.request
 
 import pytest
@@ -42,6 +45,10 @@ def test_the_page_of_a_node_shows_it_takes_work_and_ends_even_if_the_node_is_kil
         except urllib.error.URLError:
             return ""
 
+    def is_refused() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", urllib.parse.urlsplit(address).port)) == errno.ECONNREFUSED
+
     eventually(lambda: "only" in page(), "the page knows the node")
     with Client(address) as far:
         run = far.submit(str(mesh.write("add.py", ADD)), {"more": 2})
@@ -49,4 +56,4 @@ def test_the_page_of_a_node_shows_it_takes_work_and_ends_even_if_the_node_is_kil
         with pytest.raises(UsageError, match="mroe"):
             far.submit(str(mesh.work / "add.py"), {"mroe": 2})
     mesh.kill("only")
-    eventually(lambda: not page(), "the page ends")
+    eventually(is_refused, "the page ends")
