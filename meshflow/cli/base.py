@@ -15,6 +15,7 @@ from meshflow.rare_collection import rarely_collected
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.config.config import Config
+    from meshflow.protocol.records import RunRecord
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -152,6 +153,11 @@ def open_client(config: "Config | None" = None) -> "Client":
     from meshflow.client.client import Client
 
     return Client(config or load_config())
+
+
+def named_runs(client: "Client", reference: str) -> list["RunRecord"]:
+    """All open runs of the workflow with this name, or else the one run that `Client.run` finds."""
+    return client.runs(is_open=True, workflow=reference) or [client.run(reference).record]
 
 
 def _options() -> dict[str, str]:

@@ -2,7 +2,7 @@
 
 import click
 
-from .base import command, mesh_options, open_client, output_option
+from .base import command, mesh_options, named_runs, open_client, output_option
 from .completion import runs
 from .output import document, listing, print_json
 
@@ -35,8 +35,7 @@ def resume(references: tuple[str, ...], output: str) -> None:
 
 def _change(references: tuple[str, ...], verb: str, outcome: str, output: str) -> None:
     with open_client() as client:
-        found = [client.runs(is_open=True, workflow=each) or [client.run(each).record] for each in references]
-        handles = [client.handle(record) for records in found for record in records]
+        handles = [client.handle(record) for each in references for record in named_runs(client, each)]
         told = [document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)()) for run in handles]
     if output == "json":
         print_json(listing("pauses", told))

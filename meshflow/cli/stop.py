@@ -7,7 +7,7 @@ import click
 from meshflow.client.references import NotFound, find_node
 from meshflow.protocol.records import Stop
 
-from .base import command, mesh_options, open_client, output_option
+from .base import command, mesh_options, named_runs, open_client, output_option
 from .completion import runs, runs_and_nodes
 from .output import Document, document, listing, print_json
 
@@ -66,7 +66,7 @@ def _drain(client: "Client", member: "Member") -> Document:
 
 def _end_runs(client: "Client", reference: str, stop: Stop, reason: str) -> list[Document]:
     ended = []
-    for record in client.runs(is_open=True, workflow=reference) or [client.run(reference).record]:
+    for record in named_runs(client, reference):
         handle = client.handle(record)
         accepted = handle.stop(reason) if stop is Stop.STOP else handle.cancel(reason)
         ended.append(document("ending", record.run, target="run", name=record.name, accepted=accepted))

@@ -14,6 +14,7 @@ import pytest
 from meshflow.client.private_mesh import NodeDidNotStart, NodePlan, PrivateMesh
 from meshflow.config.config import Config
 from tests.patience import PATIENCE_S
+from tests.system.real_mesh import eventually
 
 pytestmark = pytest.mark.system
 
@@ -75,10 +76,7 @@ def meshflow(*arguments: str) -> "subprocess.CompletedProcess[str]":
 
 def await_nothing(folder: Path) -> None:
     """Wait until a folder is empty."""
-    until = time.monotonic() + PATIENCE_S
-    while list(folder.iterdir()):
-        assert time.monotonic() < until, "the folder is still there"
-        time.sleep(0.1)
+    eventually(lambda: not list(folder.iterdir()), "the folder is empty")
 
 
 def test_run_shows_a_workflow_and_leaves_nothing_behind(folder: Path) -> None:
