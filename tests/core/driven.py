@@ -35,7 +35,7 @@ class Written(NamedTuple):
 def write(
     flush: Callable[[], list[Effect]],
     log: RunLog,
-    logged: Callable[[Batch | None, list[Effect]], None] = lambda *_: None,
+    logged: Callable[[Batch | None, list[Effect]], list[Effect]] = lambda _, released: released,
 ) -> Written:
     """Have all that was added to `log` written, and all that follows from it. `logged` is told of each batch."""
     written = Written([], [], [])
@@ -51,8 +51,7 @@ def write(
             else:
                 written.requests.append(request)
         batch, released = log.answered([True] * len(ask.requests))
-        logged(batch, released)
-        written.released.extend(released)
+        written.released.extend(logged(batch, released))
     return written
 
 

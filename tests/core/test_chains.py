@@ -11,7 +11,7 @@ from meshflow.core.run.packs import singly
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Emit
 from meshflow.protocol.events import ResultDiscarded
-from meshflow.protocol.messages import Completed, Returned
+from meshflow.protocol.messages import Cancel, Completed, Returned
 from meshflow.protocol.records import State, Stop, TaskEnded, TaskStarted
 from tests.core.builders import ANN, BOB, attempt, dag, finished, member, task
 from tests.core.driven import DrivenDag
@@ -116,6 +116,18 @@ def test_one_that_is_given_back_before_it_could_begin_leaves_no_trace() -> None:
     assert driven.queued() == [1]
     (job,) = driven.owner.hand_out([1], ANN, 0.0)
     assert job.attempt == Attempt(*attempt(1))  # The same number: the first of this task.
+
+
+def test_one_that_is_sent_again_while_the_store_is_away_is_not_ended_for_its_first_time() -> None:
+    driven = in_a_row()
+    driven.owner.hand_out([0], ANN, 0.0)
+    driven.write()
+    driven.report(Returned(attempt(1)), Returned(attempt(2)), finished(attempt(0)))
+    driven.owner.held(ANN, [attempt(0), attempt(1), attempt(2)], 0.0)  # Their reports are not acknowledged.
+    assert driven.queued() == [1]
+    driven.owner.hand_out([1], ANN, 0.0)
+    cancels = [each.message for each in driven.write().released if isinstance(each.message, Cancel)]
+    assert cancels == [Cancel((attempt(0), attempt(2)))]
 
 
 def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:

@@ -9,7 +9,8 @@ Invariants:
    passed. These attempts are adopted, not started again.
 5. Instances of a mapped task are sent only when they are in the log, so that a later owner gives them the same numbers.
 6. The later tasks of a chain (`chains.py`) are on their node before they start. Such a task counts as started when the
-   end of the previous one is known. If it is returned or lost earlier, nothing has happened.
+   end of the previous one is known. If it is returned or lost earlier, nothing has happened, and its next
+   attempt has the same number.
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 """
 
@@ -197,15 +198,23 @@ class DagOwner:
             jobs += [] if waits else [job]
         return jobs
 
-    def logged(self, batch: Batch | None, effects: Sequence[Effect], now: float) -> None:
-        """The log contains `batch`. Perform the effects that waited for this now, so that their jobs are sent."""
+    def logged(self, batch: Batch | None, effects: Sequence[Effect], now: float) -> list[Effect]:
+        """The log contains `batch`, for which `effects` have waited. Returns those that are still right, to be
+        performed now."""
+        released: list[Effect] = []
         for effect in effects:
-            if isinstance(effect, Send) and isinstance(effect.message, Work):
-                for attempt in [attempt for job in effect.message.jobs for attempt in job.attempts]:
-                    self.handouts.left(attempt, now)
+            match effect:
+                case Send(message=Work(jobs=jobs)):
+                    for attempt in [attempt for job in jobs for attempt in job.attempts]:
+                        self.handouts.left(attempt, now)
+                case Send(to=node, message=Cancel(attempts=attempts)):  # invariant 6: it may be current again
+                    stale = tuple(attempt for attempt in attempts if not self.handouts.is_current(attempt, node))
+                    effect = Send(node, Cancel(stale))
+            released.append(effect)
         for entry in batch.entries if batch is not None else ():
             if isinstance(entry, TaskEnded) and entry.rows:  # invariant 5
                 self._enqueue([task for task in self.fold.instances(entry.task) if self.is_waiting(task)])
+        return released
 
     def code(self, digest: str) -> bytes:
         """The pickled code for that digest."""

@@ -409,7 +409,7 @@ class Owner:
         self._agenda.touch(run)
         batch, effects = owner.log.answered(answers)
         if isinstance(owner, DagOwner):
-            owner.logged(batch, effects, now)
+            effects = owner.logged(batch, effects, now)
         if owner.log.is_lost:
             self.refused_append_count += 1
             return self._lose(run, owner.log.epoch)
