@@ -22,7 +22,7 @@ from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
 from meshflow.protocol.client_messages import AskStatus, Drain, Draining, NodeStatus, StoreAnswers, StoreAsk, Watched
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
-from meshflow.protocol.requests import Answer, Request
+from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
 from meshflow.store.remote import AskTooLarge, RemoteStore
 
 if TYPE_CHECKING:
@@ -166,13 +166,29 @@ class Mesh:
         )
 
     def node_name(self, node: NodeId) -> str:
-        """The name of a node, or the beginning of its id if the name is unknown; empty for no node. Unknown names are
-        requested, so that they may be known the next time."""
-        name = self._names.get(node)
-        if name is None and node and node not in self._asked_about and self._link is not None:
+        """The name of a node, or the beginning of its id if nobody knows the name; empty for no node."""
+        if node and node not in self._names and node not in self._asked_about and self._link is not None:
             self._asked_about[node] = None
-            self._link.send(AskStatus(self._next_number()))
-        return name or node[:SHORT_ID]
+            with suppress(NoMesh, StoreUnavailable):
+                self._ask_name(node)
+        return self._names.get(node) or node[:SHORT_ID]
+
+    def _ask_name(self, node: NodeId) -> None:
+        """Ask the current node, and then the store, in which a new node is before all members have heard of it."""
+        self._ask_status()
+        if node not in self._names:
+            [listed] = self.perform([ListNodes()])
+            assert isinstance(listed, tuple)
+            self._names |= {each.node: each.name for each in listed if isinstance(each, RegisterNode) and each.name}
+
+    def _ask_status(self) -> bool:
+        """Learn the members and names that the current node knows. Returns whether it has answered."""
+        number, link = self._next_number(), self._current()
+        link.send(AskStatus(number))
+        status = self._answer(link, number)
+        if isinstance(status, NodeStatus):
+            self._learn(status)
+        return isinstance(status, NodeStatus)
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """Perform `requests` in order in the store of the mesh, and return the answers.
@@ -223,13 +239,7 @@ class Mesh:
         Raises:
             NoMesh: no node answers.
         """
-        number = self._next_number()
-        link = self._current()
-        link.send(AskStatus(number))
-        status = self._answer(link, number)
-        if isinstance(status, NodeStatus):
-            self._learn(status)
-        else:
+        if not self._ask_status():
             self.close()
             self._current()  # This updates the members from another node.
         answers = self.ask_each(self.living(), lambda _, number: AskStatus(number))

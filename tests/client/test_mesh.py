@@ -12,7 +12,7 @@ from meshflow.ids import NodeId, RunId
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, StoreAsk, Watch, Watched
 from meshflow.protocol.member import Status
-from meshflow.protocol.requests import ListRuns, LoadRun
+from meshflow.protocol.requests import ListRuns, LoadRun, RegisterNode
 from tests.client.fake_mesh import TIMEOUT_S, FakeMesh, FakeNode
 from tests.client.run_stories import OWNER, RECORD, RUN, creation
 
@@ -166,11 +166,15 @@ def test_a_node_that_joined_later_is_asked_about_once(mesh: FakeMesh) -> None:
     connected.connect()
     late = replace(mesh.bob.member, id=NodeId("0123456789abcdef"), name="carol", address="tcp://192.0.2.1:3")
     mesh.nodes[late.address] = FakeNode(late)
-    assert [connected.node_name(late.id), connected.node_name(late.id)] == ["01234567", "01234567"]
-    assert connected.news(0.0) is None
-    assert connected.node_name(late.id) == "carol"
-    asked = [message for message in mesh.alice.heard if isinstance(message, AskStatus)]
+    assert [connected.node_name(late.id), connected.node_name(late.id)] == ["carol", "carol"]
+    asked = [message for message in mesh.alice.heard if isinstance(message, StoreAsk | AskStatus)]
     assert len(asked) == 2
+
+
+def test_a_node_that_only_the_store_knows_so_far_is_known_by_name(mesh: FakeMesh) -> None:
+    connected = mesh.connect()
+    connected.perform([RegisterNode(NodeId("0123456789abcdef"), "tcp://192.0.2.1:3", 1.0, "carol")])
+    assert connected.node_name(NodeId("0123456789abcdef")) == "carol"
 
 
 def test_a_node_that_is_gone_is_known_by_name_if_the_mesh_knows_it(mesh: FakeMesh) -> None:
