@@ -11,7 +11,6 @@ import sqlite3
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import lru_cache
 from pathlib import Path
 from typing import Any, assert_never
 
@@ -63,7 +62,7 @@ from meshflow.store.rules import (
     spelled_out,
 )
 from meshflow.store.sqlite_document import SqliteDocuments
-from meshflow.store.sqlite_file import IS_OPEN, connect, store_error
+from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, connect, store_error
 from meshflow.store.sqlite_removals import SqliteRemovals
 from meshflow.store.sqlite_turn import Turns
 from meshflow.store.values import Refusal, check_blob
@@ -74,7 +73,7 @@ BUSY_S = 10.0
 _READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
 
 # The record as it was created, encoded, followed by the values that are used in searches or change later.
-_COLUMNS = ("run", "parent", "workflow", "created_at", "created", *PROGRESS)
+_COLUMNS = ("run", "parent", "workflow", "created_at", "start_at", "created", *PROGRESS)
 _INSERT_RUN = (
     f"INSERT INTO runs ({', '.join(_COLUMNS)}) VALUES ({', '.join('?' * len(_COLUMNS))}) ON CONFLICT DO NOTHING"
 )
@@ -293,29 +292,22 @@ class _Session:
         rows = self._select(f"SELECT created, {', '.join(PROGRESS)} FROM runs {condition}", *parameters)
         return tuple(_record(*row) for row in rows)
 
-    def _due_records(self, until: float, condition: str, parameters: Sequence[object]) -> tuple[RunRecord, ...]:
-        """The open runs that may start before `until`. Every node looks for them every few seconds, and there may be
-        thousands of runs that start much later."""
-        rows = self._select(f"SELECT stop, owner, created, {', '.join(PROGRESS)} FROM runs {condition}", *parameters)
-        return tuple(
-            _record(*row) for stop, owner, *row in rows if not is_waiting(_start_of(row[0]), stop, owner, until)
-        )
-
     def _list(self, request: ListRuns) -> tuple[RunRecord, ...]:
         conditions: list[str] = []
         parameters: list[object] = []
         if request.is_open is not None:
             conditions.append(IS_OPEN if request.is_open else f"NOT {IS_OPEN}")
-        # Few runs are open or match the beginning of an id, and there are indexes for both. The sign prevents SQLite
-        # from using other indexes.
+        # Few runs are open, are due, or match the beginning of an id, and there are indexes for these. The sign
+        # prevents SQLite from using other indexes.
         sign = "+" if request.is_open or request.begins else ""
-        order = "+created_at" if request.begins else "created_at"
+        order = "+created_at" if request.begins or request.starts_before is not None else "created_at"
         if request.workflows_only:
             conditions.append(f"{sign}parent IS NULL")
         filters = (
             ("parent =", request.parent),
             (f"{sign}workflow =", request.workflow),
             ("created_at <", request.before),
+            (f"{DUE_AT} <", request.starts_before),
         )
         for condition, wanted in filters:
             if wanted is not None:
@@ -326,10 +318,9 @@ class _Session:
             parameters += [request.begins, request.begins + chr(sys.maxunicode)]
         where = f"WHERE {' AND '.join(conditions)} " if conditions else ""
         parameters.append(-1 if request.limit is None else request.limit)
-        condition = f"{where}ORDER BY {order} DESC, run DESC LIMIT ?"
-        if request.starts_before is not None:
-            return self._due_records(request.starts_before, condition, parameters)
-        return self._records(condition, parameters)
+        found = self._records(f"{where}ORDER BY {order} DESC, run DESC LIMIT ?", parameters)
+        until = request.starts_before  # Earlier builds write the start only into the record.
+        return tuple([each for each in found if not is_waiting(each.start_at, each.stop.value, each.owner, until)])
 
     def _update(self, request: UpdateRun) -> bool:
         return self._change(
@@ -423,12 +414,6 @@ def _row(record: RunRecord) -> list[object]:
     texts = {"state": record.state.value, "stop": record.stop.value, "created": wire.encode(record)}
     texts |= {name: spelled_out(getattr(record, name)) for name in ("reason", "stop_reason")}
     return [texts[name] if name in texts else getattr(record, name) for name in _COLUMNS]
-
-
-@lru_cache(maxsize=20_000)
-def _start_of(created: bytes) -> float | None:
-    """The start time in the record of a new run, which never changes."""
-    return wire.decode(RunRecord, created).start_at
 
 
 def _record(created: bytes, *progress: Any) -> RunRecord:

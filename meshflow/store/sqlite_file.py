@@ -6,15 +6,20 @@ Invariants:
 2. A file of another program, a damaged file, or a file of a later MeshFlow is refused and not changed.
 3. The version of the schema is `PRAGMA user_version`. It only increases, by one migration at a time, in one
    transaction.
+4. The column `start_at` and its index do not count as a version, so that nodes of earlier builds can share the file.
+   These leave the column empty, which only makes a run count as due.
 """
 
 import os
 import sqlite3
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from meshflow.errors import StoreError, StoreUnavailable
+from meshflow.errors import PeerError, StoreError, StoreUnavailable
+from meshflow.protocol import wire
+from meshflow.protocol.records import RunRecord
 from meshflow.store.host_file import check_host
 from meshflow.store.rules import OPEN_STATES
 
@@ -22,6 +27,9 @@ _APPLICATION_ID = 0x4D455346  # "MESF"; distinguishes a store from the files of 
 
 IS_OPEN = "state IN ({})".format(", ".join(f"'{state}'" for state in OPEN_STATES))
 """The condition for rows of `runs` that have not ended."""
+
+DUE_AT = "CASE WHEN owner IS NULL AND stop = 'none' THEN coalesce(start_at, 0) ELSE 0 END"
+"""The time from which nodes must look at an open run (see `rules.is_waiting`)."""
 
 MIGRATIONS: tuple[tuple[str, ...], ...] = (
     (
@@ -139,6 +147,8 @@ def _prepare(
     connection.execute(f"PRAGMA journal_size_limit = {_WAL_KEPT_BYTES}")
     if version < len(migrations):
         _migrate(connection, path, migrations)
+    if not _has_start_times(connection):
+        _add_start_times(connection)
 
 
 def _version_of(connection: sqlite3.Connection, path: Path, known: int) -> int:
@@ -183,4 +193,20 @@ def _migrate(connection: sqlite3.Connection, path: Path, migrations: Sequence[Se
     if version == 0:
         connection.execute(f"PRAGMA application_id = {_APPLICATION_ID}")
     connection.execute(f"PRAGMA user_version = {len(migrations)}")
+    connection.execute("COMMIT")
+
+
+def _has_start_times(connection: sqlite3.Connection) -> bool:
+    return bool(connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'runs_due'").fetchall())
+
+
+def _add_start_times(connection: sqlite3.Connection) -> None:
+    connection.execute("BEGIN IMMEDIATE")
+    if not _has_start_times(connection):  # Another process may have added them first.
+        connection.execute("ALTER TABLE runs ADD COLUMN start_at REAL")
+        for run, created in connection.execute(f"SELECT run, created FROM runs WHERE {IS_OPEN}").fetchall():
+            with suppress(PeerError):  # Whoever reads a damaged record will report it.
+                start_at = wire.decode(RunRecord, created).start_at
+                connection.execute("UPDATE runs SET start_at = ? WHERE run = ?", (start_at, run))
+        connection.execute(f"CREATE INDEX runs_due ON runs ({DUE_AT}) WHERE {IS_OPEN}")
     connection.execute("COMMIT")

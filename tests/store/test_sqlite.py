@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.errors import StoreError, StoreUnavailable, UsageError
+from meshflow.ids import RunId
 from meshflow.protocol.records import Batch
 from meshflow.protocol.requests import (
     Append,
@@ -139,7 +140,6 @@ def test_removing_a_run_leaves_no_row_behind(store: SqliteStore, path: Path) -> 
     [
         ListRuns(),
         ListRuns(is_open=True),
-        ListRuns(is_open=True, starts_before=5.0),
         ListRuns(is_open=True, workflows_only=True),
         ListRuns(workflows_only=True, limit=10),
         ListRuns(parent=RUN),
@@ -159,3 +159,34 @@ def test_lists_of_runs_need_no_sort_and_no_scan_of_all_runs(store: SqliteStore, 
     plan = str(rows(path, f"EXPLAIN QUERY PLAN {select}"))
     assert "USING INDEX runs_" in plan, plan
     assert "TEMP B-TREE" not in plan, plan
+
+
+def steps_of_a_look(store: SqliteStore) -> int:
+    """How many instructions SQLite carries out for what every node asks regularly."""
+    steps: list[None] = []
+    assert store._session is not None
+    store._session._connection.set_progress_handler(lambda: steps.append(None), 1)
+    assert [record.run for record in ask(store, ListRuns(is_open=True, starts_before=5.0))] == [RUN]
+    return len(steps)
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+def test_runs_that_start_later_cost_the_looks_of_nodes_nothing(
+    store: SqliteStore, path: Path, is_upgraded: bool
+) -> None:
+    ask(store, create())
+    alone = steps_of_a_look(store)
+    store.perform([create(RunId(f"{number:024x}"), start_at=100.0) for number in range(200)])
+    if is_upgraded:
+        store.close()
+        change(path, "DROP INDEX runs_due")
+        change(path, "ALTER TABLE runs DROP COLUMN start_at")
+        ask(store, ListRuns())
+    assert steps_of_a_look(store) < 2 * alone
+
+
+def test_a_run_that_an_earlier_build_has_stored_for_later_is_not_due(store: SqliteStore, path: Path) -> None:
+    ask(store, create(start_at=100.0))
+    change(path, "UPDATE runs SET start_at = NULL")
+    assert ask(store, ListRuns(is_open=True, starts_before=5.0)) == ()
+    assert len(ask(store, ListRuns(is_open=True, starts_before=101.0))) == 1
