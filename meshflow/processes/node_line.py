@@ -43,6 +43,7 @@ from meshflow.processes.pipes import (
     StoreAsked,
     TaskEnded,
     pack,
+    pieces,
     unpack_job,
 )
 from meshflow.protocol import wire
@@ -239,9 +240,11 @@ class NodeLink:
 
     def _say(self, frame: Frame | None = None) -> None:
         """Send a frame, after the notes that were not sent yet."""
-        frames = [each for each in (self._notes.frame(), frame) if each is not None]
-        if frames:
-            self._talk.sendall(b"".join(map(pack, frames)))
+        noted = self._notes.frame()
+        head, *rest = (b"",) if frame is None else pieces(frame)
+        if head := head if noted is None else pack(noted) + head:
+            for piece in (head, *rest):
+                self._talk.sendall(piece)
             self._notes.clear()
 
     @contextmanager
@@ -393,7 +396,7 @@ class TaskClient:
             StoreUnavailable: the store did not answer.
         """
         self._has_asked = True
-        answered = self._link.ask(self._number, StoreAsked, wire.encode(request))
+        answered = self._link.ask(self._number, StoreAsked, wire.encode(request, is_sound=True))
         if answered.error:
             raise StoreUnavailable(answered.error)
         return answered.answers[0]

@@ -20,7 +20,7 @@ from meshflow.errors import PeerError
 from meshflow.protocol.fields import from_plain, known
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State
-from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write
 from meshflow.values.parcel import Parcel
 
@@ -124,6 +124,9 @@ _KINDS: tuple[type, ...] = (RunTask, Answered, StopAsked, TaskEnded, Signalled, 
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
 
 
+_NO_BYTES, _MANY_BYTES = b"\xc4\x00", b"\xc6"
+"""In msgpack: empty bytes, and the beginning of bytes whose size follows in 32 bits."""
+
 _FIRST_BYTES = 4096
 
 _RENEW_BYTES = 1024 * 1024
@@ -134,6 +137,16 @@ and would keep its size."""
 def pack(frame: Frame) -> bytes:
     """The bytes of a frame."""
     return write((_NUMBERS[type(frame)], frame))
+
+
+def pieces(frame: Frame) -> tuple[bytes, ...]:
+    """The bytes of a frame in pieces. If its last field has many bytes, these are a piece and are not copied."""
+    name = frame.__struct_fields__[-1]
+    last = getattr(frame, name)
+    if type(last) is not bytes or len(last) < READ_BYTES:
+        return (pack(frame),)
+    head = pack(replace(frame, **{name: b""})).removesuffix(_NO_BYTES)
+    return head + _MANY_BYTES + len(last).to_bytes(4, "big"), last
 
 
 def unpack_job(packet: bytes) -> RunTask:

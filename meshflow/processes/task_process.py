@@ -34,6 +34,7 @@ from meshflow.processes.pipes import (
     StopAsked,
     TaskEnded,
     pack,
+    pieces,
     placed,
 )
 from meshflow.processes.process_tree import unread_bytes
@@ -148,7 +149,7 @@ class TaskProcess:
             opened.pop_all()
         self.endpoints = Endpoints(jobs, talk.detach(), stdout, stderr, self.progress.detach())
         self.capture = Capture(loop, stdout_reader, stderr_reader, max_output_bytes, self.drain, events.printed)
-        self._unsent = bytearray()
+        self._unsent: deque[memoryview] = deque()
         self._talk.setblocking(False)
         loop.add_reader(self._talk, self._read)
 
@@ -322,28 +323,28 @@ class TaskProcess:
         reported."""
         if not self._is_connected:
             return
-        data, unsent = pack(frame), self._unsent
-        if not unsent:
-            try:
-                data = data[self._talk.send(data) :]
-            except BlockingIOError:
-                pass
-            except OSError:
-                return
-            if not data:
-                return
+        is_waiting = bool(self._unsent)
+        self._unsent += map(memoryview, pieces(frame))
+        if not is_waiting and not self._write():
             self._loop.add_writer(self._talk, self._flush)
-        unsent += data
 
     def _flush(self) -> None:
-        try:
-            del self._unsent[: self._talk.send(self._unsent)]
-        except BlockingIOError:
-            return
-        except OSError:  # The process is gone. The other direction will report this soon.
-            self._unsent.clear()
-        if not self._unsent:
+        if self._write():
             self._loop.remove_writer(self._talk)
+
+    def _write(self) -> bool:
+        """Write what there is room for. Returns whether nothing is left."""
+        unsent = self._unsent
+        try:
+            while unsent:
+                unsent[0] = unsent[0][self._talk.send(unsent[0]) :]
+                if not unsent[0]:
+                    unsent.popleft()
+        except BlockingIOError:
+            return False
+        except OSError:  # The process is gone. The other direction will report this soon.
+            unsent.clear()
+        return True
 
     # --- listening ---
 

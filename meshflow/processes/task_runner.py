@@ -143,7 +143,7 @@ class TaskRunner:
         if process is None:
             return
         try:
-            answers = wire.encode(StoreAnswers(call, (result,), error))
+            answers = wire.encode(StoreAnswers(call, (result,), error), is_sound=True)
         except UsageError as problem:
             answers = wire.encode(StoreAnswers(call, (None,), f"the answer cannot be handed on: {problem}"))
         process.answer(call, answers)

@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from meshflow.errors import PeerError
 from meshflow.ids import RunId
 from meshflow.processes.pipes import (
+    READ_BYTES,
     Answered,
     Frame,
     FrameReader,
@@ -21,6 +22,7 @@ from meshflow.processes.pipes import (
     StoreAsked,
     TaskEnded,
     pack,
+    pieces,
 )
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Input, Job
@@ -149,3 +151,11 @@ def test_a_reader_does_not_keep_the_room_that_a_large_frame_took() -> None:
     tracemalloc.stop()
     assert after - before < 1_100_000
     assert list(frames.feed(pack(FRAMES[0]))) == [FRAMES[0]]
+
+
+@pytest.mark.parametrize("size", [0, READ_BYTES - 1, READ_BYTES, 3 * READ_BYTES])
+def test_many_bytes_at_the_end_of_a_frame_are_sent_without_a_copy(size: int) -> None:
+    data = bytes(size)
+    for frame in (Answered(1, data), StoreAsked(1, 2, data), Signalled(1, 2, "start_dag", b"", data)):
+        assert b"".join(pieces(frame)) == pack(frame)
+        assert (pieces(frame)[-1] is data) == (size >= READ_BYTES)
