@@ -7,7 +7,7 @@ import click
 
 from meshflow.client.explanation import store_error_of
 from meshflow.client.mesh import NoMesh
-from meshflow.client.references import LAST
+from meshflow.client.references import LAST, NotFound
 from meshflow.core.reasons import Reason, of_store
 from meshflow.errors import StoreUnavailable
 
@@ -24,12 +24,17 @@ def explain(reference: str, output: str) -> None:
     """Explain why a run or a task waits, is running or has failed, with the causes and the command that helps.
 
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). TASK is the name of a task. If
-    several dag runs have one, name the dag run, too: @last/main:1/fit.
+    several dag runs have one, name the dag run, too: @last/main:1/fit. The id of a schedule tells why it starts no run.
     """
     name, _, task = reference.partition("/")
     with open_client() as client:
         try:
             run = client.run(name)
+        except NotFound as unknown:
+            try:
+                shown, reason = name, client.schedules.explain(reference)
+            except NotFound:
+                raise unknown from None
         except (StoreUnavailable, NoMesh) as problem:
             shown, reason = None, of_store(f"run {name!r}", store_error_of(client.nodes(), problem))
         else:

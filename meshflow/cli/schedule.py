@@ -1,5 +1,6 @@
 """`meshflow schedule`: runs workflows regularly."""
 
+import time
 from typing import TYPE_CHECKING
 
 import click
@@ -8,6 +9,7 @@ from meshflow.protocol.records import Missed
 
 from .arguments import find_submission, workflow_arguments
 from .base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
+from .explain import reason_document, show_reason
 from .output import Document, document, instant, listing, plain, print_json, table
 
 if TYPE_CHECKING:
@@ -98,6 +100,9 @@ def list_(output: str) -> None:
     ]
     if rows:
         table(["SCHEDULE", "WORKFLOW", "CRON", "NEXT", "LAST RUN", "STATE"], rows)
+        for plan in plans:
+            if plan.reason.code == "limit_reached":
+                show_reason(plan.reason, time.time())
     else:
         hint('there is no schedule; make one: meshflow schedule add "0 6 * * *" WORKFLOW')
 
@@ -148,4 +153,5 @@ def plan_document(plan: "Plan") -> Document:
         next_at=instant(plan.next_at),
         last_run=None if plan.last is None else plan.last.run,
         last_state=None if plan.last is None else plan.last.state.value,
+        explanation=reason_document(plan.reason),
     )

@@ -12,7 +12,18 @@ from meshflow.client.mesh import NoMesh
 from meshflow.client.node_report import NodeReport
 from meshflow.client.references import NotFound, check_task
 from meshflow.client.run_view import DagView, RunView, TaskView
-from meshflow.core.reasons import Dag, Node, Reason, failed_tasks, of_queue, of_run, of_store, of_task, within
+from meshflow.core.reasons import (
+    Dag,
+    Node,
+    Reason,
+    failed_tasks,
+    of_queue,
+    of_run,
+    of_store,
+    of_task,
+    within,
+    within_limits,
+)
 from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
@@ -68,6 +79,7 @@ def explained(
                 own = of_task(each, nodes) if dag.spec is None else Dag(dag.spec, dag.tasks).why(index, nodes)
                 if not own.is_over and (error := store_error_of(reports)):
                     return of_store(own.subject, error)
+                own = within_limits(dag.run, own, nodes)
                 has_failed = own.code in ("failed", "retry_backoff")
                 return _with_output(run, view, own, each) if with_output and has_failed else within(view, own)
     check_task(task, _names(view), run.id)
@@ -159,7 +171,9 @@ def _waits(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
             if task.queue not in of_queues:
-                of_queues[task.queue] = within(view, of_queue(task.queue, "", nodes)).text
+                of_queues[task.queue] = within(
+                    view, within_limits(dag.run, of_queue(task.queue, "", nodes), nodes)
+                ).text
             found.append((task.name, of_queues[task.queue]))
         elif task.state is State.WAITING and behind is not None and (names := behind.waits_for(index)):
             found.append((task.name, f"waits for {names}"))
@@ -178,4 +192,5 @@ def _names(view: RunView) -> list[str]:
 def _node(report: NodeReport) -> Node:
     member, status = report.member, report.status
     running = () if status is None else tuple([name for _, name, _ in status.running])
-    return Node(member.name, member.queues, member.slots, running, member.is_draining)
+    held = status.owned if status is not None and status.is_behind else ()
+    return Node(member.name, member.queues, member.slots, running, member.is_draining, held)

@@ -22,6 +22,7 @@ from meshflow.client.mesh import NoMesh
 from meshflow.client.references import Ambiguous, NotFound
 from meshflow.client.resolver import find_and_pack
 from meshflow.config.cron import CronCalendar, check_steps, zone_named
+from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import SCHEDULES, RunId, new_run_id
@@ -52,6 +53,8 @@ class Plan(Struct):
     """The time of the next run, in the time zone of the schedule; None: the schedule is paused."""
     last: RunRecord | None
     """The last run; None: there was no run yet, or it was removed."""
+    reason: Reason
+    """Why it starts no run now."""
 
 
 class Schedules:
@@ -129,6 +132,12 @@ class Schedules:
             for record, run in zip(records, last, strict=True)
         ]
 
+    def explain(self, reference: str) -> Reason:
+        """Why a schedule starts no run now. Raises: as `remove`."""
+        record = self._find(reference)
+        last = self._client.ask(LoadRun(last_run(record)))
+        return _plan(record, last if isinstance(last, RunRecord) else None).reason
+
     def remove(self, reference: str) -> RunId:
         """Remove a schedule, given by its id, the beginning of it, or the name of its workflow. Returns its id.
         Existing runs continue.
@@ -188,6 +197,7 @@ def _plan(record: RunRecord, last: RunRecord | None) -> Plan:
         is_paused=is_paused,
         next_at=None if next_at == math.inf else datetime.fromtimestamp(next_at, zone_named(record.schedule.timezone)),
         last=last,
+        reason=of_schedule(record, last, CronCalendar().next_time(record.schedule, record.epoch), time.time()),
     )
 
 

@@ -183,6 +183,7 @@ class Node:
             self.children,
             {node: name for node, name in self._runs.names.items() if node not in self.membership.members},
             self.wall.at(now),
+            self._runs.is_behind,
         )
 
     # --- input ---

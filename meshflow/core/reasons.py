@@ -6,13 +6,14 @@ the reports of the nodes about themselves.
 Invariant: a run with many tasks has few reasons. Tasks that wait for the same thing share one.
 """
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import NamedTuple, Protocol, TypeVar
 
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.records import State
+from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct, field, replace
 
 CODES = {
@@ -20,6 +21,7 @@ CODES = {
     "no_node_for_queue": "No node serves the queue.",
     "node_draining": "The only nodes that serve the queue are draining.",
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
+    "limit_reached": "A schedule waits for its last run, or a node waits until the store has saved its logs.",
     "paused_run": "The run is paused, so no task starts.",
     "starting": "A node is about to take it.",
     "store_unreachable": "The store does not answer. All runs pause until it does.",
@@ -38,7 +40,7 @@ CODES = {
 
 _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed", "ended_early")
 
-_OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "starting")
+_OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "limit_reached", "starting")
 
 _MOST_NAMED = 3
 
@@ -109,6 +111,8 @@ class Node(NamedTuple):
     running: tuple[str, ...]
     """The names of the tasks that it runs."""
     is_draining: bool = False
+    held: tuple[RunId, ...] = ()
+    """The runs whose tasks it does not send to any slot now, because too many log entries wait for the store."""
 
 
 def of_store(subject: str, error: str) -> Reason:
@@ -132,6 +136,33 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
         text = f"waits for a slot: all {slots} for queue {queue!r} are busy" + (f" with {busy}" if busy else "")
         return Reason("slots_busy", subject, text, since)
     return Reason("starting", subject, "is about to start", since)
+
+
+def within_limits(dag_run: RunId, reason: Reason, nodes: Sequence[Node]) -> Reason:
+    """The reason of a task, if the owner of its dag run is considered too: it may leave free slots unused."""
+    owner = next((node for node in nodes if dag_run in node.held), None)
+    if owner is None:
+        return reason
+    if reason.code == "starting":
+        text = f"waits: limit reached: node {owner.name} starts no task until the store has saved more of its logs"
+        return replace(reason, code="limit_reached", text=text)
+    return replace(reason, because=tuple(within_limits(dag_run, each, nodes) for each in reason.because))
+
+
+def of_schedule(record: RunRecord, last: RunRecord | None, due_at: float, now: float) -> Reason:
+    """Why a schedule starts no run now. `due_at` is its first time that has no run yet, and may be infinite."""
+    assert record.schedule is not None, record
+    subject = f"schedule of {record.name!r}"
+    if record.state is State.STOPPED:
+        return Reason("paused_run", subject, "is paused", fix=f"meshflow schedule resume {record.run}")
+    if due_at == math.inf:
+        return Reason("completed", subject, "has no further time", record.ended_at)
+    if due_at > now:
+        return Reason("scheduled_later", subject, f"starts a run at {_moment(due_at, now)}", record.ended_at, due_at)
+    if record.schedule.overlaps or last is None or last.state.is_final:
+        return Reason("starting", subject, "is about to start a run", due_at)
+    text = f"waits: limit reached: it has one run at a time, and run {last.run} has not ended"
+    return Reason("limit_reached", subject, text, due_at, fix=f"meshflow cancel {last.run}")
 
 
 def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
@@ -268,12 +299,17 @@ def named(names: Sequence[str]) -> str:
 class DagRun(Protocol):
     """The state of a dag run in the logs; `client.run_view.DagView` is one."""
 
+    run: RunId
     name: str
     queue: str
     state: State
     reason: str
     created_at: float
     stopping: Stopping | None
+
+    @property
+    def tasks(self) -> Sequence[Task]:
+        """Its tasks."""
 
 
 class Run(Protocol):
@@ -342,13 +378,24 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
         return Reason("scheduled_later", subject, text, run.created_at, run.start_at)
     if run.state is State.QUEUED:
         return of_queue(run.queue, subject, [node._replace(running=()) for node in nodes], run.created_at)
-    because = (*_of_dags(run, nodes), *of_tasks(run.tasks, nodes))
+    because = (*_of_dags(run, nodes), *_of_all_tasks(run, nodes))
     stops = [dag.stopping for dag in run.dags.values() if not dag.state.is_final]
     if len(stops) == 1 and stops[0] is not None:
         return replace(_stopping(run, subject, stops[0]), because=_of_running(run))
     if because and not any(each.code in ("running", "starting") for each in because):
         return Reason(because[0].code, subject, "waits", because[0].since, because=because)
     return Reason("running", subject, "is running", run.started_at, because=because)
+
+
+def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:
+    if not any(node.held for node in nodes):
+        return of_tasks(run.tasks, nodes)
+    held = {each: None for node in nodes for each in node.held}
+    found = of_tasks([task for dag in run.dags.values() if dag.run not in held for task in dag.tasks], nodes)
+    for dag in run.dags.values():
+        if dag.run in held:
+            found += [within_limits(dag.run, each, nodes) for each in of_tasks(dag.tasks, nodes)]
+    return found
 
 
 def _of_dags(run: Run, nodes: Sequence[Node]) -> Iterator[Reason]:

@@ -83,6 +83,8 @@ class NodeStatus(Struct, tag=24):
     """The names of former nodes, by id."""
     wall_at: float = 0.0
     """The wall clock of the node when it sent this; 0: unknown."""
+    is_behind: bool = False
+    """Whether it sends no jobs of its runs, because more than `max_backlog` entries of a log wait for the store."""
 
 
 class Drain(Struct, tag=25):

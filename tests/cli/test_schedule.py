@@ -115,3 +115,26 @@ def test_bad_input_is_refused_and_changes_nothing(
 def test_the_time_zone_of_the_host_is_known_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TZ", ":Europe/Berlin")
     assert local_timezone() == "Europe/Berlin"
+
+
+@pytest.mark.parametrize("overlaps", [False, True])
+def test_a_schedule_that_waits_for_its_last_run_says_so(
+    run: Run, mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch, overlaps: bool
+) -> None:
+    monkeypatch.setattr(time, "time", lambda: 6030.0)
+    id_ = run("schedule", "add", "* * * * *", "simple", "-z", "UTC", *["--no-overlap"][overlaps:]).stdout.strip()
+    (record,) = kept(mesh)
+    made = replace(record, run=run_for(record.run, 6060), parent=None, state=State.QUEUED, schedule=None)
+    mesh.store.perform([CreateScheduled(replace(made, scheduled_by=record.run), record.run, 6060)])
+    monkeypatch.setattr(time, "time", lambda: 6100.0)
+    assert document(run("explain", id_, "-o", "json"))["code"] == "scheduled_later"
+    monkeypatch.setattr(time, "time", lambda: 6200.0)
+    told = document(run("explain", id_[:8], "-o", "json"))
+    (item,) = document(run("schedule", "list", "-o", "json"))["items"]
+    assert item["explanation"].items() <= told.items()
+    assert (told["code"] == "limit_reached") is ("limit reached" in run("schedule", "list").stdout) is not overlaps
+    if not overlaps:
+        assert (told["since"][:19], told["fix"]) == ("1970-01-01T01:42:00", f"meshflow cancel {made.run}")
+    run("schedule", "pause", id_)
+    assert document(run("explain", id_, "-o", "json"))["fix"] == f"meshflow schedule resume {id_}"
+    assert "no run" in run("explain", "unknown").stderr

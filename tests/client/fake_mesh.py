@@ -57,6 +57,7 @@ class FakeNode:
     problem: Unreachable | None = None
     heard: list[Message] = field(default_factory=list)
     names: dict[str, str] = field(default_factory=dict)
+    is_behind: bool = False
 
 
 class FakeLink:
@@ -179,6 +180,7 @@ class FakeMesh:
             wall_at=node.wall_at,
             children=(11, 12),
             names=node.names,
+            is_behind=node.is_behind,
         )
 
 

@@ -1,10 +1,11 @@
-"""How often a follower asks the nodes for its reasons."""
+"""The reasons that need the reports of the nodes, and how often a follower asks for these."""
 
 from meshflow.client.client import Client
-from meshflow.client.explanation import Explainer
+from meshflow.client.explanation import Explainer, what_tasks_wait_for
 from meshflow.client.node_report import NodeReport
+from meshflow.protocol.requests import Append
 from tests.client.fake_mesh import FakeMesh
-from tests.client.run_stories import RUN, creation
+from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log
 
 
 def test_the_nodes_are_asked_late_and_the_less_often_the_longer_it_takes(client: Client, mesh: FakeMesh) -> None:
@@ -29,3 +30,18 @@ def test_a_run_explains_itself_without_the_store(client: Client, mesh: FakeMesh)
     run = client.run(RUN)
     mesh.alice.store_error = mesh.bob.store_error = "disk full"
     assert str(run.explain()) == "run of 'simple' pauses: the store does not answer: disk full"
+
+
+def test_tasks_that_their_owner_holds_back_have_reached_a_limit(client: Client, mesh: FakeMesh) -> None:
+    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
+    run = client.run(RUN)
+    mesh.alice.owned, mesh.bob.is_behind = (RUN, DAG), True
+    assert run.explain("put").code == "starting"
+    mesh.alice.is_behind = True
+    text = "waits: limit reached: node alice starts no task until the store has saved more of its logs"
+    own = run.explain("put")
+    assert (own.code, own.text, own.since) == ("limit_reached", text, 102.0)
+    assert (run.explain().code, run.explain().because, run.explain("print").because) == (own.code, (own,), (own,))
+    assert what_tasks_wait_for(run.view(), client.nodes())["main_dag:1", "put"] == text
+    run.pause()
+    assert run.explain("put").code == "paused_run"

@@ -399,7 +399,9 @@ def test_nothing_is_handed_out_while_the_store_is_far_behind_and_nobody_is_woken
     owning.flush()
     assert owning.pop_sent() == []
     assert owning.runs.deadline() > 0.0
+    assert owning.runs.is_behind
     assert len(owning.work()) == 3
+    assert not owning.runs.is_behind
 
 
 def test_what_was_appended_is_published_for_those_who_watch() -> None:

@@ -95,6 +95,11 @@ class Owner:
         """The runs that this node manages."""
         return (*self._workflows, *self._dags)
 
+    @property
+    def is_behind(self) -> bool:
+        """Whether no jobs are sent, because the store has not written enough of a log."""
+        return bool(self._behind)
+
     def drives(self, run: RunId) -> bool:
         """Whether this node manages a run."""
         return self._owner_of(run) is not None
