@@ -77,7 +77,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "msgspec": ("protocol/structs.py", "models/typed_texts.py"),
     "cloudpickle": ("models/payload.py",),
     "cryptography": ("values/transfer.py",),
-    "networkx": ("client/dag_shape.py", "models/dag.py"),
+    "networkx": ("models/dag.py",),
     "pymongo": ("store/mongo.py", "store/mongo_url.py"),
     "gridfs": ("store/mongo.py",),
     "bson": ("store/mongo.py",),

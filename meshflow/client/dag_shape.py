@@ -1,20 +1,13 @@
 """The shape of a dag, for views that draw or explain it. Tasks are named by their places in the dag.
 
-`networkx` finds the critical path; it is imported only then, since that takes half a second. Layers are found without
-it, because they are needed for the largest dags too. Nodes need none of this: they refuse cycles by
-`protocol/graph.py`.
+Each function passes over the tasks and edges a fixed number of times, because the largest dags need them too. Nodes
+need none of this: they refuse cycles by `protocol/graph.py`.
 """
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from operator import attrgetter
 
 from meshflow.protocol.graph import DagSpec
-
-if TYPE_CHECKING:
-    import networkx
-
-_BEGIN = -1
-"""A node before all tasks."""
 
 
 def layers(spec: DagSpec) -> list[list[int]]:
@@ -38,20 +31,19 @@ def layers(spec: DagSpec) -> list[list[int]]:
 def critical_path(spec: DagSpec, took_s: Sequence[float]) -> list[int]:
     """The chain of tasks with the longest total duration. With any number of slots, the dag takes at least this long.
     `took_s` contains the duration of each task, in seconds."""
-    import networkx
-
-    path: list[int] = networkx.dag_longest_path(_graph(spec, took_s), weight="took_s")
-    return path[1:]
-
-
-def _graph(spec: DagSpec, took_s: Sequence[float]) -> "networkx.DiGraph[int]":
-    """The graph of the dag. The weight of an edge is the duration of the task that it leads to."""
-    import networkx
-
-    graph = networkx.DiGraph()
-    graph.add_node(_BEGIN)
-    with_parents = {edge.child for edge in spec.edges}
-    first = [(_BEGIN, task) for task in range(len(spec.tasks)) if task not in with_parents]
-    for parent, child in [*first, *((edge.parent, edge.child) for edge in spec.edges)]:
-        graph.add_edge(parent, child, took_s=took_s[child])
-    return graph
+    edges = spec.edges
+    if all(edge.parent < edge.child for edge in edges):  # The usual order, which needs no layers.
+        ordered = sorted(edges, key=attrgetter("parent"))
+    else:
+        places = {task: place for place, layer in enumerate(layers(spec)) for task in layer}
+        ordered = sorted(edges, key=lambda edge: places[edge.parent])
+    whole_s = list(took_s)  # of the longest chain that ends with each task
+    before: dict[int, int] = {}
+    for edge in ordered:
+        parent, child = edge.parent, edge.child
+        if (length_s := whole_s[parent] + took_s[child]) > whole_s[child] or child not in before:
+            whole_s[child], before[child] = length_s, parent
+    path = [whole_s.index(max(whole_s))] if whole_s else []
+    while path and path[-1] in before:
+        path.append(before[path[-1]])
+    return path[::-1]

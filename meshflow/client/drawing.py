@@ -24,8 +24,6 @@ _NUMBER = re.compile(r"[\W_\d]+$")
 
 _MOST_BOXES = 250
 _SWEEPS = 4
-_MOST_WEIGHED = 3000
-"""No critical path is computed for larger dags, because this would take too long for users."""
 
 _STEPS = 3
 """The number of steps over which the tasks before and after a task are compared."""
@@ -82,14 +80,17 @@ def drawn(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     return Drawing(list(boxes.values()), found)
 
 
+@rarely_collected
 def critical(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
     """The tasks that determine the duration of the dag, as far as it has run; none before that. The instances of a
     mapped task count as one task, from the first start to the last end."""
-    if len(spec.tasks) > _MOST_WEIGHED:
-        return set()
     took = []
     for task in tasks[: len(spec.tasks)]:
-        own = [task, *(tasks[place] for place in task.instances or ())]
+        if not task.instances:
+            start, end = task.started_at, task.ended_at
+            took.append(end - start if start is not None and end is not None and end > start else 0.0)
+            continue
+        own = [task, *(tasks[place] for place in task.instances)]
         starts = [each.started_at for each in own if each.started_at is not None]
         ends = [each.ended_at for each in own if each.ended_at is not None]
         took.append(max(0.0, max(ends) - min(starts)) if starts and ends else 0.0)

@@ -293,7 +293,9 @@ def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Docu
     for span in spans:
         of_tasks.setdefault(stem(span.task), []).append(span.end - span.start)
     of_nodes = {node: [span.end - span.start for lane in own for span in lane] for node, own in by_node}
-    return listing("slots", items, total=len(spans), by_node=_use(of_nodes), by_task=_use(of_tasks))
+    first = islice((span for span in spans if (span.dag, span.task) in decisive), _MOST_EXPLAINED)
+    path = [_span(span, span.end, decisive) for span in first]  # A bar of many attempts names only its first.
+    return listing("slots", items, total=len(spans), critical=path, by_node=_use(of_nodes), by_task=_use(of_tasks))
 
 
 def _use(took_s: Mapping[str, Sequence[float]]) -> list[Document]:

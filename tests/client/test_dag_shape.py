@@ -16,3 +16,4 @@ def test_the_critical_path_is_the_chain_that_takes_longest_together() -> None:
     assert critical_path(DIAMOND, [1.0, 1.0, 2.0, 1.0, 3.0]) == [0, 2, 3]
     assert critical_path(DIAMOND, [1.0, 1.0, 1.0, 1.0, 9.0]) == [4]
     assert critical_path(dag("", ""), []) == []
+    assert critical_path(dag("d c b a", "c>d b>c a>b a>d"), [1.0, 1.0, 1.0, 1.0]) == [3, 2, 1, 0]

@@ -1,6 +1,6 @@
 """Dags as drawings."""
 
-from meshflow.client.drawing import Drawing, drawn
+from meshflow.client.drawing import Drawing, critical, drawn
 from meshflow.client.run_view import TaskView
 from meshflow.protocol.records import State
 from tests.core.builders import dag
@@ -40,3 +40,11 @@ def test_the_states_of_the_tasks_and_of_their_instances_are_counted() -> None:
     tasks = [TaskView("a", state=State.COMPLETED, instances=range(1, 3)), *instances]
     [box] = drawn(spec, tasks).boxes
     assert (dict(box.states), box.tasks) == ({"completed": 2, "running": 1}, ["a", "a[0]", "a[1]"])
+
+
+def test_a_large_dag_has_a_critical_path_too() -> None:
+    names = [f"fit{number}" for number in range(3001)]
+    spec = dag(f"s {' '.join(names)} e", " ".join(f"s>{name} {name}>e" for name in names))
+    tasks = [TaskView(each.name, started_at=1.0, ended_at=2.0) for each in spec.tasks]
+    tasks[1500].ended_at = 3.0
+    assert critical(spec, tasks) == {0, 1500, 3002}

@@ -64,6 +64,7 @@ def test_a_run_tells_what_slots_did_and_its_tasks_in_pieces(page: TestClient) ->
     slots = page.get(f"/api/v1/runs/{RUN}/slots").json()
     assert sorted(bar["task"] for slot in slots["items"] for bar in slot["bars"]) == ["print", "put"]
     assert sum(each["attempts"] for each in slots["by_node"]) == 2
+    assert [each["task"] for each in slots["critical"]] == ["put", "print"]
     assert [each["name"] for each in page.get(f"/api/v1/runs/{RUN}/tasks?offset=1").json()["items"]] == ["print"]
 
 

@@ -375,12 +375,12 @@ function drawTimeline(run, slots) {
     return s("rect", { class: `span s-${bar.state}${bar.is_critical ? " critical" : ""}`, x: share(start, from), y: place * 20 + 2, width: share(from, Math.max(Date.parse(bar.end), from + whole / 400)), height: 16, rx: 2, onclick: () => go(ofTask(run, bar.dag, bar.task)) },
       s("title", {}, `${name}: ${bar.state}, ${lasted(bar.start, bar.end)} on ${bar.node}`));
   })));
-  const decisive = [...new Map(all.filter(each => each.is_critical).sort((a, b) => a.start.localeCompare(b.start)).map(each => [`${each.dag}/${each.task}`, each])).values()];
+  const decisive = [...new Map(slots.critical.map(each => [`${each.dag}/${each.task}`, each])).values()];
   return [
     h("div", { class: "drawing timeline" }, h("div", {}, slots.items.map((slot, place) => h("div", {}, slots.items[place - 1]?.node === slot.node ? "\u00a0" : slot.node))),
       s("svg", { width: "100%", height: height + 20, role: "img", "aria-label": "Timeline; the view Tasks has the same as a table" },
         [0, 1, 2, 3, 4].map(step => [s("line", { x1: `${step * 25}%`, x2: `${step * 25}%`, y2: height + 4 }), s("text", { class: "count soft", x: `${step * 25}%`, y: height + 16, "text-anchor": step ? step < 4 ? "middle" : "end" : "start" }, step ? took(whole * step / 4000) : "0")]), bars)),
-    soft(`${counted(slots.total, "attempt")}, a row for each slot. `, decisive.length ? ["Critical path, outlined: ", decisive.slice(0, 12).map((each, place) => [place ? " → " : "", link(ofTask(run, each.dag, each.task), each.task)]), decisive.length > 12 ? " …" : ""] : ""),
+    soft(`${counted(slots.total, "attempt")}, a row for each slot. `, decisive.length ? [all.some(each => each.count > 1) ? "Critical path: " : "Critical path, outlined: ", decisive.slice(0, 12).map((each, place) => [place ? " → " : "", link(ofTask(run, each.dag, each.task), each.task)]), decisive.length > 12 ? " …" : ""] : ""),
   ];
 }
 
