@@ -20,7 +20,17 @@ from typing import Any
 from meshflow.errors import DataStoreDecodeUnknownType, DataStoreKeyError, DataStoreValueError, PickleFailed
 from meshflow.ids import RunId
 from meshflow.models import payload
-from meshflow.protocol.requests import Answer, ExtendField, GetField, Pickled, Refused, Request, SetFields
+from meshflow.protocol.requests import (
+    Answer,
+    ExtendField,
+    GetField,
+    Pickled,
+    PutBlob,
+    Refused,
+    Request,
+    SetFields,
+    notebook_key,
+)
 
 _TOKEN_BYTES = 12
 
@@ -97,6 +107,10 @@ class DataStoreDocument:
         """Append each element of `values` to the list at `key`; otherwise as `push`. If `values` is not a list, this
         does nothing and returns False."""
         return isinstance(values, list) and self._append(key, values, section)
+
+    def keep_notebook(self, dag: str, task: str, content: bytes) -> None:
+        """Save what the page shows of the notebook of a task. Unlike the document, it stays as long as the run."""
+        self._store(PutBlob(self._run, notebook_key(dag, task), content))
 
     def _append(self, key: str, values: list[Any], section: DataStoreDocumentSection) -> bool:
         encoded = tuple(encode(value, key) for value in values)

@@ -46,6 +46,7 @@ from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.messages import Completed, Finished, Job, MembershipMessage, Output, Returned
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
+    NOTEBOOKS,
     Answer,
     ExtendField,
     GetBlob,
@@ -437,6 +438,8 @@ class NodeLoop:
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """A task has sent a request to the store. It may only use the document of its own run, and the cache of
         results."""
+        if isinstance(request, PutBlob) and request.key.startswith(NOTEBOOKS):
+            return self._read(attempt, call, replace(request, run=workflow_of(attempt.run)))
         if isinstance(request, GetBlob | PutBlob):
             self._cache.perform(attempt, call, request)
             return

@@ -8,7 +8,8 @@ The kernel works in FOLDER. It is KERNEL, or that of the notebook if KERNEL is e
 variables NAME are written to the file VALUES, as a pickle of a dictionary.
 
 Invariants:
-1. The notebook is written to OUTPUT after each cell, so the completed cells are saved however the program ends.
+1. The notebook is written to OUTPUT after each cell, so the completed cells are saved however the program ends. It
+   is also written back to NOTEBOOK, because another run may have the same OUTPUT.
 2. The output of a cell is printed at once, and the traceback of an error goes to stderr. Exit code 1 means an error in
    a cell, and 2 that the notebook could not run.
 3. Two sessions share nothing. The sockets of a kernel are in its own folder; with port numbers, two kernels could
@@ -56,17 +57,17 @@ def main(notebook: str, output: str, folder: str, values: str, kernel: str, *nam
     except ImportError as exc:
         print(f"{exc}; a notebook needs the extra 'notebook' on the node that runs it", file=sys.stderr)
         return CANNOT_RUN
-    path = Path(output)
     book = nbformat.read(notebook, as_version=4)
     if names:
         book.cells.append(nbformat.v4.new_code_cell(_SAVE_VALUES % (values, names)))
     cells = book.cells[: len(book.cells) - bool(names)]
 
     def save(**_: Any) -> None:
-        shown = nbformat.from_dict({**book, "cells": cells})
-        draft = path.with_name(f".{path.name}.{os.getpid()}")
-        nbformat.write(shown, draft)
-        draft.replace(path)
+        text = nbformat.writes(nbformat.from_dict({**book, "cells": cells}))
+        for path in (Path(output), Path(notebook)):
+            draft = path.with_name(f".{path.name}.{os.getpid()}")
+            draft.write_text(f"{text}\n", encoding="utf-8")
+            draft.replace(path)
 
     class Client(NotebookClient):  # type: ignore[misc]  # nbclient is not there when types are checked.
         def output(self, outs: Any, msg: Any, display_id: Any, cell_index: int) -> Any:

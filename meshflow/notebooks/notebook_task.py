@@ -2,6 +2,7 @@
 
 import json
 import os
+import sys
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
@@ -16,6 +17,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.store_use import Keys, together
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.notebooks.excerpt import excerpt
 from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.tasks.executor import StepExecutor
@@ -152,8 +154,11 @@ class NotebookTask(Step):
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
                 session = Session(Path(folder), workspace / output, workspace, self._kernel, self._results, self._env)
                 self._prepare(workspace / self._notebook, session, self._values(variables))
-                for name, value in self._executed(session, signal.stop_fileno()).items():
-                    data[name] = value
+                try:
+                    for name, value in self._executed(session, signal.stop_fileno()).items():
+                        data[name] = value
+                finally:
+                    _keep(session.notebook, output, store, context)
         return Action(data)
 
     def _executed(self, session: Session, stop_fileno: int | None) -> dict[str, Any]:
@@ -202,6 +207,14 @@ class NotebookTask(Step):
         except Exception as exc:  # Unpickling runs code of the user.
             raise WorkflowError(f"the results of task {self.name!r} cannot be read where it runs: {exc!r}") from exc
         return loaded
+
+
+def _keep(notebook: Path, name: str, store: DataStoreDocument, context: TaskContext) -> None:
+    """Save the executed notebook for the page. A problem with this does not change how the task ends."""
+    try:
+        store.keep_notebook(context.dag_name, context.task_name, excerpt(json.loads(notebook.read_bytes()), name))
+    except (OSError, MeshflowError, ValueError, LookupError, TypeError, AttributeError) as problem:
+        print(f"the page cannot show the executed notebook: {problem}", file=sys.stderr)
 
 
 def _code_of(notebook: Path) -> object:

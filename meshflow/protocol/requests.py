@@ -127,6 +127,15 @@ class PutBlob(Struct, tag=97):
     data: bytes
 
 
+NOTEBOOKS = "notebook/"
+"""The beginning of the only keys of its run under which a task may save a blob."""
+
+
+def notebook_key(dag: str, task: str) -> str:
+    """The key of the blob with the notebook that a task of the dag run `dag` has executed last."""
+    return f"{NOTEBOOKS}{dag}/{task}"
+
+
 class GetBlob(Struct, tag=98):
     """Read a blob of the workflow run `run`, or of the workflow run to which the dag run `run` belongs. Answer: bytes,
     or None if there is no such blob."""

@@ -257,7 +257,7 @@ DOORS = (
     Door("GET", "/runs/{run}/timeline", _seen(looks.timeline), "When attempts ran, and where.", _OF_RUN),
     Door("GET", "/runs/{run}/slots", _seen(looks.slots), "What each slot did, and the time by node and by task."),
     Door("GET", "/runs/{run}/code", _seen(looks.code), "The submitted files, and the versions of packages."),
-    Door("GET", "/runs/{run}/made", _made, "Results, files and the document, as texts, tables and pictures.",
+    Door("GET", "/runs/{run}/made", _made, "Results, files, notebooks and the document, as texts, tables and pictures.",
          {"task": "DAG/NAME of a task"}),
     Door("GET", "/runs/{run}/report", _report, "The run as one HTML file.", media="text/html"),
     Door("GET", "/runs/{run}/logs", _seen(looks.logs), "The last lines that tasks printed.",

@@ -1,4 +1,4 @@
-"""What a run has made, as parts for the page: the results of its tasks, its files, and its document.
+"""What a run has made, as parts for the page: the results of its tasks, its files, notebooks and document.
 
 This unpickles the data of users. So it runs in a command (`cli/page_values.py`, `meshflow report`), never in the
 server of the page.
@@ -8,7 +8,8 @@ Invariant: a value that cannot be read or shown is replaced by the reason, and d
 
 import json
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
+from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
@@ -17,11 +18,12 @@ from meshflow.cli.output import Document, document, listing
 from meshflow.client.references import NotFound
 from meshflow.client.results import all_results, find_result, want_from
 from meshflow.errors import MeshflowError
+from meshflow.ids import RunId
 from meshflow.models.datastore import decode
 from meshflow.models.parcels import load_data
 from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_of
-from meshflow.protocol.records import State
-from meshflow.protocol.requests import GetField
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.made_files import HAD, MADE, made_by
 from meshflow.web.parts import MOST_BYTES, Part, parts_of, parts_of_file, text_part
@@ -34,18 +36,22 @@ _MOST_TASKS = 100
 _MOST_INSTANCES = 200
 _MOST_FILES = 500
 _MOST_SHOWN_FILES = 50
+_MOST_NOTEBOOKS = 20
+_MOST_RETRIES = 20
+"""The notebook of a reused task is looked for in so many earlier runs."""
 _MOST_CHARS = 24 * 1024 * 1024
 """The size of all parts together. Further ones are left out."""
 
 
 def made(client: "Client", view: "RunView", task: str = "") -> Document:
-    """The results and files of a run and its document, or those of one task, `DAG/NAME`. At most `_MOST_TASKS` tasks
-    are read.
+    """The results, files and notebooks of a run and its document, or those of one task, `DAG/NAME`. At most
+    `_MOST_TASKS` tasks are read.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
     """
     reader, total = _Reader(client, view), 0
+    reader.read_notebooks(_started(view, task))  # First, so that there is room for those that have failed.
     for dag in view.dags.values():
         found = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else _by_interest(dag)
         found = [each for each in found if each.state is State.COMPLETED]
@@ -56,8 +62,23 @@ def made(client: "Client", view: "RunView", task: str = "") -> Document:
         view.run,
         results=listing("results", reader.results, unread=max(0, total - _MOST_TASKS)),
         files=listing("files", reader.files[:_MOST_FILES], total=len(reader.files)),
+        notebooks=listing("notebooks", reader.notebooks_without_file()),
         document=[] if task else reader.shown(partial(_document, client, view)),
     )
+
+
+def _started(view: "RunView", task: str) -> list[tuple["DagView", "TaskView"]]:
+    """The tasks that may have executed a notebook, those that did not complete first. `task` is as in `made`."""
+    unwell: list[tuple[DagView, TaskView]] = []
+    well: list[tuple[DagView, TaskView]] = []
+    completed = State.COMPLETED
+    for dag in view.dags.values():
+        own = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else dag.tasks
+        if task and own:
+            own += [dag.tasks[place] for place in own[0].instances or ()]
+        unwell += [(dag, each) for each in own if each.state is not completed and each.ended_at and each.attempt]
+        well += islice(((dag, each) for each in own if each.state is completed), _MOST_TASKS)
+    return unwell[:_MOST_TASKS] + well[:_MOST_TASKS]
 
 
 def _by_interest(dag: "DagView") -> list["TaskView"]:
@@ -72,6 +93,7 @@ class _Reader:
     def __init__(self, client: "Client", view: "RunView") -> None:
         self.results: list[Document] = []
         self.files: list[Document] = []
+        self._notebooks: list[Document] = []
         self._client, self._view = client, view
         self._room = _MOST_CHARS
 
@@ -87,6 +109,38 @@ class _Reader:
             if parts := self.shown(partial(self._result, dag, task, pickles)):
                 shown = document("shown", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, parts=parts)
                 self.results.append(shown)
+
+    def read_notebooks(self, tasks: Sequence[tuple["DagView", "TaskView"]]) -> None:
+        for dag, task in tasks:
+            if len(self._notebooks) == _MOST_NOTEBOOKS:
+                return
+            key = notebook_key(dag.name, task.name)
+            found = (self._client.ask(GetBlob(run, key)) for run in (self._retried if task.is_reused else [dag.run]))
+            if content := next((each for each in found if isinstance(each, bytes)), None):
+                name, parts = (
+                    json.loads(content)["metadata"]["name"],
+                    self.shown(partial(parts_of_file, ".ipynb", content)),
+                )
+                more = {"key": name, "state": task.state.value, "parts": parts}
+                self._notebooks.append(
+                    document("notebook", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, **more)
+                )
+
+    def notebooks_without_file(self) -> list[Document]:
+        """The notebooks that are not shown among the files."""
+        shown = {(each["dag"], each["task"], each["key"]) for each in self.files if each["parts"]}
+        return [each for each in self._notebooks if (each["dag"], each["task"], each["key"]) not in shown]
+
+    @cached_property
+    def _retried(self) -> list[RunId]:
+        """The runs whose results this one may have kept, the latest first."""
+        runs: list[RunId] = []
+        run = self._view.retry_of
+        while run is not None and len(runs) < _MOST_RETRIES:
+            runs.append(run)
+            record = self._client.ask(LoadRun(run))
+            run = record.retry_of if isinstance(record, RunRecord) else None
+        return runs
 
     def shown(self, make: Callable[[], list[Part]]) -> list[Part]:
         try:

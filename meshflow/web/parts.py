@@ -160,5 +160,5 @@ def _of_cell(cell: Mapping[str, Any]) -> list[Part]:
         coded = data.get("image/png") or data.get("image/jpeg")
         picture = _picture(base64.b64decode(coded) if coded else data.get("image/svg+xml", ""), "")
         text = "".join(output.get("text", "")) or "\n".join(output.get("traceback", ())) or data.get("text/plain", "")
-        parts.append(picture or text_part(_COLOURS.sub("", text)))
+        parts.append(picture or text_part(_COLOURS.sub("", text), form="problem" if "traceback" in output else "text"))
     return [part for part in parts if part.get("text") != ""]

@@ -54,7 +54,7 @@ def printed(path: Path) -> list[str]:
 
 
 def test_25_a_failing_cell_gives_code_1_its_error_in_stderr_and_the_notebook_as_far_as_it_came(
-    run: Run, tmp_path: Path
+    run: Run, tmp_path: Path, store: FakeDocument
 ) -> None:
     write(tmp_path / "x.ipynb", "print('before')", "print('now'); 1 / 0", "print('after')")
     with pytest.raises(StepFailed) as caught:
@@ -66,6 +66,9 @@ def test_25_a_failing_cell_gives_code_1_its_error_in_stderr_and_the_notebook_as_
     assert printed(tmp_path / "x.out.ipynb") == ["before\n", "now\n", ""]
     failed = json.loads((tmp_path / "x.out.ipynb").read_text())["cells"][1]
     assert failed["outputs"][1]["ename"] == "ZeroDivisionError"
+    kept = json.loads(store.notebooks["main_dag:1/task"])
+    assert kept["metadata"] == {"name": "x.out.ipynb"}
+    assert "ZeroDivisionError" in kept["cells"][1]["outputs"][1]["traceback"][-1]
 
 
 def test_25_a_good_one_is_kept_under_the_default_name_with_values_in_and_out(

@@ -40,6 +40,10 @@ class FakeDocument(DataStoreDocument):
 
     def __init__(self) -> None:
         self.fields: dict[str, Any] = {}
+        self.notebooks: dict[str, bytes] = {}
+
+    def keep_notebook(self, dag: str, task: str, content: bytes) -> None:
+        self.notebooks[f"{dag}/{task}"] = content
 
     def get(
         self, key: str, default: Any = None, *, section: DataStoreDocumentSection = DataStoreDocumentSection.Data

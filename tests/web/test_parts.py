@@ -55,7 +55,7 @@ def test_a_notebook_shows_its_cells_with_pictures_and_errors_but_no_html() -> No
     ]
     notebook = {"cells": [{"cell_type": "code", "source": ["a\n", "b"], "outputs": outputs}]}
     parts = parts_of_file("fit.ipynb", json.dumps(notebook).encode())
-    expected = [("code", "a\nb"), ("picture", None), ("text", "1"), ("text", "ValueError")]
+    expected = [("code", "a\nb"), ("picture", None), ("text", "1"), ("problem", "ValueError")]
     assert [(part["form"], part.get("text")) for part in parts] == expected
 
 

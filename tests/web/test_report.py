@@ -7,11 +7,11 @@ from dataclasses import replace
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.ids import RunId
-from meshflow.protocol.records import State
-from meshflow.protocol.requests import UpdateRun
+from meshflow.protocol.records import Claimed, State, TaskEnded
+from meshflow.protocol.requests import Append, PutBlob, UpdateRun, notebook_key
 from meshflow.web.report import report
 from tests.client.fake_mesh import FakeMesh
-from tests.client.run_stories import OWNER, RECORD, RUN, creation, whole_run
+from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch, creation, whole_run, workflow_log
 
 EVIL = "</script><script>alert(1)</script>"
 
@@ -44,3 +44,21 @@ def test_what_users_wrote_ends_no_element_of_a_report() -> None:
         text = report(client, client.run("1" * 24))
     assert EVIL not in text
     assert text.count("</script>") == 2
+
+
+def test_a_report_has_the_notebook_of_a_failed_task() -> None:
+    mesh = FakeMesh()
+    cell = {"cell_type": "code", "source": "1 / 0", "outputs": [{"traceback": ["ZeroDivisionError"]}]}
+    notebook = json.dumps({"metadata": {"name": "put.out.ipynb"}, "cells": [cell]}).encode()
+    failed = batch(DAG, 0, Claimed(OWNER, 1), TaskEnded(0, 1, State.FAILED, started_at=103.0, ended_at=104.0))
+    blob = PutBlob(RUN, notebook_key("main_dag:1", "put"), notebook)
+    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(failed), blob])
+    with Client(Config(), mesh=mesh.connect()) as client:
+        text = report(client, client.run(RUN))
+    kept = json.loads(text.partition('type="application/json">')[2].partition("</script>")[0])
+    (shown,) = kept[f"runs/{RUN}/made"]["notebooks"]["items"]
+    assert (shown["task"], shown["key"]) == ("put", "put.out.ipynb")
+    assert [(part["form"], part["text"]) for part in shown["parts"]] == [
+        ("code", "1 / 0"),
+        ("problem", "ZeroDivisionError"),
+    ]

@@ -54,7 +54,7 @@ function keptAnswer(address) {
   if (!found) throw new Error("This is not in the report.");
   const only = (list, fits) => { const items = list.items.filter(fits); return { ...list, items, total: items.length === list.items.length ? list.total : items.length }; };
   const isOwn = each => !task || `${each.dag}/${each.task}` === task;
-  if (found.kind === "made") return { ...found, results: only(found.results, isOwn), files: only(found.files, isOwn) };
+  if (found.kind === "made") return { ...found, results: only(found.results, isOwn), files: only(found.files, isOwn), notebooks: only(found.notebooks, isOwn) };
   if (found.kind === "tasks") return only(found, each => [null, "", each.state].includes(query.get("state")) && `${each.dag}/${each.name}`.toLowerCase().includes((query.get("q") || "").toLowerCase()));
   return found.kind === "lines" ? only(found, isOwn) : found;
 }
@@ -317,7 +317,7 @@ const views = {
     made.results.items.map(each => h("section", { class: "made", "data-key": each.id }, h("h3", {}, link(ofTask(run, each.dag, each.task), run.dags.length > 1 ? `${each.dag}/` : "", each.task)), each.parts.map(drawPart))),
     made.results.items.length ? null : soft("No task has returned a result."), unread(made), h("p", {}, command(`meshflow result ${short(run)}`))]),
 
-  files: run => whenRead(madeBy(run), made => [drawFiles(made.files), made.files.total ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
+  files: run => whenRead(madeBy(run), made => [drawNotebooks(made.notebooks), drawFiles(made.files), made.files.total || made.notebooks.items.length ? null : soft("No completed step has declared files as its outputs."), unread(made), h("p", {}, command(`meshflow files ${short(run)}`))]),
 
   document: run => whenRead(madeBy(run), made => made.document.length ? made.document.map(drawPart)
     : soft("The document has the data that tasks keep with store.set(). It is empty, or was removed when the run completed; submit with --keep-data to keep it.")),
@@ -395,6 +395,9 @@ function drawPart(each) {
 const drawFiles = files => [files.items.map((file, place) => h("details", { class: "made", "data-key": `${file.task} ${file.id}`, open: place < 8 }, h("summary", {}, file.key, h("span", { class: "soft" }, ` ${size(file.size_bytes)}, by ${file.task}`)),
   h("p", { class: "soft mono" }, file.id), file.parts.map(drawPart))), files.total > files.items.length ? soft(`the first ${files.items.length} of ${files.total} files`) : null];
 
+const drawNotebooks = notebooks => notebooks.items.map((each, place) => h("details", { class: "made", "data-key": each.id, open: place < 3 },
+  h("summary", {}, each.key, h("span", { class: "soft" }, ` as executed by ${each.task} `), state(each.state)), each.parts.map(drawPart)));
+
 function printed(lines, isAll) {
   if (!lines.items.length) return soft("Nothing was printed.");
   const first = lines.total - lines.items.length;
@@ -421,14 +424,19 @@ async function runPanel(run) {
   ];
 }
 
+// Most tasks have no notebook, so nothing is shown while it is looked for.
+const notebookSheet = made => made?.notebooks?.items.length ? sheet("Notebook", drawNotebooks(made.notebooks)) : null;
+
 async function taskPanel(run, { dag, task }) {
   const name = part(`${dag}/${task}`), [found, lines] = await Promise.all([ask(`runs/${run.id}/tasks/${part(dag)}/${part(task)}`), ask(`runs/${run.id}/logs?task=${name}`)]);
+  const own = () => later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${found.explanation.code} ${run.state}`);
   return [
     h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task), link(here({}, `/runs/${run.id}`), "Back to the run")), why(found.explanation), h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`))),
     found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? traced(each.reason) : null))) : null,
     sheet("Output", printed(lines, false)),
-    ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(later(`runs/${run.id}/made?task=${name}`, `${found.started_at} ${run.state}`), made => [made.results.items.map(each => each.parts.map(drawPart)), drawFiles(made.files),
-      made.results.items.length || made.files.total ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")])) : null,
+    ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => each.parts.map(drawPart)), drawNotebooks(made.notebooks), drawFiles(made.files),
+      made.results.items.length || made.files.total || made.notebooks.items.length ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")]))
+      : ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
   ];
 }
 
