@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 from meshflow.client.references import NotFound
-from meshflow.config.config import Config, password_of, store_url
+from meshflow.config.config import Config, password_of, smtp_url, store_url
 from meshflow.config.durations import seconds_of
 from meshflow.errors import StoreUnavailable, UsageError
 
@@ -149,7 +149,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
         "mesh": mesh.name,
         "preset": mesh.preset,
         "notices": Notices(
-            told.when, told.command, told.webhook, told.email, told.smtp, told.sender, seconds_of(told.longer_than)
+            told.when, told.command, told.webhook, told.email, smtp_url(told), told.sender, seconds_of(told.longer_than)
         ),
         "retention": RetentionSettings(seconds_of(kept.runs), seconds_of(kept.output), kept.keep or None),
         "transport": TransportSettings(

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from meshflow.config import expand_env_var  # As in Lightflow.
-from meshflow.config.config import Config, store_url, workflow_folders
+from meshflow.config.config import Config, smtp_url, store_url, workflow_folders
+from meshflow.config.redaction import redact
 from meshflow.config.settings import Settings, StoreSettings
 from meshflow.core.upkeep.retention import RetentionSettings
 from meshflow.errors import ConfigFieldError, ConfigLoadError
@@ -465,9 +466,23 @@ def test_secrets_of_a_url_are_not_shown(url: str, shown: str) -> None:
         ("webhook: https://chat.example/hush hush", "'notify.webhook' is no address"),
         ("email: [me]", "'notify.email' contains 'me'; expected a mail address"),
         ("smtp: 'mail:port'", "'notify.smtp' is 'mail:port'; expected host or host:port"),
+        ("smtp: me:hush@mail", "'notify.smtp' has a login, which needs TLS"),
+        ("smtp: smtp://me:hush@mail", "'notify.smtp' is 'mail'; expected"),
+        ("smtp: smtps://me:hush", "'notify.smtp' is 'smtps://me:...'; expected"),
+        ("smtp: smtps://me:12/hush@mail", "'notify.smtp' is 'mail'; expected"),
+        ("smtp: smtps://me@mail", "'notify.smtp' has a user, but there is no password"),
+        ("password: hush", "'notify.password' needs a user in 'notify.smtp'"),
     ],
 )
 def test_a_notice_that_could_never_be_sent_is_refused_without_showing_the_webhook(written: str, said: str) -> None:
     with pytest.raises(ConfigLoadError, match=f"meshflow.yml line 2: {said}") as refused:
         loaded(f"notify:\n  {written}\n")
     assert "hush" not in str(refused.value)
+
+
+def test_the_password_for_mail_comes_from_a_file_or_a_setting_and_is_not_shown(tmp_path: Path) -> None:
+    (file := tmp_path / "password").write_text("hush/1\n")
+    for written in (f"password_file: {file}", "password: hush/1"):
+        notify = loaded(f"notify:\n  smtp: smtps://me@lab.example@mail\n  {written}\n").settings.notify
+        assert smtp_url(notify) == "smtps://me@lab.example:hush%2F1@mail"
+        assert "hush" not in str(redact({"password": notify.password, "smtp": smtp_url(notify)}))

@@ -22,6 +22,7 @@ from meshflow.client.mesh import Mesh
 from meshflow.client.run_handle import RunHandle
 from meshflow.client.subscriptions import Listening
 from meshflow.client.wait import ALL_RUNS, Waiter
+from meshflow.config.config import smtp_url
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.notices import problems
 from meshflow.core.notices import Notice, may_be_late, of_end, pause_s
@@ -72,7 +73,7 @@ def alert_of(
         options.get("command", ""),
         options.get("webhook", ""),
         _texts(options.get("email", ()), "email"),
-        options.get("smtp", usual.smtp),
+        options["smtp"] if "smtp" in options else smtp_url(usual) if options.get("email") else Notices().smtp,
         options.get("sender", usual.sender),
         _seconds(options.get("longer_than")),
     )

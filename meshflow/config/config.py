@@ -26,6 +26,7 @@ from meshflow.config.settings import (
     SECTIONS,
     Given,
     Key,
+    NotifySettings,
     RedisSettings,
     Settings,
     StoreSettings,
@@ -269,7 +270,17 @@ def store_url(store: StoreSettings) -> str:
     return f"mongodb://{user + '@' if store.username else ''}{place}{'?' + query if query else ''}"
 
 
-def password_of(section: StoreSettings | RedisSettings, name: str) -> str:
+def smtp_url(notify: NotifySettings) -> str:
+    """The mail server, with the password of its user. Raises: as `password_of`."""
+    password = password_of(notify, "notify")
+    if not password:
+        return notify.smtp
+    scheme, separator, rest = notify.smtp.partition("://")
+    login, _, place = rest.rpartition("@")
+    return f"{scheme}{separator}{login.partition(':')[0]}:{quote(password, safe='')}@{place}"
+
+
+def password_of(section: StoreSettings | RedisSettings | NotifySettings, name: str) -> str:
     """The password for a section of the configuration, which may be in a file; empty if there is none.
 
     Raises:

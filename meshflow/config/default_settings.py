@@ -47,7 +47,8 @@ notify:                     # who is told about runs; by default nobody
   command: ''               # for the shell; it gets the notice as JSON on its standard input
   webhook: ''               # address to which the notice is posted as JSON
   email: []                 # mail addresses
-  smtp: localhost           # mail server: host or host:port
+  smtp: localhost           # mail server: host[:port], smtps://user@host or smtp+starttls://user@host
+  password_file: ''         # file with the password of that user
   sender: ''                # empty: meshflow@ and the name of the host
 
 limits:

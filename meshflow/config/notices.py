@@ -3,14 +3,26 @@
 from collections.abc import Iterator, Sequence
 from urllib.parse import urlsplit
 
+from meshflow.config.redaction import redact
+
 WHEN = ("failed", "completed", "stopped", "aborted", "cancelled", "ended", "waiting")
+
+_WITH_TLS = ("smtps", "smtp+starttls")
+_FORMS = "smtps://user@host or smtp+starttls://user@host"
 
 
 def problems(
-    when: Sequence[str], has_length: bool, webhook: str, email: Sequence[str], smtp: str, prefix: str = ""
+    when: Sequence[str],
+    has_length: bool,
+    webhook: str,
+    email: Sequence[str],
+    smtp: str,
+    prefix: str = "",
+    *,
+    has_password: bool = False,
 ) -> Iterator[tuple[str, str]]:
     """The keys with wrong values, each with a sentence. `has_length`: whether `longer_than` is set. `prefix` stands
-    before the keys in sentences."""
+    before the keys in sentences. `has_password`: whether there is one beside `smtp`."""
     states, length = f"'{prefix}when'", f"'{prefix}longer_than'"
     expected = f"expected {', '.join(WHEN[:-1])} or {WHEN[-1]}"
     if not when:
@@ -28,9 +40,23 @@ def problems(
     for address in email:
         if "@" not in address or not address.isprintable():
             yield "email", f"'{prefix}email' contains {address!r}; expected a mail address, such as me@lab.example"
-    if "/" in smtp or "@" in smtp or not _has_host(f"//{smtp}"):
-        shown = smtp.rpartition("@")[2]
-        yield "smtp", f"'{prefix}smtp' is {shown!r}; expected host or host:port, without a scheme or a login"
+    if text := _smtp_problem(smtp, has_password):
+        yield "smtp", f"'{prefix}smtp' {text}"
+    elif has_password and not urlsplit(smtp).username:
+        yield "password", f"'{prefix}password' needs a user in '{prefix}smtp', such as smtps://me@mail.example"
+
+
+def _smtp_problem(smtp: str, has_password: bool) -> str:
+    scheme, _, place = smtp.partition("://") if "://" in smtp else ("", "", smtp)
+    if scheme not in ("", *_WITH_TLS) or set(place) & set("/?#") or not _has_host(f"//{place}"):
+        shown = redact(smtp.rpartition("@")[2])
+        return f"is {shown!r}; expected host or host:port, or {_FORMS}, with %2F for a slash in the login"
+    parts = urlsplit(f"//{place}")
+    if "@" in place and not scheme:
+        return f"has a login, which needs TLS; write {_FORMS}"
+    if parts.username and not (parts.password or has_password):
+        return "has a user, but there is no password; set 'notify.password_file'"
+    return ""
 
 
 def _has_host(address: str) -> bool:

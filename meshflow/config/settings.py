@@ -136,7 +136,10 @@ class NotifySettings(Struct):
     email: tuple[str, ...] = ()
     """Mail addresses."""
     smtp: str = "localhost"
-    """The mail server: `host` or `host:port`."""
+    """The mail server: `host[:port]`; with TLS, `smtps://` or `smtp+starttls://` and `[user@]host[:port]`."""
+    password: str = ""
+    password_file: Annotated[str, _Rule(is_path=True)] = ""
+    """The file with the password for the user in `smtp`."""
     sender: str = ""
     """The sender of the mails; empty: `meshflow@` and the name of the host."""
     longer_than: Age = Age("")
@@ -389,8 +392,11 @@ def _check_values(settings: Settings, given: Mapping[Key, Given]) -> None:
         what = given["mesh", "preset"]
         raise ConfigLoadError(f"{what.origin}: 'mesh.preset' is {what.value!r}; expected one of {', '.join(PRESETS)}")
     told = settings.notify
-    for key, text in problems(told.when, bool(told.longer_than), told.webhook, told.email, told.smtp, "notify."):
-        raise ConfigLoadError(f"{given['notify', key].origin}: {text}")
+    has_length, has_password = bool(told.longer_than), bool(told.password or told.password_file)
+    found = problems(told.when, has_length, told.webhook, told.email, told.smtp, "notify.", has_password=has_password)
+    for key, text in found:
+        source = given.get(("notify", key)) or given["notify", "password_file"]
+        raise ConfigLoadError(f"{source.origin}: {text}")
     if not settings.node.queues:
         raise ConfigLoadError(f"{given['node', 'queues'].origin}: 'node.queues' is empty; name at least one queue")
     if store.url and (store.host or store.database):

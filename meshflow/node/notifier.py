@@ -22,12 +22,16 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict
 from functools import partial
 from itertools import count
+from typing import TYPE_CHECKING
 from urllib.parse import unquote, urlsplit
 
 from meshflow.core.notices import ENDED, WAITING, Notice, of_end
 from meshflow.core.reasons import named
 from meshflow.protocol.events import RunFinished
 from meshflow.protocol.structs import Struct, replace
+
+if TYPE_CHECKING:
+    import smtplib
 
 _LOG = logging.getLogger("meshflow.node")
 
@@ -36,7 +40,8 @@ _PAUSES_S = (1.0, 10.0, 60.0)
 _WAY_S = 30.0
 """The maximum time for one attempt to send a notice, in seconds."""
 
-_SMTP_PORT = 25
+_SMTP_PORTS = {"": 25, "smtps": 465, "smtp+starttls": 587}
+_LOGGED_IN = 235
 
 
 class Notices(Struct):
@@ -51,7 +56,7 @@ class Notices(Struct):
     """An address that gets the notice as JSON, by POST."""
     email: tuple[str, ...] = ()
     smtp: str = "localhost"
-    """The mail server: `host` or `host:port`."""
+    """The mail server: `host[:port]`; with TLS, `smtps://` or `smtp+starttls://` and `[user:password@]host[:port]`."""
     sender: str = ""
     """The sender; empty: `meshflow@` and the name of this host."""
     longer_than_s: float | None = None
@@ -252,6 +257,7 @@ def _post(webhook: str, notice: Notice) -> None:
 
 def _mail(notices: Notices, notice: Notice) -> None:
     import smtplib
+    import ssl
     from email.message import EmailMessage
     from email.utils import formatdate
 
@@ -262,6 +268,35 @@ def _mail(notices: Notices, notice: Notice) -> None:
     mail["Date"] = formatdate(localtime=True)
     commands = "\n".join(filter(None, (f"meshflow explain {notice.run}", notice.fix)))
     mail.set_content(f"{notice.reason or notice.text}\n\n{commands}\n")
-    place = urlsplit(f"//{notices.smtp}")
-    with smtplib.SMTP(place.hostname or "", place.port or _SMTP_PORT, timeout=_WAY_S) as server:
+    place = urlsplit(notices.smtp if "://" in notices.smtp else f"//{notices.smtp}")
+    host, port = place.hostname or "", place.port or _SMTP_PORTS[place.scheme]
+    # Without a context, smtplib would accept any certificate.
+    with (
+        smtplib.SMTP_SSL(host, port, timeout=_WAY_S, context=ssl.create_default_context())
+        if place.scheme == "smtps"
+        else smtplib.SMTP(host, port, timeout=_WAY_S)
+    ) as server:
+        if place.scheme == "smtp+starttls":
+            server.starttls(context=ssl.create_default_context())
+        if place.scheme and place.username:
+            _log_in(server, unquote(place.username), unquote(place.password or ""))
         server.send_message(mail)
+
+
+def _log_in(server: "smtplib.SMTP", user: str, password: str) -> None:
+    import base64
+    import smtplib
+
+    try:
+        if f"{user}{password}".isascii():
+            server.login(user, password)
+            return
+        server.ehlo_or_helo_if_needed()  # smtplib logs in only with ASCII, but PLAIN is defined for UTF-8.
+        login = base64.b64encode(f"\0{user}\0{password}".encode()).decode()
+        code, answer = server.docmd("AUTH", f"PLAIN {login}")
+        if code != _LOGGED_IN:
+            raise smtplib.SMTPAuthenticationError(code, answer)
+    except smtplib.SMTPAuthenticationError as refusal:
+        said = refusal.smtp_error
+        text = said.decode(errors="replace") if isinstance(said, bytes) else said
+        raise OSError(f"the server refuses the login of {user!r}: {refusal.smtp_code} {text}") from None

@@ -39,7 +39,7 @@ template.main(int(sys.argv[1]))
 """The program of the template. It searches modules in the same folders as its node, and collects garbage after all
 imports."""
 
-_NODE_ONLY = ("MESHFLOW_STORE__", "MESHFLOW_LOGGING__", "MESHFLOW_REDIS__", "MESHFLOW_NOTIFY__WEBHOOK")
+_NODE_ONLY = ("MESHFLOW_STORE__", "MESHFLOW_LOGGING__", "MESHFLOW_REDIS__", "MESHFLOW_NOTIFY__")
 """The prefixes of variables that may contain passwords. Tasks do not need these variables, and may print their
 environment."""
 

@@ -1,0 +1,100 @@
+"""Notices by mail, with TLS and a login, to a real server on the loopback."""
+
+import asyncio
+import ipaddress
+import ssl
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import pytest
+from aiosmtpd.smtp import SMTP, AuthResult
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+from meshflow.core.notices import of_end
+from meshflow.ids import RunId
+from meshflow.node.notifier import Notices, Notifier
+from tests.patience import PATIENCE_S
+
+pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data is deprecated")  # aiosmtpd uses it itself.
+
+PASSWORDS = ("hush:@/", "hush-ä")
+
+
+@pytest.fixture
+def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
+    """Of a server whose certificate this process trusts."""
+    key, name, now = (
+        ec.generate_private_key(ec.SECP256R1()),
+        x509.Name.from_rfc4514_string("CN=mail"),
+        datetime.now(UTC),
+    )
+    day = timedelta(days=1)
+    certificate = (
+        x509.CertificateBuilder(name, name, key.public_key(), 1, now - day, now + day)
+        .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), False)
+        .sign(key, hashes.SHA256())
+    )
+    secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    (file := tmp_path / "mail.pem").write_bytes(certificate.public_bytes(Encoding.PEM) + secret)
+    monkeypatch.setenv("SSL_CERT_FILE", str(file))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(file)
+    return context
+
+
+def heard(scheme: str, password: str, tls: ssl.SSLContext | None) -> list[str]:
+    """Send a notice. Returns what the server has got: `login`, then `mail`."""
+    got: list[str] = []
+
+    class Handler:
+        async def handle_DATA(self, *_: object) -> str:
+            got.append("mail")
+            return "250 OK"
+
+    def check(*given: Any) -> AuthResult:
+        got.append("login")
+        user, word = given[-1]
+        return AuthResult(success=user == b"me@lab.example" and word.decode() in PASSWORDS, handled=False)
+
+    def connected() -> SMTP:
+        later = None if scheme == "smtps" else tls
+        return SMTP(Handler(), hostname="mail", tls_context=later, authenticator=check, auth_require_tls=False)
+
+    async def serve() -> None:
+        first = tls if scheme == "smtps" else None
+        async with await asyncio.get_running_loop().create_server(connected, "127.0.0.1", 0, ssl=first) as server:
+            smtp = f"{scheme}://me%40lab.example:{quote(password, '')}@127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            notices = Notices(email=("me@lab.example",), smtp=smtp, sender="mesh@lab.example")
+            notifier = Notifier(notices, pauses_s=())
+            notifier.send(of_end(RunId("1" * 24), "scan", "failed", "cold"))
+            await asyncio.to_thread(notifier.close, PATIENCE_S)
+
+    asyncio.run(serve())
+    return got
+
+
+@pytest.mark.parametrize(("scheme", "password"), [("smtps", PASSWORDS[0]), ("smtp+starttls", PASSWORDS[1])])
+def test_a_mail_is_sent_with_tls_and_a_login(scheme: str, password: str, tls: ssl.SSLContext) -> None:
+    assert heard(scheme, password, tls) == ["login", "mail"]
+
+
+def test_a_wrong_password_is_told_but_not_shown(tls: ssl.SSLContext, caplog: pytest.LogCaptureFixture) -> None:
+    assert "mail" not in heard("smtps", "hush, wrong", tls)
+    (told,) = [record.getMessage() for record in caplog.records if record.name == "meshflow.node"]
+    assert "refuses the login of 'me@lab.example'" in told
+    assert "hush" not in told
+
+
+def test_no_password_goes_to_a_server_without_tls_or_with_an_unknown_certificate(
+    tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert heard("smtp+starttls", PASSWORDS[0], None) == []
+    assert "STARTTLS extension not supported" in caplog.text
+    monkeypatch.delenv("SSL_CERT_FILE")
+    assert heard("smtps", PASSWORDS[0], tls) == []
+    assert "certificate verify failed" in caplog.text
