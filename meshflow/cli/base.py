@@ -84,6 +84,8 @@ def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
             "hint": getattr(problem, "hint", None) or None,
         }
         click.echo(json.dumps(document), err=True)
+    elif ctx.params.get("log_format") == "json":
+        _log_line(ctx, "ERROR", "; ".join(filter(None, (sentence, getattr(problem, "hint", None)))))
     else:
         click.echo(click.style("error: ", fg="red") + sentence, err=True)
         if hint := getattr(problem, "hint", None):
@@ -167,7 +169,21 @@ def _options() -> dict[str, str]:
 
 def hint(text: str) -> None:
     """Print a message for the user, which is not part of the output data."""
-    click.echo(text, err=True)
+    ctx = click.get_current_context(silent=True)
+    if ctx is not None and ctx.params.get("log_format") == "json":
+        _log_line(ctx, "INFO", text)
+    else:
+        click.echo(text, err=True)
+
+
+def _log_line(ctx: click.Context, level: str, text: str) -> None:
+    """Print a message as a line of a log in JSON. Logging may not be configured yet."""
+    import logging
+
+    from meshflow.logger import JsonFormatter
+
+    record = logging.makeLogRecord({"name": f"meshflow.{ctx.command.name}", "levelname": level, "msg": text})
+    click.echo(JsonFormatter().format(record), err=True)
 
 
 def is_terminal() -> bool:

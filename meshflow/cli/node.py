@@ -89,7 +89,7 @@ def node(
             elif not given["quiet"]:
                 _greet(member)
             if web_port is not None:
-                opened.enter_context(page_of(options, web_port))
+                opened.enter_context(page_of(options, web_port, log_format))
 
         options = node_options(
             config,

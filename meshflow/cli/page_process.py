@@ -30,10 +30,11 @@ def check_packages() -> None:
 
 
 @contextmanager
-def page_of(node: "NodeOptions", port: int) -> Iterator[None]:
+def page_of(node: "NodeOptions", port: int, log_format: str) -> Iterator[None]:
     """Serve the page for this computer alone, until the block or this process ends."""
     settings = {"MESHFLOW_MESH__NAME": node.mesh, "MESHFLOW_MESH__KEY_FILE": node.key_file or ""}
-    given = [text for name, value in _options().items() for text in (f"--{name}", value)]
+    options = {**_options(), "log-format": log_format}
+    given = [text for name, value in options.items() for text in (f"--{name}", value)]
     page = subprocess.Popen(
         [sys.executable, "-m", "meshflow", "web", "--until-eof", "--port", str(port), *given],
         stdin=subprocess.PIPE,

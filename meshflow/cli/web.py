@@ -1,5 +1,6 @@
 """`meshflow web`: the page of the mesh."""
 
+import logging
 import secrets
 import socket
 import threading
@@ -20,9 +21,18 @@ from .page_process import PORT, check_packages
 @click.option("--certificate", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="For TLS, in PEM.")
 @click.option("--private-key", type=click.Path(exists=True, dir_okay=False), metavar="FILE", help="Its key, in PEM.")
 @click.option("--open", "opens", is_flag=True, help="Open the page in a browser.")
+@click.option("--log-format", type=click.Choice(["text", "json"]), default="text", help="Format of the log.")
 @click.option("--until-eof", is_flag=True, hidden=True, help="Stop when stdin ends.")
 @mesh_options
-def web(port: int, host: str, certificate: str | None, private_key: str | None, opens: bool, until_eof: bool) -> None:
+def web(
+    port: int,
+    host: str,
+    certificate: str | None,
+    private_key: str | None,
+    opens: bool,
+    log_format: str,
+    until_eof: bool,
+) -> None:
     """Serve a page that shows the mesh: its runs, nodes and schedules, and a form to submit workflows.
 
     By default, only this computer can open the page. With another --host, the page asks for a token, and needs a
@@ -31,9 +41,12 @@ def web(port: int, host: str, certificate: str | None, private_key: str | None, 
     check_packages()
     import uvicorn
 
+    from meshflow.logger import install
     from meshflow.web.folding import prepare
     from meshflow.web.server import application, is_local
 
+    if log_format == "json":
+        install({}, logging.WARNING, log_format)
     if not is_local(host) and (certificate is None or private_key is None):
         raise UsageError(
             f"others can reach {host!r}, so the page needs --certificate and --private-key there; without them, leave "
@@ -58,6 +71,7 @@ def web(port: int, host: str, certificate: str | None, private_key: str | None, 
         settings = uvicorn.Config(
             app,
             log_level="warning",
+            log_config=None if log_format == "json" else uvicorn.config.LOGGING_CONFIG,
             ssl_certfile=certificate,
             ssl_keyfile=private_key,
             timeout_graceful_shutdown=1,

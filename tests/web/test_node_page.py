@@ -1,6 +1,7 @@
 """`meshflow node --web`: the page lives as long as its node."""
 
 import errno
+import json
 import re
 import socket
 import urllib.error
@@ -35,8 +36,8 @@ def adding(more: int):
 def test_the_page_of_a_node_shows_it_takes_work_and_ends_even_if_the_node_is_killed(make_mesh: MakeMesh) -> None:
     mesh = make_mesh()
     mesh.expect_silence()
-    mesh.start("only", DEFAULT_QUEUES, 1, "--web", "0")
-    (address,) = eventually(lambda: re.findall(r"http://\S+", mesh.log("only").read_text()), "the page is served")
+    mesh.start("only", DEFAULT_QUEUES, 1, "--web", "0", "--log-format", "json")
+    (address,) = eventually(lambda: re.findall(r"http://[\d.:]+/", mesh.log("only").read_text()), "the page is served")
 
     def page() -> str:
         try:
@@ -55,5 +56,10 @@ def test_the_page_of_a_node_shows_it_takes_work_and_ends_even_if_the_node_is_kil
         assert (run.result(), run.state) == ({"sum": 3}, State.COMPLETED)
         with pytest.raises(UsageError, match="mroe"):
             far.submit(str(mesh.work / "add.py"), {"mroe": 2})
+    with socket.create_connection(("127.0.0.1", urllib.parse.urlsplit(address).port or 0)) as stranger:
+        stranger.sendall(b"no request\r\n\r\n")
+        stranger.recv(1)
+    lines = [json.loads(line) for line in mesh.log("only").read_text().splitlines()]
+    assert {"meshflow.web", "uvicorn.error"} <= {line["logger"] for line in lines}
     mesh.kill("only")
     eventually(is_refused, "the page ends")
