@@ -56,6 +56,12 @@ class AsyncFuture(asyncio.Future[T], Generic[T]):
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._call.function.name!r}: {self._told()}>"
 
+    def _ipython_display_(self) -> None:
+        """In a notebook: the state of the call, which is updated in place until its end."""
+        from meshflow.client.notebook_view import show_call
+
+        show_call(self)
+
     def _told(self) -> str:
         if not self.done():
             return "runs, or is about to" if self._call.batch else "waits"

@@ -70,9 +70,16 @@ class AsyncClient:
         self._alerts: list[Alert] = []
 
     def __repr__(self) -> str:
-        if self._client is None or self._bridge is None:
+        client, bridge = self._client, self._bridge  # The thread of displays may be here while the loop closes them.
+        if client is None or bridge is None:
             return f"<{type(self).__name__}: not open>"
-        return f"<{type(self).__name__}: {self._client.told()}; {self._bridge.told()}>"
+        return f"<{type(self).__name__}: {client.told()}; {bridge.told()}>"
+
+    def _ipython_display_(self) -> None:
+        """In a notebook: the nodes and the open runs, which are updated in place."""
+        from meshflow.client.notebook_view import show_client
+
+        show_client(self._client, self)
 
     def __await__(self) -> Generator[Any, None, "AsyncClient"]:
         return self.__aenter__().__await__()

@@ -31,7 +31,10 @@ class AsyncRunHandle:
         return f"<{type(self).__name__} {self.id} of {self.name!r}>"
 
     def _ipython_display_(self) -> None:
-        self._handle._ipython_display_()
+        """In a notebook: the progress of the run, which is updated in place until its end."""
+        from meshflow.client.notebook_view import show_run
+
+        show_run(self._handle, type(self).__name__)
 
     @property
     def id(self) -> RunId:

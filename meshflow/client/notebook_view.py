@@ -22,6 +22,7 @@ from meshflow.errors import MeshflowError
 from meshflow.protocol.structs import Struct, replace
 
 if TYPE_CHECKING:
+    from meshflow.client.async_calls import AsyncFuture
     from meshflow.client.call_future import CallFuture
     from meshflow.client.run_handle import RunHandle
     from meshflow.client.session import Session
@@ -140,25 +141,27 @@ def _show(look: Callable[[], Picture]) -> None:
         _displays.add(look, lambda later: handle.update(later.bundle(), raw=True), picture)
 
 
-def show_run(run: "RunHandle") -> None:
-    """Show a run with its progress, and the reasons why it waits or has failed."""
-    _show(RunLook(run))
+def show_run(run: "RunHandle", kind: str = "") -> None:
+    """Show a run with its progress, and the reasons why it waits or has failed. `kind` is as for `RunLook`."""
+    _show(RunLook(run, kind))
 
 
-def show_call(future: "CallFuture[Any]") -> None:
+def show_call(future: "CallFuture[Any] | AsyncFuture[Any]") -> None:
     """Show the state of a call."""
     _show(lambda: picture_of_call(future))
 
 
-def show_client(client: "Session") -> None:
-    """Show a client with the open runs of its mesh."""
-    _show(lambda: picture_of_client(client))
+def show_client(client: "Session | None", shown: object = None) -> None:
+    """Show a client with the open runs of its mesh. The arguments are those of `picture_of_client`."""
+    _show(lambda: picture_of_client(client, shown))
 
 
 class RunLook:
-    """Makes the pictures of a run. Each call reads only what is new in its logs."""
+    """Makes the pictures of a run. Each call reads only what is new in its logs. `kind` is the name of the class in
+    the title, if the user has another handle than `run`."""
 
-    def __init__(self, run: "RunHandle") -> None:
+    def __init__(self, run: "RunHandle", kind: str = "") -> None:
+        self._kind = kind or type(run).__name__
         self._run, mesh = run, run.session.shared_mesh
         self._follower = Follower(run.id, node_name=mesh.node_name, with_output=False, with_events=False)
         self._following = Following(mesh, self._follower)
@@ -184,25 +187,28 @@ class RunLook:
         reason = of_run(view, (), time.time()) if view.state.is_final else self._explainer.reason()
         notes = () if reason is None or reason.code == "completed" else _first(sentences(reason))
         bar = Bar(view.name, sum(task.state.is_final for task in view.tasks), view.task_count)
-        title = f"<{type(self._run).__name__} {view.run} of {view.name!r}: {view.state.value}>"
+        title = f"<{self._kind} {view.run} of {view.name!r}: {view.state.value}>"
         return Picture(title, (bar,), notes, view.is_ended)
 
 
-def picture_of_call(future: "CallFuture[Any]") -> Picture:
+def picture_of_call(future: "CallFuture[Any] | AsyncFuture[Any]") -> Picture:
     """A call as it is now."""
     is_done = future.done()  # This comes first, so that the last picture shows the end.
     return Picture(repr(future), is_last=is_done)
 
 
-def picture_of_client(client: "Session") -> Picture:
-    """A client as it is now, with the newest open runs."""
-    if client.is_closed:
-        return Picture(repr(client), is_last=True)
+def picture_of_client(client: "Session | None", shown: object = None) -> Picture:
+    """A client as it is now, with the newest open runs; None: it is not open. `shown` gives the title, if the user has
+    another object than `client`."""
+    is_open = client is not None and not client.is_closed  # This comes first, so that the last picture shows the end.
+    title = repr(shown or client)
+    if client is None or not is_open:
+        return Picture(title, is_last=True)
     try:
         records = client.runs(is_open=True, limit=_MOST_LINES)
     except MeshflowError as problem:
-        return Picture(repr(client), notes=(str(problem),))
-    return Picture(repr(client), tuple(Bar(f"{each.name} {each.run[:8]}", each.done, each.total) for each in records))
+        return Picture(title, notes=(str(problem),))
+    return Picture(title, tuple(Bar(f"{each.name} {each.run[:8]}", each.done, each.total) for each in records))
 
 
 def _first(lines: Sequence[str]) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ import pytest
 
 import meshflow
 from meshflow import task, workflow
+from meshflow.client import notebook_view
 from meshflow.client.async_calls import AsyncFuture
 from meshflow.client.async_client import AsyncClient
 from meshflow.client.client import Client
@@ -104,6 +105,29 @@ def test_clients_and_futures_show_what_they_do(run: Run) -> None:
         ]
 
     run(act)
+
+
+def test_a_notebook_shows_clients_futures_and_runs_until_they_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    looks: list[Callable[[], notebook_view.Picture]] = []
+    monkeypatch.setattr(notebook_view, "_show", looks.append)
+
+    async def act(client: AsyncClient) -> None:
+        future = client.submit(abs, -1)
+        handle = await client.submit(squaring, {"number": 2}, queue="unserved")
+        for each in (client, future, handle):
+            each._ipython_display_()
+        own, _, waiting = [look() for look in looks]
+        assert (own.title[:23], own.is_last) == ("<AsyncClient: 3 slots o", False)
+        assert f"squaring {handle.id[:8]}" in [bar.label for bar in own.bars]
+        assert waiting.title == f"<AsyncRunHandle {handle.id} of 'squaring': queued>"
+        await future
+        await handle.cancel()
+
+    run(act)
+    assert [(look().title, look().is_last) for look in looks[:2]] == [
+        ("<AsyncClient: not open>", True),
+        ("<AsyncFuture of 'abs': returned int>", True),
+    ]
 
 
 def test_calls_take_what_others_return(run: Run) -> None:
