@@ -17,6 +17,7 @@ from inspect import isawaitable
 from itertools import islice
 from typing import Any, Generic, Literal, NoReturn, ParamSpec, TypeVar, Unpack, cast, overload
 
+from meshflow.client.call_spans import trace_calls, traced_since
 from meshflow.client.calls import CallMaker, CallOptions, Options, Prepared, told
 from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls, PickledCall
 from meshflow.core.caller.call_batches import Call
@@ -52,6 +53,11 @@ class AsyncFuture(asyncio.Future[T], Generic[T]):
         super().__init__(loop=bridge.loop)
         self.bridge = bridge
         self._call = call
+
+    @property
+    def call(self) -> Call:
+        """The call to which this future belongs."""
+        return self._call
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} of {self._call.function.name!r}: {self._told()}>"
@@ -292,8 +298,12 @@ class AsyncCalling:
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> AsyncFuture[T]:
         """Call a function on the mesh; as `AsyncClient.submit`."""
+        since_ns = traced_since()
         prepared, trailer = self._bridge.prepare(self._options, function)
-        return self._submit(prepared, arguments, keywords, trailer)
+        future = self._submit(prepared, arguments, keywords, trailer)
+        if since_ns:
+            trace_calls("call", [future], since_ns)
+        return future
 
     def _submit(
         self,
@@ -316,6 +326,7 @@ class AsyncCalling:
 
     async def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[AsyncFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `AsyncClient.map`."""
+        since_ns = traced_since()
         prepared, trailer = self._bridge.prepare(self._options, function)
         if trailer is not None:
             prepared = Prepared(self._options, function, await trailer, prepared.module_count)
@@ -339,6 +350,8 @@ class AsyncCalling:
             for future in made:
                 future.cancel()
             raise
+        if since_ns:
+            trace_calls("map", made, since_ns)
         return made
 
 

@@ -23,6 +23,7 @@ from weakref import WeakSet
 
 from meshflow.client.cached_calls import KeyedCall, key_of
 from meshflow.client.call_future import CallFuture
+from meshflow.client.call_spans import trace_calls, traced_since
 from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls
 from meshflow.client.mesh import Mesh
 from meshflow.core.caller.call_batches import Call, Function
@@ -389,13 +390,21 @@ class Calling:
 
     def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> CallFuture[T]:
         """Call a function on the mesh; as `Client.submit`."""
-        return self._calls.submit(self._options, function, arguments, keywords)
+        since_ns = traced_since()
+        future = self._calls.submit(self._options, function, arguments, keywords)
+        if since_ns:
+            trace_calls("call", [future], since_ns)
+        return future
 
     def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[CallFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `Client.map`."""
+        since_ns = traced_since()
         # A generator runs code of the user, whose garbage may be large.
         with rarely_collected if all(type(each) in (list, range, tuple) for each in iterables) else nullcontext():
-            return self._calls.map(self._options, function, zip(*iterables, strict=False))
+            made = self._calls.map(self._options, function, zip(*iterables, strict=False))
+        if since_ns:
+            trace_calls("map", made, since_ns)
+        return made
 
 
 def told(out_count: int, waiting_count: int) -> str:
