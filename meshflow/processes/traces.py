@@ -14,8 +14,10 @@ import _socket
 import gc
 import locale
 import logging
+import operator
 import os
 import random
+import resource
 import signal
 import socket
 import sys
@@ -44,6 +46,8 @@ _SIGNALS = tuple(
     int(getattr(signal, f"SIG{name}")) for name in ("CHLD", "PIPE", "ALRM", "HUP", "QUIT", "USR1", "USR2", "VTALRM")
 )
 
+_LIMITS = tuple(kind for name, kind in vars(resource).items() if name.startswith("RLIMIT_"))
+
 _FILES_EVERY = 32
 """The number of tasks after which open files are checked."""
 _MAX_FILES = 200
@@ -55,6 +59,7 @@ _SETTERS: dict[ModuleType, tuple[str, ...]] = {
         *("setgid", "setegid", "setregid", "setresgid", "setgroups"),
     ),
     locale: ("setlocale",),
+    resource: ("setrlimit", "prlimit"),
     socket: ("setdefaulttimeout",),
     sys: ("setrecursionlimit", "setswitchinterval", "settrace", "setprofile"),
     gc: ("disable", "enable", "set_threshold"),
@@ -234,7 +239,7 @@ class Traces:
             or logging.root.handlers[:1] != self._log_handlers
             or (len(threading._active) > 1 and any(map(_is_of_task, threading.enumerate())))  # type: ignore[attr-defined]
             or (bool(_handlers) and _are_in_use())
-            or (bool(self._looks) and any(differs() for differs in self._looks))
+            or any(map(operator.call, self._looks))
             or (bool(_calls) and self._have_calls_changed())
         )
 
@@ -278,6 +283,7 @@ def _set_by_calls() -> tuple[object, ...]:
         list(map(_signal.getsignal, _SIGNALS)),
         _signal.pthread_sigmask(_signal.SIG_BLOCK, ()),
         [any(_signal.getitimer(kind)) for kind in (_signal.ITIMER_VIRTUAL, _signal.ITIMER_PROF)],
+        list(map(resource.getrlimit, _LIMITS)),
         (os.getresuid(), os.getresgid(), os.getgroups()),
     )
 
@@ -302,13 +308,6 @@ def _are_in_use() -> bool:
     return any(handler in getattr(logger, "handlers", ()) for handler in made for logger in loggers)
 
 
-def _limits_differ() -> bool:
-    import resource
-
-    kinds = [getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")]
-    return any(resource.getrlimit(kind) != resource.prlimit(os.getppid(), kind) for kind in kinds)
-
-
 def _start_method_differs() -> bool:
     import multiprocessing
 
@@ -316,8 +315,7 @@ def _start_method_differs() -> bool:
 
 
 def _precision_differs() -> bool:
-    import decimal
-
+    decimal = sys.modules["decimal"]
     now, first = decimal.getcontext(), decimal.DefaultContext
     return (now.prec, now.rounding) != (first.prec, first.rounding)
 
@@ -341,7 +339,6 @@ def _close_figures() -> bool:
 
 
 _OF_MODULES: dict[str, Callable[[], object]] = {
-    "resource": _limits_differ,
     "multiprocessing.context": _start_method_differs,
     "decimal": _precision_differs,
     "psutil": _note_call,
