@@ -5,7 +5,8 @@
     python kernel_session.py NOTEBOOK OUTPUT FOLDER VALUES KERNEL [NAME ...]
 
 The kernel works in FOLDER. It is KERNEL, or that of the notebook if KERNEL is empty. At the end, the values of the
-variables NAME are written to the file VALUES, as a pickle of a dictionary.
+variables NAME are written to the file VALUES, as a pickle of a dictionary. If a cell fails, the file `error` beside it
+tells why.
 
 Invariants:
 1. The notebook is written to OUTPUT after each cell, so the completed cells are saved however the program ends. It
@@ -29,6 +30,8 @@ CANNOT_RUN = 2
 
 _MAX_PATH_BYTES = 107 - len("/meshflow-kernel-12345678/kernel-12345")
 """The limit for the folder above the folder of a session, because the path of a socket can have at most 107 bytes."""
+
+_MOST_ERROR_CHARS = 1000
 
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -58,6 +61,9 @@ def main(notebook: str, output: str, folder: str, values: str, kernel: str, *nam
         print(f"{exc}; a notebook needs the extra 'notebook' on the node that runs it", file=sys.stderr)
         return CANNOT_RUN
     book = nbformat.read(notebook, as_version=4)
+    for cell in book.cells:
+        if cell.cell_type == "code":  # Cells after one that fails must not show the results of an earlier execution.
+            cell.outputs, cell.execution_count = [], None
     if names:
         book.cells.append(nbformat.v4.new_code_cell(_SAVE_VALUES % (values, names)))
     cells = book.cells[: len(book.cells) - bool(names)]
@@ -89,7 +95,11 @@ def main(notebook: str, output: str, folder: str, values: str, kernel: str, *nam
             return CANNOT_RUN
         try:
             client.execute()
-        except CellExecutionError:
+        except CellExecutionError as exc:
+            is_ours = bool(names) and book.cells[-1].outputs
+            place = "reading its results" if is_ours else f"cell {client.code_cells_executed}"
+            error = ": ".join(filter(None, (exc.ename, exc.evalue)))[:_MOST_ERROR_CHARS]
+            Path(values).with_name("error").write_text(f"{place} raised {error}", encoding="utf-8", errors="replace")
             return CELL_FAILED
         except DeadKernelError:
             place = f"code cell {client.code_cells_executed}"

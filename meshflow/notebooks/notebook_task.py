@@ -169,7 +169,7 @@ class NotebookTask(Step):
         else:
             code = session.run_in(self._image, self._runtime, stdout, stderr, stop_fileno)
         if code:
-            raise StepFailed(self.name, StepResult(code, (stdout.text,), (stderr.text,)))
+            raise StepFailed(self.name, StepResult(code, (stdout.text,), (stderr.text,)), session.error())
         return self._loaded(session.values)
 
     def _values(self, variables: Variables) -> dict[str, object]:

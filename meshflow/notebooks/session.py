@@ -45,6 +45,13 @@ class Session:
         """The path of a pickled dictionary with the values."""
         return self.folder / "values"
 
+    def error(self) -> str:
+        """What a cell has raised, in a sentence; empty: no cell has failed."""
+        try:
+            return (self.folder / "error").read_text(encoding="utf-8", errors="replace")
+        except OSError:
+            return ""
+
     def run_here(self, stdout: Sink, stderr: Sink, stop_fileno: int | None) -> int:
         """Run it in the environment of this node. Returns the exit code of `kernel_session`; raises as
         `ProcessGroup.wait`."""

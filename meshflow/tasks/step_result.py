@@ -21,15 +21,17 @@ class StepResult:
 
 
 class StepFailed(WorkflowError):
-    """A step ended with a code other than 0. The task fails, and the node continues."""
+    """A step ended with a code other than 0. The task fails, and the node continues. `why` replaces the last lines
+    on stderr in the message."""
 
-    def __init__(self, task: str, result: StepResult) -> None:
+    def __init__(self, task: str, result: StepResult, why: str = "") -> None:
         last = "\n".join("".join(result.stderr[-1:]).splitlines()[-_REPORTED_LINES:])
-        said = f"; its last lines on stderr:\n{last}" if last else ""
+        said = f": {why}" if why else f"; its last lines on stderr:\n{last}" if last else ""
         cause = f" ({strsignal(-result.code)})" if result.code < 0 else ""
         super().__init__(f"task {task!r} ended with code {result.code}{cause}{said}")
         self.task = task
         self.result = result
+        self._why = why
 
     @property
     def code(self) -> int:
@@ -37,4 +39,4 @@ class StepFailed(WorkflowError):
         return self.result.code
 
     def __reduce__(self) -> tuple[object, ...]:
-        return (type(self), (self.task, self.result))
+        return (type(self), (self.task, self.result, self._why))

@@ -2,6 +2,7 @@
 
 import json
 import os
+import pickle
 import sys
 import threading
 import time
@@ -57,9 +58,14 @@ def test_25_a_failing_cell_gives_code_1_its_error_in_stderr_and_the_notebook_as_
     run: Run, tmp_path: Path, store: FakeDocument
 ) -> None:
     write(tmp_path / "x.ipynb", "print('before')", "print('now'); 1 / 0", "print('after')")
+    earlier = json.loads((tmp_path / "x.ipynb").read_text())
+    earlier["cells"][2]["outputs"] = [{"output_type": "stream", "name": "stdout", "text": "of its author"}]
+    (tmp_path / "x.ipynb").write_text(json.dumps(earlier))
     with pytest.raises(StepFailed) as caught:
         run(NotebookTask("task", "x.ipynb", workspace=tmp_path))
     assert caught.value.code == 1
+    assert str(caught.value) == "task 'task' ended with code 1: cell 2 raised ZeroDivisionError: division by zero"
+    assert str(pickle.loads(pickle.dumps(caught.value))) == str(caught.value)
     assert caught.value.result.stdout == ("before\nnow\n",)
     assert "ZeroDivisionError: division by zero" in caught.value.result.stderr[0]
     assert "\x1b" not in caught.value.result.stderr[0]
