@@ -25,6 +25,9 @@ def result(reference: str, named: str | None, output: str) -> None:
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). Without TASK, the command waits for
     the end of the run, and prints what its last task returned.
     """
+    from meshflow.models.task_data import MultiTaskData
+    from meshflow.volumes.made_files import without_files
+
     name, _, task = reference.partition("/")
     dag, _, task = "/".join(filter(None, (task, named))).rpartition("/")
     with open_client() as client:
@@ -32,9 +35,14 @@ def result(reference: str, named: str | None, output: str) -> None:
         if not task and not run.state.is_final:
             hint(f"waiting for the end of run {run.id}")
         value = run.result(task or None, dag or None)
+    kind = type(value)
+    if kind is MultiTaskData:
+        value = without_files(value)
     if output == "json":
         shown = f"{run.id}/{task}" if task else run.id
-        print_json(document("result", shown, type=type(value).__name__, value=as_json(value)))
+        print_json(document("result", shown, type=kind.__name__, value=as_json(value)))
+    elif kind is MultiTaskData and not value:
+        hint("the task has passed on no data")
     else:
         show(value)
 

@@ -70,6 +70,12 @@ def made_by(data: MultiTaskData, task: str) -> Iterator[FileRef]:
             yield from files if isinstance(files, tuple) else (files,)
 
 
+def without_files(data: MultiTaskData) -> dict[object, object]:
+    """The values of the default dataset that users have put there."""
+    values = data.default_dataset.data if list(data) else {}
+    return {key: each for key, each in values.items() if key not in (MADE, HAD)}
+
+
 def _entries(data: MultiTaskData) -> Entries:
     entries: Entries = {}
     for dataset in data:

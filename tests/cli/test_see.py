@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.ids import RunId, dag_run_id
+from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import (
     Claimed,
@@ -23,6 +24,7 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import Append, AskStop, UpdateRun
+from meshflow.volumes.made_files import MADE
 from tests.cli.conftest import Run, document
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch, creation, printed, whole_run
@@ -368,3 +370,10 @@ def test_status_of_a_run_tells_its_start(run: Run) -> None:
 
 def test_result_takes_the_task_as_a_second_argument(run: Run) -> None:
     assert run("result", "simple", "pot").stderr == run("result", "simple/pot").stderr
+
+
+def test_the_data_that_a_task_has_passed_on_is_printed_by_its_keys(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+    data = MultiTaskData(dataset=TaskData({"peak": 7.1, MADE: {}}), aliases=["put"])
+    monkeypatch.setattr("meshflow.client.run_handle.RunHandle.result", lambda *_: data)
+    assert run("result", "simple", "put").stdout == "peak  7.1\n"
+    assert document(run("result", "simple", "put", "-o", "json"))["value"] == {"peak": 7.1}
