@@ -433,10 +433,10 @@ async function taskPanel(run, { dag, task }) {
   return [
     h("section", { class: "sheet" }, h("div", { class: "bar" }, h("h3", { class: "grow" }, task), link(here({}, `/runs/${run.id}`), "Back to the run")), why(found.explanation), h("p", {}, command(`meshflow explain ${quoted(`${short(run)}/${dag}/${task}`)}`))),
     found.attempts.length ? sheet("Attempts", found.attempts.map(each => h("div", { class: "attempt" }, state(each.event), h("span", { class: "soft" }, " ", [each.attempt && `attempt ${each.attempt}`, each.node && `on ${each.node}`, took(each.duration_s)].filter(Boolean).map(word => `${word}, `), when(each.at)), each.reason ? traced(each.reason) : null))) : null,
+    ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
     sheet("Output", printed(lines, false)),
     ["completed", "reused"].includes(found.explanation.code) ? sheet("Result", whenRead(own(), made => [made.results.items.map(each => each.parts.map(drawPart)), drawNotebooks(made.notebooks), drawFiles(made.files),
-      made.results.items.length || made.files.total || made.notebooks.items.length ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")]))
-      : ["failed", "retry_backoff", "ended_early"].includes(found.explanation.code) ? notebookSheet(own()) : null,
+      made.results.items.length || made.files.total || made.notebooks.items.length ? null : soft(made.results.unread ? "It is not in the report." : "It has returned nothing.")])) : null,
   ];
 }
 
