@@ -74,8 +74,9 @@ def explained(
             return replace(reason, because=tuple(_with_output(run, view, *cause) for cause in causes))
         return reason
     for dag in view.dags.values():
+        names = (task, task.removeprefix(f"{dag.name}/"))
         for index, each in enumerate(dag.tasks):
-            if task in (each.name, f"{dag.name}/{each.name}"):
+            if each.name in names:
                 own = of_task(each, nodes) if dag.spec is None else Dag(dag.spec, dag.tasks).why(index, nodes)
                 if not own.is_over and (error := store_error_of(reports)):
                     return of_store(own.subject, error)

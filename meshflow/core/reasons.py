@@ -213,9 +213,18 @@ class Dag:
 
     def __init__(self, spec: DagSpec, tasks: Sequence[Task]) -> None:
         self._tasks = tasks
-        self._parents: dict[int, list[int]] = {}
-        for edge in spec.edges:
-            self._parents.setdefault(edge.child, []).extend(tasks[edge.parent].instances or (edge.parent,))
+        self._spec = spec
+        self._known_parents: dict[int, list[int]] | None = None
+
+    @property
+    def _parents(self) -> dict[int, list[int]]:
+        """They are found late, because only tasks that wait need them, and a report explains a thousand others."""
+        if self._known_parents is None:
+            parents: dict[int, list[int]] = {}
+            for edge in self._spec.edges:
+                parents.setdefault(edge.child, []).extend(self._tasks[edge.parent].instances or (edge.parent,))
+            self._known_parents = parents
+        return self._known_parents
 
     def why(self, index: int, nodes: Sequence[Node]) -> Reason:
         """Why a task is in its state. If it waits for other tasks, the reasons include those of the first tasks in the

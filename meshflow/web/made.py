@@ -25,7 +25,7 @@ from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_o
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.made_files import HAD, MADE, made_by
+from meshflow.volumes.made_files import made_by, without_files
 from meshflow.web.parts import MOST_BYTES, Part, parts_of, parts_of_file, text_part
 
 if TYPE_CHECKING:
@@ -167,9 +167,9 @@ class _Reader:
         return parts_of(_plain(items), f"the first {len(loaded)} of {len(task.instances)}" if is_cut else "")
 
     def _load(self, dag: "DagView", name: str, pickles: dict[str, bytes]) -> MultiTaskData:
-        found = pickles.get(name) or find_result(
-            self._client.ask, self._view, name, dag.name, want=want_from(self._client.mesh)
-        )
+        found: bytes | list[bytes] | None = pickles.get(name)  # It is empty if the task has passed on nothing.
+        if found is None:
+            found = find_result(self._client.ask, self._view, name, dag.name, want=want_from(self._client.mesh))
         assert isinstance(found, bytes)
         data = load_data(found)
         for file in {each.key: each for each in (*made_by(data, name), *_returned_files(data))}.values():
@@ -193,7 +193,7 @@ def _plain(data: MultiTaskData) -> Any:
     value = value_of(data) if list(data) else None
     if not isinstance(value, MultiTaskData):
         return value
-    return {key: each for key, each in value.default_dataset.data.items() if key not in (MADE, HAD)} or None
+    return without_files(value) or None
 
 
 def _returned_files(data: MultiTaskData) -> list[FileRef]:

@@ -3,6 +3,9 @@
 import json
 import re
 from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
 
 from meshflow.client.client import Client
 from meshflow.config.config import Config
@@ -62,3 +65,14 @@ def test_a_report_has_the_notebook_of_a_failed_task() -> None:
         ("code", "1 / 0"),
         ("problem", "ZeroDivisionError"),
     ]
+
+
+def test_the_log_and_the_edges_are_not_read_again_for_each_task(monkeypatch: pytest.MonkeyPatch) -> None:
+    mesh = FakeMesh()
+    mesh.store.perform(whole_run())
+    again = Mock(side_effect=AssertionError)
+    monkeypatch.setattr("meshflow.web.made.find_result", again)
+    monkeypatch.setattr("meshflow.core.reasons.Dag._parents", property(again), raising=False)
+    with Client(Config(), mesh=mesh.connect()) as client:
+        report(client, client.run(RUN))
+    again.assert_not_called()
