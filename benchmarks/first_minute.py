@@ -3,24 +3,35 @@
 Each system gets a new virtual environment in an empty folder, twice. Then the commands of its own first steps follow,
 each once, so nothing is compiled or cached before. The files are those of a beginner: one task that adds two numbers,
 and one that fails.
+
+These commands run in namespaces of their own (`unshare`), which have only a loopback and end all their processes. Some
+systems would otherwise listen on all addresses, ask other hosts for their surroundings, or leave servers behind.
 """
 
+import json
 import os
 import subprocess
 import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from importlib.metadata import distributions
 from pathlib import Path
 
 from benchmarks.measure import ROOT, Figure, Report, seconds_of
 
 _ROUNDS = 2
-_PATIENCE_S = 300.0
+_PATIENCE_S = 120.0
 _REASON = "the lamp is cold"
 _PORT = 8491
+_STEPS = ("installed", "first result", "reason of a failure", "first page")
+_APART = (
+    *("unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"),
+    *("sh", "-c", 'ip link set lo up && "$@"; exit $?', "sh"),
+)
+_NO_STATISTICS = {"RAY_USAGE_STATS_ENABLED": "0", "PREFECT_SERVER_ANALYTICS_ENABLED": "false", "DO_NOT_TRACK": "1"}
 
 _OURS = """
 from meshflow import task, workflow
@@ -42,6 +53,29 @@ def add(one, two):
 if __name__ == "__main__":
     with Client(n_workers=2, threads_per_worker=1, dashboard_address=None) as client:
         print("result", client.submit(add, 1, 2).result())
+"""
+_RAY = """
+import ray
+
+@ray.remote
+def add(one, two):
+    {body}
+
+ray.init(num_cpus=2, include_dashboard=False)
+print("result", ray.get(add.remote(1, 2)))
+"""
+_PREFECT = """
+from prefect import flow, task
+
+@task
+def add(one, two):
+    {body}
+
+@flow
+def first():
+    return add(1, 2)
+
+print("result", first())
 """
 _LUIGI = """
 import luigi
@@ -86,6 +120,20 @@ _SYSTEMS = {
         ("dask", "scheduler", "--host", "127.0.0.1", "--port", "0", "--dashboard-address", "127.0.0.1:{port}"),
         "/status",
     ),
+    "Ray": _System(
+        ("ray[default]",),
+        _RAY,
+        "return one + two",
+        ("python", "first.py"),
+        ("ray", "start", "--head", "--block", "--num-cpus", "2", "--dashboard-port", "{port}"),
+    ),
+    "Prefect": _System(
+        ("prefect",),
+        _PREFECT,
+        "return one + two",
+        ("python", "first.py"),
+        ("prefect", "server", "start", "--host", "127.0.0.1", "--port", "{port}"),
+    ),
     "Luigi": _System(
         ("luigi", "setuptools<80"),
         _LUIGI,
@@ -98,21 +146,51 @@ _SYSTEMS = {
 
 
 def measure() -> Report:
-    """In rounds."""
+    """In rounds. A step that fails is told, and the others are still measured."""
     times: dict[str, list[float]] = {}
+    problems: dict[str, str] = {}
+    versions: dict[str, str] = {}
     for number in range(_ROUNDS):
         for name in _SYSTEMS if number % 2 == 0 else reversed(_SYSTEMS):
-            print(f"round {number + 1}: {name}", flush=True)
             with tempfile.TemporaryDirectory(prefix="first-") as folder:
-                for what, seconds in _first_steps(_SYSTEMS[name], Path(folder)).items():
-                    times.setdefault(f"{what}, {name}", []).append(seconds)
-    order = ("installed", "first result", "reason of a failure", "first page")
-    figures = [Figure(f"{what}, {name}", "s", tuple(times[f"{what}, {name}"])) for what in order for name in _SYSTEMS]
-    return Report("How long does a new user wait?", tuple(figures))
+                steps = _first_steps(name, Path(folder))
+                versions |= _version(_SYSTEMS[name].packages[0].partition("[")[0], Path(folder))
+            print(f"round {number + 1}: {name}: {steps}", flush=True)
+            for what, outcome in steps.items():
+                if isinstance(outcome, str):
+                    problems[f"{what}, {name}"] = outcome
+                else:
+                    times.setdefault(f"{what}, {name}", []).append(outcome)
+    names = [f"{what}, {name}" for what in _STEPS for name in _SYSTEMS]
+    figures = tuple(Figure(name, "s", tuple(times[name])) for name in names if name in times)
+    skipped = tuple(f"{name}: {problem}" for name, problem in problems.items() if name not in times)
+    return Report("How long does a new user wait?", figures, versions, skipped)
 
 
-def _first_steps(system: _System, folder: Path) -> dict[str, float]:
-    """The seconds of each step."""
+def _version(package: str, folder: Path) -> dict[str, str]:
+    """The version of another system, if it is installed in the folder."""
+    found = distributions(name=package, path=[str(each) for each in folder.glob("venv/lib/*/site-packages")])
+    return {each.name: each.version for each in found}
+
+
+def _first_steps(name: str, folder: Path) -> dict[str, float | str]:
+    """The seconds of each step, or why it has failed."""
+
+    def install() -> None:
+        subprocess.run([sys.executable, "-m", "venv", folder / "venv"], check=True)
+        pip = [folder / "venv" / "bin" / "python", "-m", "pip"]
+        subprocess.run([*pip, "install", "--quiet", *_SYSTEMS[name].packages], check=True)
+
+    try:
+        installed_s = seconds_of(install)
+    except subprocess.CalledProcessError:
+        return {"installed": "pip has failed"}
+    command = [*_APART, sys.executable, "-m", "benchmarks.first_minute", name, str(folder)]
+    return {"installed": installed_s, **json.loads(subprocess.check_output(command, cwd=ROOT))}
+
+
+def _used(system: _System, folder: Path) -> dict[str, float | str]:
+    """The same for the steps after the installation."""
     binaries = folder / "venv" / "bin"
     environment = {
         "PATH": f"{binaries}{os.pathsep}{os.environ['PATH']}",
@@ -120,12 +198,9 @@ def _first_steps(system: _System, folder: Path) -> dict[str, float]:
         "PYTHONPATH": str(folder),
         "MESHFLOW_RUNTIME_DIR": f"{folder}/run",
         "MESHFLOW_STATE_DIR": f"{folder}/state",
-        **{name: text for name, text in os.environ.items() if name.startswith("PIP_")},
+        "RAY_TMPDIR": str(folder),
+        **_NO_STATISTICS,
     }
-
-    def install() -> None:
-        subprocess.run([sys.executable, "-m", "venv", folder / "venv"], check=True)
-        subprocess.run([binaries / "python", "-m", "pip", "install", "--quiet", *system.packages], check=True)
 
     def run(body: str, expected: str) -> None:
         (folder / "sum.txt").unlink(missing_ok=True)
@@ -135,14 +210,22 @@ def _first_steps(system: _System, folder: Path) -> dict[str, float]:
         )
         result = folder / "sum.txt"
         told = done.stdout + done.stderr + (result.read_text(encoding="utf-8") if result.exists() else "")
-        assert expected in told, told
+        if expected not in told:
+            print(told, file=sys.stderr)
+            raise RuntimeError(told.strip().rpartition("\n")[2])
 
-    return {
-        "installed": seconds_of(install),
-        "first result": seconds_of(lambda: run(system.works, "result 3")),
-        "reason of a failure": seconds_of(lambda: run(f"raise ValueError({_REASON!r})", _REASON)),
-        "first page": _until_page(system, folder, environment),
+    steps: dict[str, Callable[[], float]] = {
+        "first result": lambda: seconds_of(lambda: run(system.works, "result 3")),
+        "reason of a failure": lambda: seconds_of(lambda: run(f"raise ValueError({_REASON!r})", _REASON)),
+        "first page": lambda: _until_page(system, folder, environment),
     }
+    outcomes: dict[str, float | str] = {}
+    for what, step in steps.items():
+        try:
+            outcomes[what] = step()
+        except (RuntimeError, subprocess.TimeoutExpired) as problem:
+            outcomes[what] = str(problem).replace(str(folder), "")
+    return outcomes
 
 
 def _until_page(system: _System, folder: Path, environment: Mapping[str, str]) -> float:
@@ -152,12 +235,16 @@ def _until_page(system: _System, folder: Path, environment: Mapping[str, str]) -
         command, cwd=folder, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
     ) as server:
         try:
-            while time.perf_counter() - began_at < _PATIENCE_S:
+            while time.perf_counter() - began_at < _PATIENCE_S and server.poll() is None:
                 try:
                     with urllib.request.urlopen(f"http://127.0.0.1:{_PORT}{system.page}", timeout=10.0):
                         return time.perf_counter() - began_at
                 except OSError:
                     time.sleep(0.02)
-            raise TimeoutError(f"no page from {' '.join(command)}")
+            raise RuntimeError(f"no page from {' '.join(command)}")
         finally:
-            server.terminate()
+            server.kill()
+
+
+if __name__ == "__main__":  # Inside the namespaces.
+    print(json.dumps(_used(_SYSTEMS[sys.argv[1]], Path(sys.argv[2]))))
