@@ -38,7 +38,7 @@ def leave(module_count: int) -> None:
     for name in list(islice(reversed(sys.modules), max(0, len(sys.modules) - module_count))):  # the latest ones
         if not is_installed(name):
             del sys.modules[name]
-    gc.collect()
+    gc.collect(2 if gc.get_objects(2) else 1)  # A full collection also frees Python's stocks, and copies their pages.
     for stream in (sys.stdout, sys.stderr):
         with suppress(OSError, ValueError, AttributeError):  # A task may have closed or replaced them.
             stream.flush()

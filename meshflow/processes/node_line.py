@@ -17,7 +17,6 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from pathlib import Path
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import ANSWER_S
@@ -27,8 +26,7 @@ from meshflow.ids import RunId
 from meshflow.models import entering, managed, payload
 from meshflow.models.parcels import files
 from meshflow.models.signal import Request, Response
-from meshflow.network.private import BadFolder, runtime_place, state_place
-from meshflow.processes import job_queue
+from meshflow.processes import code_folder, job_queue
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.notes import Notes
 from meshflow.processes.pipes import (
@@ -105,7 +103,7 @@ class NodeLink:
     def tasks(self) -> Iterator[tuple[RunTask, dict[str, Parcel]]]:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
-        entering.provider = entering.Provider(self._fetch_code, _code_folder)
+        entering.provider = entering.Provider(self._fetch_code, code_folder.path)
         managed.runs_tasks = True
         while True:
             if files and not select.select([self._jobs], [], [], _REST_S)[0]:
@@ -317,17 +315,6 @@ class NodeLink:
                     self._stops[number] = None
             case _:
                 raise AssertionError(f"a node does not say {frame!r} here")
-
-
-def _code_folder() -> Path:
-    """The folder with the code of runs on this host."""
-    mesh = os.environ.get("MESHFLOW_MESH__NAME", "default")
-    try:
-        folder = state_place(mesh, os.environ).ready() / "code"
-    except BadFolder:
-        folder = runtime_place(mesh, os.environ).ready() / "code"
-    folder.mkdir(0o700, exist_ok=True)
-    return folder
 
 
 def _parcels(frame: RunTask, filenos: Sequence[int]) -> dict[str, Parcel]:

@@ -39,7 +39,7 @@ from contextlib import ExitStack, suppress
 
 from meshflow.ids import RunId
 from meshflow.models import bundles
-from meshflow.processes import child, out_of_memory, process_tree, segments, traces
+from meshflow.processes import child, code_folder, out_of_memory, process_tree, segments, traces
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.exit import ALONE
 from meshflow.processes.node_line import NodeLink
@@ -76,6 +76,7 @@ def main(control_fileno: int) -> None:
     node_name = _hear_of_node()
     if node_name is None:
         os._exit(0)
+    code_folder.remember()
     runner, packet = rehearse(node_name)
     # The existing objects are never garbage. Collecting them in each fork would only copy their memory.
     gc.collect()

@@ -1,0 +1,30 @@
+"""The folder for code is checked once, and again when it is no longer the same."""
+
+import shutil
+
+import pytest
+
+from meshflow.processes import code_folder
+
+
+@pytest.fixture
+def state(tmp_path, monkeypatch):
+    monkeypatch.setattr(code_folder, "_checked", None)
+    monkeypatch.setenv("MESHFLOW_STATE_DIR", str(tmp_path / "state"))
+    monkeypatch.setenv("MESHFLOW_RUNTIME_DIR", str(tmp_path / "run"))
+    code_folder.remember()
+    return tmp_path / "state"
+
+
+def test_a_folder_that_was_removed_is_made_again(state):
+    shutil.rmtree(state)
+    assert code_folder.path() == state / "default" / "code"
+    assert code_folder.path().stat().st_mode & 0o777 == 0o700
+
+
+def test_a_folder_that_was_replaced_by_an_open_one_is_not_used(state):
+    shutil.rmtree(state)
+    (state / "default" / "code").mkdir(parents=True)
+    for folder in (state / "default", state / "default" / "code"):
+        folder.chmod(0o777)
+    assert code_folder.path() == state.parent / "run" / "default" / "code"
