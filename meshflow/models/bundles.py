@@ -19,11 +19,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
-from typing import Any, NamedTuple
+from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.models import entering, patches
 from meshflow.models.action import Named
+from meshflow.models.alike import NAME, series
 from meshflow.models.entering import Entered, Origin, enter
 from meshflow.models.payload import (
     MAX_PAYLOAD_BYTES,
@@ -72,7 +73,8 @@ def pack_tasks(
     """
     digests: dict[str, str] = {}
     bundles: dict[str, bytes] = {}
-    for code, first, group in _by_code(tasks):
+    names = [task.name for task in tasks]
+    for code, first, group in _by_code(tasks, names):
         shared = _dump_code(code, first)
         for members in _chunks(group, len(shared), max_bytes):
             content: dict[Any, object] = dict(members)
@@ -84,7 +86,7 @@ def pack_tasks(
             digest = blake2b(bundle, digest_size=_DIGEST_BYTES).hexdigest()
             bundles[digest] = bundle
             digests.update(dict.fromkeys(members, digest))
-    return [digests[task.name] for task in tasks], bundles
+    return list(map(digests.__getitem__, names)), bundles
 
 
 def load_task(data: bytes, name: str) -> Any:
@@ -168,60 +170,27 @@ _Packed = bytes | tuple[bytes, str]
 """A pickled task; or the pickle of a similar task, and the attribute that contains the name."""
 
 
-def _by_code(tasks: Sequence[Named]) -> list[tuple[list[object], Named, dict[str, _Packed]]]:
+def _by_code(tasks: Sequence[Named], names: Sequence[str]) -> list[tuple[list[object], Named, dict[str, _Packed]]]:
     """The pickled tasks by name, in groups that use the same functions and classes. Each group has this code, its first
     task, and all its tasks. The groups are in order of first appearance."""
     pickler = TaskPickler()
     groups: dict[tuple[int, ...], tuple[list[object], Named, dict[str, _Packed]]] = {}
-    members: dict[str, _Packed] = {}
-    alike: _Alike | None = None
-    for task in tasks:
-        name = task.name
-        if alike is not None and alike.has(task, name):
-            members[name] = alike.packed
-            continue
-        try:
-            data = pickler.dump_task(task)
-        except Exception as exc:  # A user's __reduce__ may raise anything.
-            raise _blame(task, exc) from exc
-        # The ids stay unique because the groups keep the code alive.
-        members = groups.setdefault(tuple(map(id, pickler.code)), (pickler.code, task, {}))[2]
-        members[name] = data
-        alike = _alike(task, data)
-        if len(data) > _BUNDLE_BYTES:
-            pickler = TaskPickler()  # The memo of the old one has grown, and clearing it would take long from now on.
+    for places in series(tasks, names):
+        is_one = len(places) > 1 and is_simple(type(tasks[places[0]]))
+        for place in places[:1] if is_one else places:
+            task = tasks[place]
+            try:
+                data = pickler.dump_task(task)
+            except Exception as exc:  # A user's __reduce__ may raise anything.
+                raise _blame(task, exc) from exc
+            # The ids stay unique because the groups keep the code alive.
+            members = groups.setdefault(tuple(map(id, pickler.code)), (pickler.code, task, {}))[2]
+            members[names[place]] = data
+            if is_one:
+                members.update(dict.fromkeys(names[place + 1 : places.stop], (data, NAME)))
+            if len(data) > _BUNDLE_BYTES:
+                pickler = TaskPickler()  # The memo of the old one has grown, and clearing it would take long.
     return list(groups.values())
-
-
-class _Alike(NamedTuple):
-    """Tasks whose attributes are the same objects, except for their names. One pickle is enough for all of them."""
-
-    packed: tuple[bytes, str]
-    type: type
-    shared: list[tuple[str, object]]
-    """All attributes except the name, with their values."""
-
-    def has(self, task: Named, name: str) -> bool:
-        """Whether the task, which has this name, is one of them."""
-        content = vars(task)
-        if type(task) is not self.type or type(name) is not str or len(content) != len(self.shared) + 1:
-            return False
-        for attribute, value in self.shared:
-            if content.get(attribute, self) is not value:
-                return False
-        return content.get(self.packed[1]) is name
-
-
-def _alike(task: Named, data: bytes) -> _Alike | None:
-    """The group of tasks that are like `task`, whose pickle is `data`; None if its attributes do not show which tasks
-    are."""
-    if not is_simple(type(task)):
-        return None
-    name = task.name
-    named = [attribute for attribute, value in vars(task).items() if value is name]
-    if len(named) != 1:
-        return None
-    return _Alike((data, named[0]), type(task), [each for each in vars(task).items() if each[1] is not name])
 
 
 def _dump_code(code: list[object], user: Named) -> bytes:

@@ -9,14 +9,13 @@ Invariants:
 from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
-from itertools import cycle
 from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
+from meshflow.models.alike import apart, series
 from meshflow.models.made_of import described
 from meshflow.models.task import BaseTask
-from meshflow.protocol.columns import put_together
-from meshflow.protocol.graph import DagSpec, Edge, TaskSpec, check_graph
+from meshflow.protocol.graph import DagSpec, Edge, TaskSpec, check_graph, compact
 
 if TYPE_CHECKING:
     import networkx
@@ -121,41 +120,39 @@ class Dag:
             DirectedAcyclicGraphUndefined: `define` was not called.
         """
         graph = self._defined()
-        tasks = graph.tasks
-        options = [task.job_options for task in tasks]
-        if len(set(map(id, options))) == 1:
-            del options[1:]  # Values that all tasks share are checked only once.
-        given_on = {edge.parent: None for edge in graph.edges}
-        last = [task.name for index, task in enumerate(tasks) if index not in given_on]
-        result = self.result_task or (last[0] if len(last) == 1 else "")
-        made_of, store_keys = described(tasks) if payloads else ([""], [None])
-        fields: dict[str, Sequence[object]] = {
-            "name": [task.name for task in tasks],
-            "queue": [task.queue for task in tasks],
-            "payload": payloads or [""],
-            "force_run": [bool(task.has_to_run) for task in tasks],
-            "propagate_skip": [bool(task.propagate_skip) for task in tasks],
-            "retries": [each.retries for each in options],
-            "retry_delay_s": [each.retry_delay for each in options],
-            "backoff": [each.backoff for each in options],
-            "timeout_s": [each.timeout for each in options],
-            "priority": [each.priority for each in options],
-            "at_most_once": [bool(each.at_most_once) for each in options],
-            "splits": [task.splits for task in tasks],
-            "persist": [
-                persist
-                or bool(each.persist)
-                or (task.returns_result and (index not in given_on or task.name == result))
-                for index, (task, each) in enumerate(zip(tasks, cycle(options), strict=False))
-            ],
-            "files": [task.declared_inputs for task in tasks],
-            "has_files": [task.has_files for task in tasks],
-            "made_of": made_of,
-            "store_keys": store_keys,
-            "has_free_name": [task.has_free_name for task in tasks],
-        }
-        specs = put_together(TaskSpec, len(tasks), fields)
-        return DagSpec(self._name, self._autostart, self._queue, specs, graph.edges, result)
+        names = [task.name for task in graph.tasks]
+        parents = {edge.parent for edge in graph.edges}
+        is_one_last = len(parents) == len(names) - 1
+        result = self.result_task or (names[min(set(range(len(names))) - parents)] if is_one_last else "")
+        rows = _series(graph.tasks, names, payloads)
+        tasks = [graph.tasks[places[0]] for places in rows]
+        made_of, store_keys = described(tasks) if payloads else ([""] * len(tasks), [None] * len(tasks))
+        shapes: list[TaskSpec] = []
+        for places, task, fingerprint, keys in zip(rows, tasks, made_of, store_keys, strict=True):
+            options, place = task.job_options, places[0]
+            is_result = task.returns_result and (place not in parents or names[place] == result)
+            shape = TaskSpec(
+                name="",
+                queue=task.queue,
+                payload=payloads[place] if payloads else "",
+                force_run=bool(task.has_to_run),
+                propagate_skip=bool(task.propagate_skip),
+                retries=options.retries,
+                retry_delay_s=options.retry_delay,
+                backoff=options.backoff,
+                timeout_s=options.timeout,
+                priority=options.priority,
+                at_most_once=bool(options.at_most_once),
+                splits=task.splits,
+                persist=persist or bool(options.persist) or is_result,
+                files=task.declared_inputs,
+                made_of=fingerprint,
+                store_keys=keys,
+                has_files=task.has_files,
+                has_free_name=task.has_free_name,
+            )
+            shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(places)
+        return DagSpec(self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
 
     @staticmethod
     def make_graph(schema: Schema) -> "networkx.DiGraph[Any]":
@@ -212,6 +209,15 @@ class Dag:
     def _check(self, graph: _Graph) -> None:
         mapped = [task.name for task in graph.tasks if task.splits is not None]
         check_graph(self._name, [task.name for task in graph.tasks], mapped, graph.edges)
+
+
+def _series(tasks: Sequence[BaseTask], names: Sequence[str], payloads: Sequence[str]) -> list[range]:
+    """The places of the tasks, in series of one shape. A class of a user may compute anything from the name, and
+    whether a task has a result of the run depends on its place."""
+    samples = dict(zip(map(type, tasks), tasks, strict=True)).values()
+    if any(each.returns_result or not type(each).__module__.startswith("meshflow.") for each in samples):
+        return apart(len(tasks))
+    return series(tasks, names, payloads)
 
 
 def _children(parent: BaseTask, children: object) -> Iterator[tuple[BaseTask, str | None]]:

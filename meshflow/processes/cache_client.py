@@ -6,7 +6,7 @@ If anything fails here, the task runs as if there were no cache.
 
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import NamedTuple, Self
+from typing import Self
 
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES
 from meshflow.errors import MeshflowError
@@ -20,7 +20,7 @@ from meshflow.processes.node_line import TaskClient
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Finished, Job
 from meshflow.protocol.records import State, Value
-from meshflow.protocol.structs import replace
+from meshflow.protocol.structs import Struct, replace
 from meshflow.tasks.step import Step
 from meshflow.values.parcel import Parcel
 
@@ -28,7 +28,7 @@ CACHED = "cached"
 """The beginning of the reason of a task that did not run, because its result was in the cache."""
 
 
-class Outcome(NamedTuple):
+class Outcome(Struct):
     """The outcome of an attempt."""
 
     state: State

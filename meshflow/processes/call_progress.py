@@ -24,7 +24,7 @@ BITS = 32
 _CELLS_BYTES = mmap.PAGESIZE
 MAX_SHOWN = 500
 """The maximum number of results of a packet: the smallest page has this number of cells."""
-_NOTES_BYTES = 16 * 1024
+_NOTES_BYTES = 48 * 1024
 
 
 class Progress:

@@ -69,6 +69,8 @@ _MAX_CHAIN_S = 1.0
 _OWN_MODULES = ("meshflow.processes.", "meshflow.models.", "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
 
+_COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
+
 is_task_process = False
 """Whether this process runs tasks. False if it has only imported this module."""
 
@@ -249,7 +251,7 @@ class TaskRunner:
     def _run(self, number: int, job: Job, name: str, files: dict[str, Parcel]) -> tuple[Outcome, float, float, bool]:
         """Run a task. Returns its outcome, its start and end, and whether the process can accept no further tasks."""
         callee = self._callees.of_node(job.payload, self._codes.pop(job.payload, None)) if job.calls else None
-        started_at, began_at = time.time(), time.perf_counter()
+        started_at = time.time()
         try:
             if job.door:
                 lease.serve(job.door, job.attempt.task, self._callees, self._surroundings.restore)
@@ -266,7 +268,7 @@ class TaskRunner:
                 raise
             outcome = Outcome(State.FAILED, describe(exc), b"", None)
         ended_at = time.time()
-        may_have_forked = time.perf_counter() - began_at > FORK_S
+        may_have_forked = not 0.0 <= ended_at - started_at < FORK_S
         if may_have_forked and os.getpid() != self._pid:
             sys.exit()  # A process that the task has forked may also come here. It must not report for this process.
         self._surroundings.flush()
@@ -300,7 +302,7 @@ class TaskRunner:
             TaskContext(name, dag_name, job.workflow, workflow_id, self._node_name),
         )
         self._has_signalled = client.has_signalled
-        state, reason = State.COMPLETED, ""
+        state, reason = _COMPLETED, ""
         if raised is not None:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
@@ -325,20 +327,21 @@ class TaskRunner:
 
 def _noted(outcome: Outcome) -> bytes | None:
     """The value of a completed task, if it is small and there is nothing else to report; otherwise None."""
-    state, reason, value, limit, rows, files = outcome
-    if state is not State.COMPLETED or reason or limit is not None or rows is not None or files is not None:
+    value = outcome.value
+    if not isinstance(value, bytes) or len(value) > MAX_VALUE_BYTES:
         return None
-    return value if isinstance(value, bytes) and len(value) <= MAX_VALUE_BYTES else None
+    return value if outcome == Outcome(_COMPLETED, "", value, None) else None
 
 
 def _ended(
     number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
 ) -> tuple[TaskEnded, Parcel | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
-    state, reason, value, limit, rows, had = outcome
+    value, limit, files = outcome.value, outcome.limit, dict(outcome.files or {})
     small, large = (b"", value) if isinstance(value, Parcel) else (value, None)
+    times = started_at, ended_at
     return TaskEnded(
-        number, state, small, limit, reason, started_at, ended_at, is_last, rows, files=dict(had or {})
+        number, outcome.state, small, limit, outcome.reason, *times, is_last, outcome.rows, 0, files
     ), large
 
 

@@ -35,7 +35,7 @@ def watch(
     assigned.timeout = loop.call_later(_LONG_S, _look, loop, process, assigned, pid, parted, own_time, _LONG_S)
 
 
-# These functions get all data as arguments. A nested function that refers to itself would keep a pack of 128 attempts
+# These functions get all data as arguments. A nested function that refers to itself would keep a pack of 256 attempts
 # in memory until the garbage collector runs. A called timer that its job still refers to would do the same.
 
 

@@ -13,18 +13,15 @@ Invariants:
 """
 
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, groupby, repeat
 from operator import itemgetter
 from typing import NamedTuple, TypeVar, cast
 
-from meshflow.protocol.graph import Tasks, TaskSpec, shapes_of
+from meshflow.protocol.graph import MANY, Tasks, TaskSpec
 from meshflow.protocol.native import refuse
 
 Row = TypeVar("Row", bound=NamedTuple)
-
-_MANY = 1024
-"""From this number on, tasks share their shapes (`graph.Tasks`)."""
 
 _REPEATED = ("queue", "payload", "made_of")
 """Fields in which thousands of values contain the same text. The text is sent only once."""
@@ -88,7 +85,7 @@ def from_columns(cls: type[Row], plain: object, read: Callable[[str, list[object
     columns = {name: [default] for name, default in defaults.items()}
     for name, column in given.items():
         columns[name] = _repeated(column, count, read, name) if name in _REPEATED else read(name, column)
-    return put_together(cls, count, columns)
+    return _put_together(cls, count, [columns[name] for name in cls._fields])
 
 
 def _repeated(
@@ -107,12 +104,20 @@ def _repeated(
     return list(chain.from_iterable(map(repeat, kept, counts)) if counts else kept)
 
 
-def put_together(cls: type[Row], count: int, columns: Mapping[str, Sequence[object]]) -> Sequence[Row]:
+def _put_together(cls: type[Row], count: int, columns: Sequence[Sequence[object]]) -> Sequence[Row]:
     """`count` objects of `cls`, from a column for each field. This is several times as fast as a call of `cls` for each
     object."""
-    given = (columns[name] for name in cls._fields)
-    cells = [each if len(each) == count else repeat(each[0], count) for each in given]
-    if cls is TaskSpec and count >= _MANY:
-        tasks = Tasks(cast(list[str], list(cells[0])), shapes_of(zip(*cells[1:], strict=True)))
-        return cast(Sequence[Row], tasks)
+    if cls is TaskSpec and count >= MANY:
+        names = columns[0] if len(columns[0]) == count else [*columns[0]] * count
+        return cast(Sequence[Row], Tasks(cast(list[str], names), _shapes(count, columns[1:])))
+    cells = [each if len(each) == count else repeat(each[0], count) for each in columns]
     return tuple(map(tuple.__new__, repeat(cls), zip(*cells, strict=True)))
+
+
+def _shapes(count: int, columns: Sequence[Sequence[object]]) -> list[TaskSpec]:
+    """The shapes of tasks, from all their columns except the names. Only the columns that vary are read for each."""
+    varying = [each for each in columns if len(each) == count] or [[None] * count]
+    places = dict(zip(zip(*varying, strict=True), range(count), strict=True))
+    rows = ([each[place % len(each)] for each in columns] for place in places.values())
+    shapes = {key: TaskSpec._make(("", *row)) for key, row in zip(places, rows, strict=True)}
+    return list(map(shapes.__getitem__, zip(*varying, strict=True)))

@@ -104,6 +104,16 @@ class Tasks(Sequence[TaskSpec]):
         return list(dict(zip(map(id, self.shapes), self.shapes, strict=True)).values())
 
 
+MANY = 1024
+"""From this number on, the tasks of a dag are `Tasks`, and not a tuple."""
+
+
+def compact(names: Sequence[str], shapes: Sequence[TaskSpec]) -> Sequence[TaskSpec]:
+    """The tasks with these names and shapes, in the form that suits their number."""
+    tasks = Tasks(names, shapes)
+    return tasks if len(names) >= MANY else tuple(tasks)
+
+
 def _named(name: str, shape: TaskSpec) -> TaskSpec:
     return tuple.__new__(TaskSpec, (name, *shape[1:]))
 

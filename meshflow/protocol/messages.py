@@ -5,6 +5,8 @@ A message may be lost, duplicated, late, or from an earlier process at the same 
 results. Messages contain durations, but no points in time, except wall-clock times for people to read.
 """
 
+from functools import lru_cache
+
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt, BlobsDone, BlobsKept, BlobsWanted
@@ -150,7 +152,7 @@ class Job(Struct, tag=45):
     @property
     def attempts(self) -> tuple[Attempt, ...]:
         """All its attempts, in the order in which they run."""
-        return (self.attempt, *self.attempt.at(self.more))
+        return _attempts(self.attempt, self.more) if self.more else (self.attempt,)
 
     @property
     def is_sound(self) -> bool:
@@ -185,6 +187,12 @@ class Job(Struct, tag=45):
     def name_of(self, attempt: Attempt) -> str:
         """The task name of one of its attempts."""
         return self.name if attempt == self.attempt else self.more_names[self.more.index(attempt.task)]
+
+
+@lru_cache(maxsize=8)
+def _attempts(first: Attempt, more: tuple[int, ...]) -> tuple[Attempt, ...]:
+    """A node asks for those of a pack several times."""
+    return (first, *first.at(more))
 
 
 class Offer(Struct, tag=7):

@@ -53,7 +53,7 @@ def done(*tasks: int, number: int = 1) -> Completed:
 
 
 @pytest.mark.parametrize(
-    ("count", "slots", "size"), [(1, 1, 1), (10, 1, 10), (10, 4, 2), (3, 4, 1), (999, 1, 128), (5, 0, 5)]
+    ("count", "slots", "size"), [(1, 1, 1), (10, 1, 10), (10, 4, 2), (3, 4, 1), (999, 1, 256), (5, 0, 5)]
 )
 def test_each_slot_gets_a_pack_of_what_goes_to_a_node(count: int, slots: int, size: int) -> None:
     assert size_for(count, slots) == size

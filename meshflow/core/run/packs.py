@@ -10,6 +10,8 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import compress, groupby, islice
+from typing import Any
 
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
@@ -17,7 +19,7 @@ from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Completed, Finished, Job
 from meshflow.protocol.records import Entry, PackEnded, PackStarted, SingleEntry, State, TaskEnded, TaskStarted, Value
 
-_MAX_TASKS = 128
+_MAX_TASKS = 256
 """The maximum number of tasks in a pack. With this number, the cost of a pack is spread over enough tasks, and the work
 is still spread over slots."""
 
@@ -40,14 +42,9 @@ def packs(tasks: Sequence[int], kind: Callable[[int], object], size: int) -> Ite
     if size == 1:
         yield from ((task,) for task in tasks)
         return
-    pack: list[int] = []
-    common: object = None
-    for task in tasks:
-        if (own := kind(task)) != common or len(pack) == size:
-            yield from [pack] if pack else []
-            pack, common = [], own
-        pack.append(task)
-    yield from [pack] if pack else []
+    for _, alike in groupby(tasks, kind):
+        while pack := list(islice(alike, size)):
+            yield pack
 
 
 def started(job: Job, node: NodeId) -> Entry:
@@ -63,10 +60,9 @@ def completed(
 ) -> tuple[PackEnded, tuple[Attempt, ...]]:
     """The entry for attempts that completed on the node of that name, and the attempts that do not belong to it.
     `take` gets the first attempt and all tasks, and returns for each whether it is valid."""
-    rows = list(zip(report.tasks, report.values, report.started_at, report.ended_at, strict=False))
-    counted = take(report.attempt, [row[0] for row in rows])
-    rows = [row for row, counts in zip(rows, counted, strict=True) if counts]
-    tasks, values, started_at, ended_at = zip(*rows, strict=True) if rows else ((),) * 4
+    columns: tuple[tuple[Any, ...], ...] = (report.tasks, report.values, report.started_at, report.ended_at)
+    counted = take(report.attempt, report.tasks[: min(map(len, columns))])
+    tasks, values, started_at, ended_at = (tuple(compress(column, counted)) for column in columns)
     end = PackEnded(tasks, report.attempt.attempt, node, values, started_at, ended_at)
     return end, report.attempt.at([] if tasks == report.tasks else [each for each in report.tasks if each not in tasks])
 

@@ -1,0 +1,41 @@
+"""Finds the successive tasks of a dag that differ only in their names, so that each such series is looked at once.
+
+There may be a million of them, so all loops over tasks are in C.
+"""
+
+from collections.abc import Iterable, Sequence
+from itertools import compress, count, islice, pairwise, repeat
+from operator import is_, ne
+
+from meshflow.models.action import Named
+
+NAME = "_name"
+"""The attribute that contains the name of a task."""
+
+_FEW = 8
+"""Among fewer tasks, the search takes longer than it saves."""
+
+_MAX_ATTRIBUTES = 40
+"""With more different attributes in a dag, the same is true."""
+
+
+def series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]) -> list[range]:
+    """The places of `tasks`, which have these `names`, in series. The tasks of a series have one class, and their
+    attributes are the same objects, except for `NAME`. Each of `more` has a value for each task, which is equal in a
+    series, too."""
+    contents = list(map(vars, tasks)) if len(tasks) >= _FEW else []
+    attributes = set[str]().union(*contents) - {NAME}
+    is_named = set(map(type, names)) == {str} and all(map(is_, names, map(dict.get, contents, repeat(NAME))))
+    if not contents or not is_named or len(attributes) > _MAX_ATTRIBUTES:
+        return apart(len(tasks))
+    columns: list[Iterable[object]] = [map(type, tasks), *more]
+    columns += [map(id, map(dict.get, contents, repeat(name), repeat(contents))) for name in attributes]
+    starts = {0, len(tasks)}
+    for column in map(list[object], columns):
+        starts.update(compress(count(1), map(ne, column, islice(column, 1, None))))
+    return [range(start, end) for start, end in pairwise(sorted(starts))]
+
+
+def apart(size: int) -> list[range]:
+    """A series for each of so many tasks."""
+    return list(map(range, range(size), range(1, size + 1)))
