@@ -212,7 +212,8 @@ def _used(system: _System, folder: Path) -> dict[str, float | str]:
         told = done.stdout + done.stderr + (result.read_text(encoding="utf-8") if result.exists() else "")
         if expected not in told:
             print(told, file=sys.stderr)
-            raise RuntimeError(told.strip().rpartition("\n")[2])
+            errors = [line for line in told.splitlines() if "Error" in line]
+            raise RuntimeError(errors[-1] if errors else f"exit code {done.returncode}")
 
     steps: dict[str, Callable[[], float]] = {
         "first result": lambda: seconds_of(lambda: run(system.works, "result 3")),
