@@ -10,7 +10,6 @@ Invariants:
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress, groupby, islice
 from typing import Any
 
 from meshflow.ids import NodeId
@@ -39,12 +38,14 @@ def kind_of(spec: TaskSpec, *more: object) -> object:
 
 def packs(tasks: Sequence[int], kind: Callable[[int], object], size: int) -> Iterator[Sequence[int]]:
     """Divide `tasks` into packs of up to `size`, each of one kind."""
-    if size == 1:
+    if size == 1 or not tasks:
         yield from ((task,) for task in tasks)
         return
-    for _, alike in groupby(tasks, kind):
-        while pack := list(islice(alike, size)):
-            yield pack
+    kinds = list(map(kind, tasks))
+    is_one_kind = kinds.count(kinds[0]) == len(kinds)
+    starts = [0] if is_one_kind else [0, *(at for at in range(1, len(kinds)) if kinds[at] != kinds[at - 1])]
+    for start, end in zip(starts, [*starts[1:], len(kinds)], strict=True):
+        yield from (list(tasks[at : min(end, at + size)]) for at in range(start, end, size))
 
 
 def started(job: Job, node: NodeId) -> Entry:
@@ -62,7 +63,9 @@ def completed(
     `take` gets the first attempt and all tasks, and returns for each whether it is valid."""
     columns: tuple[tuple[Any, ...], ...] = (report.tasks, report.values, report.started_at, report.ended_at)
     counted = take(report.attempt, report.tasks[: min(map(len, columns))])
-    tasks, values, started_at, ended_at = (tuple(compress(column, counted)) for column in columns)
+    if not all(counted) or len(set(map(len, columns))) > 1:
+        columns = tuple(tuple([each[at] for at, counts in enumerate(counted) if counts]) for each in columns)
+    tasks, values, started_at, ended_at = columns
     end = PackEnded(tasks, report.attempt.attempt, node, values, started_at, ended_at)
     return end, report.attempt.at([] if tasks == report.tasks else [each for each in report.tasks if each not in tasks])
 
