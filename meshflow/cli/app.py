@@ -4,7 +4,6 @@ Each command has its own file, which `COMMANDS` names, and which is imported whe
 the texts of the table, so it needs no imports.
 """
 
-import difflib
 import os
 import signal
 from importlib import import_module
@@ -89,6 +88,8 @@ class Commands(click.Group):
         """Find the command, or suggest the name that was probably meant."""
         name = args[0]
         if self.get_command(ctx, name) is None and not name.startswith("-"):
+            import difflib
+
             close = difflib.get_close_matches(name, self.list_commands(ctx), 1)
             hint = f"did you mean {close[0]!r}?" if close else "list them: meshflow --help"
             ctx.fail(f"no command {name!r}; {hint}")

@@ -8,7 +8,7 @@ from typing import IO
 
 import click
 
-from meshflow.client.drawing import Box, Drawing, drawn
+from meshflow.client.drawing import Box, Drawing, folded
 from meshflow.client.references import LAST
 from meshflow.client.run_view import TaskView
 
@@ -53,11 +53,11 @@ def graph(reference: str, pairs: tuple[str, ...], form: str, output_file: IO[str
     if _RUN.fullmatch(reference) and not pairs:
         with open_client() as client:
             dags = client.run(reference).view().dags.values()
-        drawings = {dag.name: drawn(dag.spec, dag.tasks) for dag in dags if dag.spec is not None}
+        drawings = {dag.name: folded(dag.spec, dag.tasks) for dag in dags if dag.spec is not None}
     else:
         submission = load_submission(load_config(), reference, pairs, queue="workflow")
         specs = {name: definition.spec for name, definition in submission.dags.items()}
-        drawings = {name: drawn(spec, [TaskView(task.name) for task in spec.tasks]) for name, spec in specs.items()}
+        drawings = {name: folded(spec, [TaskView(task.name) for task in spec.tasks]) for name, spec in specs.items()}
     click.echo(write(drawings), file=output_file)
 
 

@@ -12,6 +12,7 @@ import shutil
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
+from functools import lru_cache
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
@@ -36,6 +37,7 @@ _SHORT_ID = 8
 _KIB = 1024.0
 _COLOR = re.compile(r"\x1b\[[0-9;]*m")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
+_MANY_TASKS = 1000
 _MOST_DRAWN = 500
 """Tables with more rows are plain in a terminal too, because rich needs about a millisecond for a row."""
 
@@ -78,6 +80,19 @@ def print_json(content: Document, *, is_stream: bool = False) -> None:
     click.echo(text)
 
 
+def print_view(view: "RunView") -> None:
+    """Print a run with all its tasks as JSON. `json` would take a second for a hundred thousand."""
+    content = view_document(view)
+    if sys.stdout.encoding.lower() != "utf-8" or view.task_count < _MANY_TASKS:
+        print_json(content)
+        return
+    try:
+        content["arguments"] = msgspec.Raw(json.dumps(content["arguments"], ensure_ascii=False).encode())
+        click.echo(msgspec.json.format(msgspec.json.encode(content)))
+    except (msgspec.DecodeError, UnicodeError):  # As in `print_json`.
+        print_json(view_document(view))
+
+
 def size(size_bytes: float) -> str:
     """A number of bytes for people, such as `1.5 MiB`."""
     for unit in ("bytes", "KiB", "MiB"):
@@ -91,8 +106,16 @@ def instant(at: float | datetime | None) -> str | None:
     """RFC 3339 in UTC with milliseconds."""
     if at is None:
         return None
-    moment = at.astimezone(UTC) if isinstance(at, datetime) else datetime.fromtimestamp(at, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    if isinstance(at, datetime):
+        return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    second, milliseconds = divmod(round(at * 1e6) // 1000, 1000)
+    return f"{_second(second)}.{milliseconds:03}Z"
+
+
+@lru_cache(maxsize=64)
+def _second(at: int) -> str:
+    """Thousands of tasks may start in the same second."""
+    return datetime.fromtimestamp(at, UTC).isoformat().removesuffix("+00:00")
 
 
 def run_document(record: RunRecord, node_name: Callable[[NodeId], str] = str) -> Document:
@@ -167,21 +190,22 @@ def _dag_document(dag: "DagView", tasks: "Sequence[TaskView]") -> Document:
 
 def task_document(dag: "DagView", task: "TaskView") -> Document:
     """A task of a dag run."""
-    return document(
-        "task",
-        f"{dag.run}/{task.name}",
-        name=task.name,
-        dag=dag.name,
-        state=task.state.value,
-        reason=task.reason or None,
-        queue=task.queue,
-        node=task.node or None,
-        attempt=task.attempt,
-        is_reused=task.is_reused,
-        started_at=instant(task.started_at),
-        ended_at=instant(task.ended_at),
-        duration_s=elapsed(task),
-    )
+    return {  # As `document` would make it, which large runs would feel.
+        "kind": "task",
+        "v": 1,
+        "id": f"{dag.run}/{task.name}",
+        "name": task.name,
+        "dag": dag.name,
+        "state": task.state._value_,
+        "reason": task.reason or None,
+        "queue": task.queue,
+        "node": task.node or None,
+        "attempt": task.attempt,
+        "is_reused": task.is_reused,
+        "started_at": instant(task.started_at),
+        "ended_at": instant(task.ended_at),
+        "duration_s": elapsed(task),
+    }
 
 
 def event_document(event: "JobEvent") -> Document:

@@ -35,14 +35,17 @@ def show_accepted(
     """Show an accepted run, wait for its end if requested, and end the command. `said` describes the event."""
     from meshflow.protocol.records import State
 
-    from .follow import follow_run
-
     context = click.get_current_context()
     if output == "text":
         click.echo(run.id)
     if follow or wait:
         try:
-            state = follow_run(run, output, timeout) if follow else run.wait(timeout)
+            if follow:
+                from .follow import follow_run
+
+                state = follow_run(run, output, timeout)
+            else:
+                state = run.wait(timeout)
         except KeyboardInterrupt:
             hint(f"the run continues      follow: meshflow logs -f {run.id}      end it: meshflow cancel {run.id}")
             raise

@@ -21,6 +21,7 @@ from .completion import runs
 from .explain import show_reason
 from .nodes import node_table
 from .output import (
+    cells,
     colored,
     document,
     listing,
@@ -28,11 +29,11 @@ from .output import (
     node_document,
     plain,
     print_json,
+    print_view,
     run_document,
     seconds,
     table,
     terminal_width,
-    view_document,
     wrapped,
 )
 
@@ -110,7 +111,10 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         click.echo()
         run_table([*open_runs, *ended], client.mesh.node_name, time_format)
     for each in troubles:
-        click.echo(click.style("! ", fg="yellow") + each.text + (f"      {each.fix}" if each.fix else ""))
+        said = f"! {each.text}" + (f"      {each.fix}" if each.fix else "")
+        if cells(said) > terminal_width():
+            said = wrapped(f"! {each.text}") + (f"\n    {each.fix}" if each.fix else "")
+        click.echo(click.style("! ", fg="yellow") + said.removeprefix("! "))
 
 
 def run_table(records: Sequence[RunRecord], node_name: Callable[[NodeId], str], time_format: str) -> None:
@@ -156,7 +160,7 @@ def show_run(
     the nodes. Of a large run, a terminal gets only the tasks that matter most, unless `shows_all` is set."""
     view, now = run.view(), time.time()
     if output == "json":
-        print_json(view_document(view))
+        print_view(view)
         return
     _show_head(view, now, time_format)
     waits = {}

@@ -3,7 +3,6 @@
 import logging
 import secrets
 import socket
-import threading
 import webbrowser
 from contextlib import suppress
 
@@ -42,7 +41,6 @@ def web(
     import uvicorn
 
     from meshflow.logger import install
-    from meshflow.web.folding import prepare
     from meshflow.web.server import application, is_local
 
     if log_format == "json":
@@ -66,7 +64,6 @@ def web(
             end_with_input()
         if opens:
             webbrowser.open(shown)
-        threading.Thread(target=prepare, name="meshflow-web-prepare", daemon=True).start()
         app = application(client, options, [host], token)
         settings = uvicorn.Config(
             app,

@@ -7,13 +7,13 @@ Invariants:
 """
 
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Hashable, Sequence
 
 from meshflow.client.dag_shape import critical_path, layers
 from meshflow.client.run_view import TaskView
-from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.graph import DagSpec, Edge
+from meshflow.protocol.structs import Struct, field, replace
 from meshflow.rare_collection import rarely_collected
 
 _FEW = 24
@@ -21,6 +21,11 @@ _FEW = 24
 number at the end, and the tasks before and after them are the same."""
 
 _NUMBER = re.compile(r"[\W_\d]+$")
+
+_DIGITS = "0123456789_-.[] "
+
+_MANY = 1000
+"""Smaller dags are drawn quickly enough as they are."""
 
 _MOST_BOXES = 250
 _SWEEPS = 4
@@ -49,6 +54,45 @@ class Drawing(Struct):
 
     boxes: list[Box]
     arrows: list[tuple[int, int]]
+
+
+def stem(name: str) -> str:
+    """The name of a task without the number at its end."""
+    return name.rstrip(_DIGITS) or name
+
+
+@rarely_collected
+def folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
+    """The drawing of a dag run. In a large dag, tasks with the same stem, parents and children are first made
+    instances of one task, so that the layout has little to do."""
+    count = len(spec.tasks)
+    if count <= _MANY:
+        return drawn(spec, tasks)
+    around: dict[int, list[int]] = {}
+    for edge in spec.edges:
+        around.setdefault(edge.child, []).append(edge.parent)
+        around.setdefault(edge.parent, []).append(~edge.child)
+    keys: list[object] = [task.name.rstrip(_DIGITS) or task.name for task in tasks[:count]]
+    for place, near in around.items():
+        keys[place] = (keys[place], *near)
+    groups: dict[object, list[int]] = defaultdict(list)
+    for place, key in enumerate(keys):
+        groups[key].append(place)
+    firsts, others = list[TaskView](), list[TaskView]()
+    for group in groups.values():
+        start = len(groups) + len(others)
+        others += [tasks[place] for place in group[1:]]
+        if len(tasks) > count:
+            others += [tasks[each] for place in group for each in tasks[place].instances or ()]
+        firsts.append(replace(tasks[group[0]], instances=range(start, len(groups) + len(others))))
+    numbers = {group[0]: number for number, group in enumerate(groups.values())}
+    edges = [
+        Edge(numbers[edge.parent], numbers[edge.child])
+        for edge in spec.edges
+        if edge.parent in numbers and edge.child in numbers
+    ]
+    small = replace(spec, tasks=tuple(spec.tasks[place] for place in numbers), edges=tuple(edges))
+    return drawn(small, firsts + others)
 
 
 @rarely_collected
@@ -98,10 +142,9 @@ def critical(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
 
 
 def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
-    for each in (task, *[tasks[place] for place in task.instances]) if task.instances else (task,):
-        box.states[each.state._value_] += 1  # `value` is a property, which large runs would feel.
-        if len(box.tasks) < _MOST_NAMED:
-            box.tasks.append(each.name)
+    own = [task, *map(tasks.__getitem__, task.instances or ())]
+    box.states.update([each.state._value_ for each in own])  # `value` is a property, which large runs would feel.
+    box.tasks += [each.name for each in own[: _MOST_NAMED - len(box.tasks)]]
 
 
 def _kinds(

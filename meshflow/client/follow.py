@@ -168,7 +168,7 @@ class Follower:
             asks.append(GetBlob(self.run, "workflow"))
         asks += [GetBlob(self.run, f"dag/{dag}") for dag in self._undefined_dags()]
         due = [log for log in self._readable_logs() if log.read_at <= now and not log.is_ended]
-        asks += [ReadLog(log.run, log.next_seq) for log in due]
+        asks += [ReadLog(log.run, log.next_seq, with_values=False) for log in due]
         if self._wants_output(now):
             asks.append(ReadOutput(self.run))
         return asks

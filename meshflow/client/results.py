@@ -9,7 +9,7 @@ from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.blob_messages import AskBlob
-from meshflow.protocol.records import State, TaskEnded, Value
+from meshflow.protocol.records import Entry, PackEnded, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
 
 Ask = Callable[[Request], Answer]
@@ -160,10 +160,16 @@ def _ended(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, TaskEnd
         if not batches:
             raise NotFound(f"the log of {run} has been removed")
         for batch in batches:
-            for entry in singly(batch.entries):
+            ends = [each for each in batch.entries if _may_end(each, wanted)]
+            for entry in singly(ends):
                 if not isinstance(entry, TaskEnded) or entry.retry or entry.task not in wanted:
                     continue
                 if entry.attempt in (0, wanted[entry.task]):
                     found[entry.task] = entry
         since = batches[-1].seq + 1
     return found
+
+
+def _may_end(entry: Entry, tasks: Mapping[int, int]) -> bool:
+    """Whether the entry may be the end of one of these tasks. Taking all packs apart would take long."""
+    return not tasks.keys().isdisjoint(entry.tasks) if isinstance(entry, PackEnded) else isinstance(entry, TaskEnded)

@@ -14,6 +14,7 @@ Invariants:
 
 from collections.abc import Callable
 from datetime import UTC, datetime
+from operator import attrgetter
 from typing import assert_never
 
 from meshflow.core.reasons import Stopping
@@ -121,7 +122,7 @@ class DagView(Struct, frozen=False):
         """Set the names and queues of the tasks. Must be called before any batch of this dag run is applied."""
         self.queue, self.result, self.spec = spec.queue, spec.result, spec
         tasks = Tasks.of(spec.tasks)
-        self.tasks = [TaskView(name, shape.queue) for name, shape in zip(tasks.names, tasks.shapes, strict=True)]
+        self.tasks = list(map(TaskView, tasks.names, map(attrgetter("queue"), tasks.shapes)))
 
     def spec_of(self, task: int) -> TaskSpec:
         """The definition of a task. For an instance, this is the definition of its mapped task."""
@@ -434,10 +435,11 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
 
 def _end_pack(dag: DagView, entry: PackEnded, at: float) -> None:
     """The same as `_end` for each of its tasks."""
-    state, is_reused = State.COMPLETED, dag.started_at is None
+    state, is_reused, tasks = State.COMPLETED, dag.started_at is None, dag.tasks
+    attempt, node = entry.attempt, entry.node
     for index, started_at, ended_at in zip(entry.tasks, entry.started_at, entry.ended_at, strict=False):
-        task = dag.tasks[index]
-        task.attempt, task.node = entry.attempt or task.attempt, entry.node or task.node
+        task = tasks[index]
+        task.attempt, task.node = attempt or task.attempt, node or task.node
         task.started_at, task.ended_at = started_at or task.started_at, ended_at or at
         task.state, task.reason, task.is_reused = state, "", is_reused
 

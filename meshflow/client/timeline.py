@@ -4,7 +4,10 @@ Invariant: in a lane nothing overlaps, so a lane is what one slot did. Which slo
 """
 
 import heapq
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+from typing import NamedTuple
 
 from meshflow.client.run_view import RunView
 from meshflow.protocol.records import State
@@ -40,7 +43,7 @@ def spans_of(events: Iterable[JobEvent], now: float) -> list[Span]:
             running.pop(key, None)
             spans.append(_span(event, event.word, at - event.duration, at))
     spans += [_span(event, "running", event.event_time.timestamp(), now) for event in running.values()]
-    return sorted(spans, key=lambda span: (span.start, span.end))
+    return _in_order(spans)
 
 
 def spans_in(view: RunView, now: float) -> list[Span]:
@@ -48,13 +51,22 @@ def spans_in(view: RunView, now: float) -> list[Span]:
     spans = spans_of(view.setbacks, now)
     completed, running = State.COMPLETED, State.RUNNING
     for dag in view.dags.values():
-        for task in dag.tasks:
-            if (task.state is completed or task.state is running) and task.started_at and not task.is_reused:
-                word, end = "succeeded" if task.state is completed else "running", task.ended_at or now
-                spans.append(
-                    Span(dag.name, task.name, task.attempt, task.node, word, task.started_at, max(task.started_at, end))
-                )
-    return sorted(spans, key=lambda span: (span.start, span.end))
+        name = dag.name
+        spans += [
+            Span(name, task.name, task.attempt, task.node, word, start, start if end < start else end)
+            for task in dag.tasks
+            if (word := "succeeded" if task.state is completed else "running" if task.state is running else "")
+            and (start := task.started_at)
+            and (end := task.ended_at or now)
+            and not task.is_reused
+        ]
+    return _in_order(spans)
+
+
+def _in_order(spans: list[Span]) -> list[Span]:
+    spans.sort(key=attrgetter("end"))  # Twice by numbers is quicker than once by pairs.
+    spans.sort(key=attrgetter("start"))
+    return spans
 
 
 def _span(event: JobEvent, state: str, start: float, end: float) -> Span:
@@ -63,15 +75,43 @@ def _span(event: JobEvent, state: str, start: float, end: float) -> Span:
 
 def lanes(spans: Iterable[Span]) -> dict[str, list[list[Span]]]:
     """`{node: its lanes}`, with as few lanes as possible. `spans` are in order of their start."""
-    found: dict[str, list[list[Span]]] = {}
-    free: dict[str, list[tuple[float, int]]] = {}
+    by_node: dict[str, list[Span]] = defaultdict(list)
     for span in spans:
-        own, ends = found.setdefault(span.node, []), free.setdefault(span.node, [])
+        by_node[span.node].append(span)
+    return {node: _lanes(own) for node, own in by_node.items()}
+
+
+def _lanes(spans: Sequence[Span]) -> list[list[Span]]:
+    found: list[list[Span]] = []
+    ends: list[tuple[float, int]] = []
+    for span in spans:
         if ends and ends[0][0] <= span.start:
-            _, lane = heapq.heappop(ends)
+            lane = ends[0][1]
+            found[lane].append(span)
+            heapq.heapreplace(ends, (span.end, lane))
         else:
-            lane = len(own)
-            own.append([])
-        own[lane].append(span)
-        heapq.heappush(ends, (span.end, lane))
+            heapq.heappush(ends, (span.end, len(found)))
+            found.append([span])
     return found
+
+
+class Bar(NamedTuple):
+    """Attempts that followed each other in one slot, and have the same state."""
+
+    first: Span
+    end: float
+    attempts: int
+
+
+def bars(lane: Sequence[Span], finest_s: float) -> list[Bar]:
+    """The attempts of a lane. Those shorter than `finest_s` are joined, unless there is such a pause between them."""
+    found: list[Bar] = []
+    first, end, count = lane[0], lane[0].end, 1
+    for span in lane[1:]:
+        is_short = span.end - span.start < finest_s and first.end - first.start < finest_s
+        if is_short and span.state == first.state and span.start - end < finest_s:
+            end, count = span.end, count + 1
+        else:
+            found.append(Bar(first, end, count))
+            first, end, count = span, span.end, 1
+    return [*found, Bar(first, end, count)]

@@ -54,7 +54,7 @@ from meshflow.store.document import (
     sections_to_create,
     values_to_add,
 )
-from meshflow.store.rules import TOKENS_KEPT, VALUE_BLOBS, is_waiting, order_of_output, outranked_by, paused
+from meshflow.store.rules import TOKENS_KEPT, VALUE_BLOBS, as_asked, is_waiting, order_of_output, outranked_by, paused
 from meshflow.store.values import Refusal, copied
 
 T = TypeVar("T")
@@ -293,7 +293,7 @@ class MemoryStore:
                 break
             found.append(log[seq])
             size_bytes += sum(_size_of(entry) for entry in log[seq].entries)
-        return tuple(found)
+        return as_asked(found, request)
 
     def _read_output(self, request: ReadOutput) -> tuple[WriteOutput, ...]:
         found = [

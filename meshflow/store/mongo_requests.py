@@ -59,7 +59,7 @@ from meshflow.store.mongo_document import DocumentId, MongoDocuments
 from meshflow.store.mongo_forms import run_changes, run_form, run_record
 from meshflow.store.mongo_removals import MongoRemovals, ids_of
 from meshflow.store.mongo_table import TOUCH, Files, Form, Table
-from meshflow.store.rules import OPEN_STATES, VALUE_BLOBS, order_of_output, outranked_by, paused, spelled_out
+from meshflow.store.rules import OPEN_STATES, VALUE_BLOBS, as_asked, order_of_output, outranked_by, paused, spelled_out
 from meshflow.store.values import Refusal, check_blob
 
 _INLINE_BYTES = 8 * 1024 * 1024
@@ -280,7 +280,7 @@ class MongoRequests:
                 size_bytes += len(data)
                 if size_bytes >= request.max_bytes:
                     break
-        return tuple(found)
+        return as_asked(found, request)
 
     # --- blobs and output ---
 

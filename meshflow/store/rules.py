@@ -1,8 +1,8 @@
 """Rules for all stores, in addition to the layout of documents (`document.py`)."""
 
 from meshflow.ids import RunId, workflow_of
-from meshflow.protocol.records import RunRecord, State, Stop
-from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.records import Batch, Entry, PackEnded, RunRecord, State, Stop, TaskEnded, Value
+from meshflow.protocol.requests import ReadLog, WriteOutput
 from meshflow.protocol.structs import replace
 
 OPEN_STATES = tuple(state.value for state in State if not state.is_final)
@@ -49,6 +49,22 @@ def is_waiting(start_at: float | None, stop: str, owner: str | None, until: floa
     return (
         until is not None and start_at is not None and start_at >= until and owner is None and stop == Stop.NONE.value
     )
+
+
+def as_asked(batches: list[Batch], request: ReadLog) -> tuple[Batch, ...]:
+    """The answer to a request for which a store has found these batches."""
+    if request.with_values:
+        return tuple(batches)
+    return tuple([replace(batch, entries=tuple(map(_without_values, batch.entries))) for batch in batches])
+
+
+def _without_values(entry: Entry) -> Entry:
+    match entry:
+        case PackEnded(values=values):
+            return replace(entry, values=(b"",) * len(values))
+        case TaskEnded(rows=rows):
+            return replace(entry, value=Value(), rows=rows and (Value(),) * len(rows))
+    return entry
 
 
 def order_of_output(chunk: WriteOutput) -> tuple[object, ...]:

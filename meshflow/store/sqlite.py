@@ -54,6 +54,7 @@ from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.rules import (
     PROGRESS,
     VALUE_BLOBS,
+    as_asked,
     dag_runs_of,
     is_waiting,
     order_of_output,
@@ -367,7 +368,7 @@ class _Session:
             if size_bytes >= request.max_bytes:
                 rows.close()
                 break
-        return tuple(found)
+        return as_asked(found, request)
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)

@@ -3,9 +3,10 @@
 import math
 import re
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from itertools import islice
+from operator import attrgetter
 from typing import TYPE_CHECKING, Protocol
 
 from meshflow.cli.explain import reason_document
@@ -22,9 +23,9 @@ from meshflow.cli.output import (
     task_document,
     view_document,
 )
-from meshflow.client.drawing import critical
+from meshflow.client.drawing import critical, folded, stem
 from meshflow.client.explanation import explained, nodes_of, what_tasks_wait_for
-from meshflow.client.timeline import Span, lanes
+from meshflow.client.timeline import Span, bars, lanes
 from meshflow.client.troubles import find_troubles, waiting_by_queue
 from meshflow.core.upkeep.code import FILES
 from meshflow.errors import UsageError
@@ -34,7 +35,6 @@ from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, ListRuns
-from meshflow.web.folding import bars, folded, stem
 from meshflow.web.views import Seen, Views
 
 if TYPE_CHECKING:
@@ -205,7 +205,7 @@ def run(site: Site, asked: Asked) -> Document:
         content = view_document(view, with_tasks=False)
         content["explanation"] = reason_document(explained(seen.run, reports, view=view))
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
-            dag["states"] = {state.value: count for state, count in Counter(each.state for each in own.tasks).items()}
+            dag["states"] = dict(Counter([each.state._value_ for each in own.tasks]))
             del dag["tasks"]
         return content
 
@@ -276,7 +276,7 @@ def slots(site: Site, asked: Asked) -> Document:
 
 
 def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Document:
-    whole_s = max(span.end for span in spans) - spans[0].start if spans else 0.0
+    whole_s = max(map(attrgetter("end"), spans)) - spans[0].start if spans else 0.0
     by_node = sorted(lanes(spans).items())
     finest_s = whole_s * sum(len(own) for _, own in by_node) / _MOST_SPANS if len(spans) > _MOST_SPANS else 0.0
     items = [
@@ -289,11 +289,12 @@ def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Docu
         for node, own in by_node
         for number, lane in enumerate(own)
     ]
-    of_tasks: dict[str, list[float]] = {}
+    of_tasks: dict[str, list[float]] = defaultdict(list)
     for span in spans:
-        of_tasks.setdefault(stem(span.task), []).append(span.end - span.start)
+        of_tasks[stem(span.task)].append(span.end - span.start)
     of_nodes = {node: [span.end - span.start for lane in own for span in lane] for node, own in by_node}
-    first = islice((span for span in spans if (span.dag, span.task) in decisive), _MOST_EXPLAINED)
+    names = {task for _, task in decisive}
+    first = [span for span in spans if span.task in names and (span.dag, span.task) in decisive][:_MOST_EXPLAINED]
     path = [_span(span, span.end, decisive) for span in first]  # A bar of many attempts names only its first.
     return listing("slots", items, total=len(spans), critical=path, by_node=_use(of_nodes), by_task=_use(of_tasks))
 

@@ -22,6 +22,7 @@ from meshflow.ids import RunId
 from meshflow.models.datastore import decode
 from meshflow.models.parcels import load_data
 from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_of
+from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.volumes.file_ref import FileRef
@@ -83,7 +84,8 @@ def _started(view: "RunView", task: str) -> list[tuple["DagView", "TaskView"]]:
 
 def _by_interest(dag: "DagView") -> list["TaskView"]:
     """The task with the result of the dag, those with files, and then the others from the last to the first."""
-    ranks = [(spec.name == dag.result, spec.has_files) for spec in dag.spec.tasks] if dag.spec else []
+    specs = Tasks.of(dag.spec.tasks if dag.spec else ())
+    ranks = [2 * (name == dag.result) + shape.has_files for name, shape in zip(specs.names, specs.shapes, strict=True)]
     return [dag.tasks[place] for place in sorted(range(len(ranks)), key=ranks.__getitem__)[::-1]]
 
 

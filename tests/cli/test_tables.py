@@ -3,10 +3,15 @@
 import json
 import subprocess
 import sys
+from datetime import UTC, datetime
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from meshflow.cli.output import cells, print_json, table
+from meshflow.cli.output import cells, instant, print_json, print_view, table, view_document
+from meshflow.client.run_view import DagView, RunView, TaskView
+from meshflow.ids import RunId
 
 HEADERS = ["TASK", "STATE", "REASON"]
 ROWS = [["测量", "failed", "[red]no :x:\x1b[2J\rmore\nlines"], ["a", "queued", ""]]
@@ -49,3 +54,20 @@ def test_rich_is_not_imported_unless_something_is_drawn() -> None:
 def test_json_is_indented_as_python_does_it(value: object, capsys: pytest.CaptureFixture[str]) -> None:
     print_json({"value": value})
     assert capsys.readouterr().out == json.dumps({"value": value}, indent=2, ensure_ascii=False) + "\n"
+
+
+@pytest.mark.parametrize("argument", ["é", float("nan"), "\udcff"])
+def test_a_large_run_is_the_same_json_as_a_small_one_would_be(argument, monkeypatch) -> None:
+    view = RunView(RunId("0" * 24))
+    view.arguments = {"sample": argument}
+    tasks = [TaskView(f"tâche_{number}", started_at=1.0005, ended_at=2.0 + number) for number in range(1000)]
+    view.dags["d:1"] = DagView(RunId(f"{view.run}/d:1"), "d:1", "d", tasks=tasks)
+    printed = []
+    monkeypatch.setattr("click.echo", printed.append)
+    print_view(view)
+    assert json.dumps(json.loads(printed[0])) == json.dumps(view_document(view))
+
+
+@given(st.floats(-1e9, 1e10))
+def test_an_instant_is_the_same_from_seconds_and_from_a_datetime(at: float) -> None:
+    assert instant(at) == instant(datetime.fromtimestamp(at, UTC))

@@ -121,7 +121,7 @@ def test_a_gap_is_read_at_once(store: MemoryStore) -> None:
     store.perform([*map(Append, dag_log()[:2])])
     follower.receive(pushed(dag_log()[1]), 0.1)
     assert told(follower.take()) == []
-    assert ReadLog(DAG, 0) in follower.requests(0.1)
+    assert ReadLog(DAG, 0, with_values=False) in follower.requests(0.1)
     ask(follower, store, 0.1)
     assert told(follower.take()) == ["started main_dag:1", "queued put", "started put"]
 

@@ -12,6 +12,7 @@ from meshflow.protocol.records import (
     DagStarted,
     Entry,
     Noted,
+    PackEnded,
     RunEnded,
     State,
     Stop,
@@ -76,6 +77,16 @@ class LogContract(ContractPart):
         assert ask(store, ReadLog(RUN, since=2)) == (batch(2), batch(10), batch(300))
         assert ask(store, ReadLog(RUN, since=301)) == ()
         assert ask(store, ReadLog(OTHER)) == ()
+
+    def test_a_log_can_be_read_without_the_results_of_its_tasks(self, store: Store) -> None:
+        def log(data: bytes) -> Batch:
+            value = Value(data, size_bytes=len(data))
+            ended = TaskEnded(0, 1, State.COMPLETED, value, reason="2 rows", rows=(value, value))
+            pack = PackEnded((1, 2), 1, "lab1", (data, data), (1.0, 2.0), (2.0, 3.0))
+            return Batch(DAG, 0, "mine", (ended, pack, TaskEnded(3, 1, State.FAILED)))
+
+        ask(store, Append(log(b"result")))
+        assert store.perform([ReadLog(DAG, with_values=False), ReadLog(DAG)]) == [(log(b""),), (log(b"result"),)]
 
     def test_a_log_is_read_in_pieces_of_about_the_size_asked_for(self, store: Store) -> None:
         log = tuple(batch(seq, data=b"x" * 10_000) for seq in range(8))

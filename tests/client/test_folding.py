@@ -1,11 +1,10 @@
 """Large runs in few shapes."""
 
-from meshflow.client.drawing import drawn
+from meshflow.client.drawing import drawn, folded
 from meshflow.client.run_view import TaskView
-from meshflow.client.timeline import Span
+from meshflow.client.timeline import Span, bars
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import State
-from meshflow.web.folding import bars, folded
 
 
 def test_a_large_dag_has_the_same_boxes_as_without_folding() -> None:
