@@ -205,6 +205,8 @@ def task_document(dag: "DagView", task: "TaskView") -> Document:
         "started_at": instant(task.started_at),
         "ended_at": instant(task.ended_at),
         "duration_s": elapsed(task),
+        "cpu_s": task.usage and task.usage.cpu_s,
+        "peak_bytes": task.usage and task.usage.peak_bytes,
     }
 
 

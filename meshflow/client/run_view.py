@@ -40,6 +40,7 @@ from meshflow.protocol.records import (
     TaskEnded,
     TasksQueued,
     TaskStarted,
+    Usage,
     ValuesLost,
 )
 from meshflow.protocol.structs import Struct, field, replace
@@ -94,6 +95,8 @@ class TaskView(Struct, frozen=False):
     yet."""
     is_reused: bool = False
     """Whether the task ended in the earlier run that this run retries."""
+    usage: Usage | None = None
+    """What its latest attempt has used; None: this was not measured, because it was short or has not ended."""
 
 
 class DagView(Struct, frozen=False):
@@ -411,7 +414,7 @@ def _start(tasks: list[TaskView], attempt: int, node: str, at: float) -> None:
     state = State.RUNNING
     for task in tasks:
         task.state, task.attempt, task.node = state, attempt, node
-        task.started_at, task.ended_at, task.reason = at, None, ""
+        task.started_at, task.ended_at, task.reason, task.usage = at, None, "", None
 
 
 def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
@@ -419,7 +422,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     task.attempt, task.node = entry.attempt or task.attempt, entry.node or task.node
     task.started_at = entry.started_at or task.started_at
     task.ended_at = entry.ended_at or at
-    task.reason = entry.reason
+    task.reason, task.usage = entry.reason, entry.usage
     task.state = State.QUEUED if entry.retry else entry.state
     if entry.retry and entry.state is State.FAILED:
         task.failures += 1

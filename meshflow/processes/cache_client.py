@@ -19,7 +19,7 @@ from meshflow.processes.inputs import input_of
 from meshflow.processes.node_line import TaskClient
 from meshflow.protocol import wire
 from meshflow.protocol.messages import Finished, Job
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, replace
 from meshflow.tasks.step import Step
 from meshflow.values.parcel import Parcel
@@ -39,6 +39,7 @@ class Outcome(Struct):
     """The input of each instance of a mapped task. None: this is not a mapped task."""
     files: Mapping[str, int] | None = None
     """The sizes of this task's files on this host, by their declared names. None: it has no files."""
+    usage: Usage | None = None
 
 
 def inline(job: Job, files: Mapping[str, Parcel]) -> Job:

@@ -45,6 +45,7 @@ from meshflow.processes.cache_client import KeptResults, Outcome
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
 from meshflow.processes.inputs import content_of, input_of
+from meshflow.processes.meter import BUSY_S, Meter
 from meshflow.processes.node_line import NodeLink, TaskClient
 from meshflow.processes.notes import MAX_VALUE_BYTES
 from meshflow.processes.orders import Birth
@@ -147,6 +148,7 @@ class TaskRunner:
         self._results = KeptResults()
         self._surroundings = Surroundings()
         self._traces = Traces()
+        self._meter = Meter()
         self._has_signalled = False
         """Whether the last task has sent a request to its run."""
         if spans.is_on(os.environ) and spans.protocol_of(os.environ) == spans.PROTOCOL:
@@ -184,7 +186,7 @@ class TaskRunner:
             if not self._take(frame):
                 self._link.refuse(frame.number)
                 continue
-            job = frame.job
+            job, self._meter = frame.job, Meter()
             if job.more:
                 is_last = self._run_pack(frame.number, job)
             else:
@@ -271,6 +273,8 @@ class TaskRunner:
         may_have_forked = not 0.0 <= ended_at - started_at < FORK_S
         if may_have_forked and os.getpid() != self._pid:
             sys.exit()  # A process that the task has forked may also come here. It must not report for this process.
+        if ended_at - started_at > BUSY_S and not (job.calls or job.door):
+            outcome = replace(outcome, usage=self._meter.take(ended_at - started_at))
         self._surroundings.flush()
         is_last = (may_have_forked and process_tree.has_children()) or not self._surroundings.is_heard()
         # Calls may use the state that other calls of their program have left, as in a pool of processes.
@@ -337,12 +341,9 @@ def _ended(
     number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
 ) -> tuple[TaskEnded, Parcel | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
-    value, limit, files = outcome.value, outcome.limit, dict(outcome.files or {})
-    small, large = (b"", value) if isinstance(value, Parcel) else (value, None)
-    times = started_at, ended_at
-    return TaskEnded(
-        number, outcome.state, small, limit, outcome.reason, *times, is_last, outcome.rows, 0, files
-    ), large
+    small, large = (b"", outcome.value) if isinstance(outcome.value, Parcel) else (outcome.value, None)
+    told = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
+    return TaskEnded(number, *told, files=dict(outcome.files or {}), usage=outcome.usage), large
 
 
 def describe(exc: BaseException) -> str:

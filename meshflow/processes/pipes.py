@@ -19,7 +19,7 @@ import msgpack
 from meshflow.errors import PeerError
 from meshflow.protocol.fields import from_plain, known
 from meshflow.protocol.messages import Job
-from meshflow.protocol.records import State
+from meshflow.protocol.records import State, Usage
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write
 from meshflow.values.parcel import Parcel
@@ -79,6 +79,7 @@ class TaskEnded(Struct):
     """The size of the value if it is in a file. This file was sent before over the job queue, under the same number."""
     files: dict[str, int] = field(default_factory=dict)
     """The sizes of this task's files on this host, by their declared names."""
+    usage: Usage | None = None
 
 
 class TasksCompleted(Struct):

@@ -368,7 +368,7 @@ class TaskRunner:
         value, times = Value(ended.value, size_bytes=len(ended.value)), (ended.started_at, ended.ended_at)
         rows = None if ended.rows is None else tuple(Value(row, size_bytes=len(row)) for row in ended.rows)
         self._events.finished(
-            Finished(attempt, ended.state, value, ended.limit, ended.reason, *times, rows, ended.files),
+            Finished(attempt, ended.state, value, ended.limit, ended.reason, *times, rows, ended.files, ended.usage),
             large,
             persist=head.job.persist,
         )

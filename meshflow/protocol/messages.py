@@ -23,7 +23,7 @@ from meshflow.protocol.client_messages import (
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.structs import Struct, field, replace, untag
 
@@ -237,6 +237,8 @@ class Finished(Struct, tag=40):
     """The input of each instance, after the lists of a mapped task were split. None: this is not a mapped task."""
     files: dict[str, int] = field(default_factory=dict)
     """The sizes of the files that the node had for the task, by the names in its declaration."""
+    usage: Usage | None = None
+    """None: it was not measured."""
 
 
 class Completed(Struct, tag=49):

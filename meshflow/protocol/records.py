@@ -55,6 +55,13 @@ class Value(Struct, tag=70):
     """The node that has the blob. Empty: it is in the store, among the blobs of the run."""
 
 
+class Usage(Struct, tag=77):
+    """What an attempt has used: processor time, and the most memory that one of its processes had."""
+
+    cpu_s: float
+    peak_bytes: int
+
+
 class Missed(Enum):
     """How to handle times of a schedule at which no node was running.
 
@@ -173,6 +180,8 @@ class TaskEnded(Struct, tag=62):
     rows: tuple[Value, ...] | None = None
     """For a mapped task: the input of each instance. With this entry, the instances become tasks of the run, in this
     order after all others. None: no tasks are added."""
+    usage: Usage | None = None
+    """None: it was not measured."""
 
 
 class PackStarted(Struct, tag=74):

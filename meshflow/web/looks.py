@@ -33,14 +33,14 @@ from meshflow.ids import RunId
 from meshflow.models.snapshot import unpacked
 from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
-from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.records import RunRecord, State, Usage
 from meshflow.protocol.requests import GetBlob, ListRuns
 from meshflow.web.views import Seen, Views
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.node_report import NodeReport
-    from meshflow.client.run_view import RunView
+    from meshflow.client.run_view import RunView, TaskView
 
 _MOST_CODE_BYTES = 256 * 1024
 """Larger files are only named."""
@@ -272,10 +272,10 @@ def timeline(site: Site, asked: Asked) -> Document:
 def slots(site: Site, asked: Asked) -> Document:
     """What each slot did for a run, and which nodes and tasks have used how much time."""
     with site.views.see(asked.path_params["run"]) as seen:
-        return seen.once("slots", lambda: _slots(seen.spans(), _decisive(seen.view)))
+        return seen.once("slots", lambda: _slots(seen.spans(), _decisive(seen.view), seen.view.tasks))
 
 
-def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Document:
+def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]], tasks: Sequence["TaskView"]) -> Document:
     whole_s = max(map(attrgetter("end"), spans)) - spans[0].start if spans else 0.0
     by_node = sorted(lanes(spans).items())
     finest_s = whole_s * sum(len(own) for _, own in by_node) / _MOST_SPANS if len(spans) > _MOST_SPANS else 0.0
@@ -296,13 +296,29 @@ def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]]) -> Docu
     names = {task for _, task in decisive}
     first = [span for span in spans if span.task in names and (span.dag, span.task) in decisive][:_MOST_EXPLAINED]
     path = [_span(span, span.end, decisive) for span in first]  # A bar of many attempts names only its first.
-    return listing("slots", items, total=len(spans), critical=path, by_node=_use(of_nodes), by_task=_use(of_tasks))
+    measured = [(task, task.usage) for task in tasks if task.usage and not task.is_reused]
+    uses = {
+        "by_node": _use(of_nodes, [(task.node, usage) for task, usage in measured]),
+        "by_task": _use(of_tasks, [(stem(task.name), usage) for task, usage in measured]),
+    }
+    return listing("slots", items, total=len(spans), critical=path, **uses)
 
 
-def _use(took_s: Mapping[str, Sequence[float]]) -> list[Document]:
+def _use(took_s: Mapping[str, Sequence[float]], measured: Sequence[tuple[str, Usage]]) -> list[Document]:
     """Those that have used the most time, first."""
+    usages: dict[str, list[Usage]] = defaultdict(list)
+    for name, usage in measured:
+        usages[name].append(usage)
     found = [
-        document("use", name, attempts=len(own), busy_s=round(sum(own), 6), longest_s=round(max(own), 6))
+        document(
+            "use",
+            name,
+            attempts=len(own),
+            busy_s=round(sum(own), 6),
+            longest_s=round(max(own), 6),
+            cpu_s=round(sum(each.cpu_s for each in usages[name]), 3) if usages[name] else None,
+            peak_bytes=max((each.peak_bytes for each in usages[name]), default=None),
+        )
         for name, own in took_s.items()
     ]
     return sorted(found, key=lambda each: -each["busy_s"])[:_MOST_EXPLAINED]

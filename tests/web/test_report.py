@@ -10,7 +10,7 @@ import pytest
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.ids import RunId
-from meshflow.protocol.records import Claimed, State, TaskEnded
+from meshflow.protocol.records import Claimed, State, TaskEnded, Usage
 from meshflow.protocol.requests import Append, PutBlob, UpdateRun, notebook_key
 from meshflow.web.report import report
 from tests.client.fake_mesh import FakeMesh
@@ -47,6 +47,20 @@ def test_what_users_wrote_ends_no_element_of_a_report() -> None:
         text = report(client, client.run("1" * 24))
     assert EVIL not in text
     assert text.count("</script>") == 2
+
+
+def test_a_report_tells_what_the_measured_tasks_have_used() -> None:
+    mesh = FakeMesh()
+    ran = {"node": "bob", "started_at": 103.0, "ended_at": 105.0}
+    ends = TaskEnded(0, 1, State.COMPLETED, usage=Usage(1.5, 300), **ran), TaskEnded(1, 1, State.COMPLETED, **ran)
+    mesh.store.perform([creation(), Append(workflow_log()[0]), Append(batch(DAG, 0, Claimed(OWNER, 1), *ends))])
+    with Client(Config(), mesh=mesh.connect()) as client:
+        text = report(client, client.run(RUN))
+    slots = json.loads(text.partition('type="application/json">')[2].partition("</script>")[0])[f"runs/{RUN}/slots"]
+    used = {
+        each["id"]: (each["busy_s"], each["cpu_s"], each["peak_bytes"]) for each in slots["by_task"] + slots["by_node"]
+    }
+    assert used == {"put": (2.0, 1.5, 300), "print": (2.0, None, None), "bob": (4.0, 1.5, 300)}
 
 
 def test_a_report_has_the_notebook_of_a_failed_task() -> None:

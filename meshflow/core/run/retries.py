@@ -22,8 +22,8 @@ def ended_as(report: Finished, fold: DagRun, node: str) -> TaskEnded:
         retry = fold.failures[task] < fold.tasks.shapes[task].retries
     elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
-    times = (report.started_at, report.ended_at)
-    return TaskEnded(task, attempt, state, report.value, report.limit, report.reason, *times, node, retry, rows)
+    told = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
+    return TaskEnded(task, attempt, state, *told, node, retry, rows, report.usage)
 
 
 def lost_as(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int) -> TaskEnded:

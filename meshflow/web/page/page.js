@@ -288,13 +288,13 @@ const views = {
     const graphs = await ask(`runs/${run.id}/graph`), path = `runs/${run.id}/slots`;
     const times = run.counts.total > 20000 ? later(path, `${run.counts.done} ${run.ended_at || Math.round(now() / 5000)}`) : await ask(path);
     let boxes = 0;
-    const use = (title, items) => table([title, "Attempts.number", "Time.number", "Longest.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)))));
+    const use = (title, items) => table([title, "Attempts.number", "Time.number", "Longest.number", "CPU.number", "Memory.number"], items.map(each => h("tr", {}, td("name", each.id), td("number", each.attempts), td("number", took(each.busy_s)), td("number", took(each.longest_s)), td("number", took(each.cpu_s)), td("number", each.peak_bytes ? size(each.peak_bytes) : ""))));
     return [
       h("div", {}, graphs.items.map((graph, place) => {
         boxes += Math.max(graph.boxes.length, 10);
         return h("details", { "data-key": graph.name, open: !place || boxes <= 60 }, h("summary", {}, graph.name.replace(/:1$/, ""), " ", graphs.items.length > 1 ? state(graph.state) : null), drawGraph(run, graph, chosen));
       })),
-      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Time in slots"), h("div", { class: "pair" }, use("Task", slots.by_task), use("Node", slots.by_node))] : soft("No task has started.")),
+      whenRead(times, slots => slots.items.length ? [h("h2", {}, "Timeline"), drawTimeline(run, slots), h("h2", {}, "Use of resources"), h("div", { class: "pair" }, use("Task", slots.by_task), use("Node", slots.by_node))] : soft("No task has started.")),
     ];
   },
 
