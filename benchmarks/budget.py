@@ -1,9 +1,10 @@
-"""Where does the time of a task, and of a call, go?
+"""Where does the time of a task, of a call, and of a small run go?
 
-A dag of 10,000 no-op tasks, and 100,000 calls of a client, on the mesh that all others are measured on. What counts is
-what the kernel counts for each thread: nanoseconds on a core (`/proc/PID/task/*/schedstat`), system calls, context
-switches, messages that ZeroMQ's threads send, and how often the disk is told to write. The last four are counted by
-`perf`, in further runs, for it slows what it watches; without it they are left out.
+A dag of 10,000 no-op tasks, 100,000 calls of a client, and 100 runs of `simple`, on the mesh that all others are
+measured on. What counts is what the kernel counts for each thread: nanoseconds on a core
+(`/proc/PID/task/*/schedstat`), system calls, context switches, messages that ZeroMQ's threads send, and how often the
+disk is told to write. The last four are counted by `perf`, in further runs, for it slows what it watches; without it
+they are left out.
 """
 
 import os
@@ -12,6 +13,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from benchmarks.measure import ROOT, Figure, Report
@@ -22,10 +24,12 @@ from meshflow.client.private_mesh import PrivateMesh
 from meshflow.config.config import Config
 from meshflow.version import __version__
 
-_QUESTION = "Where does the time of a task, and of a call, go?"
+_QUESTION = "Where does the time of a task, of a call, and of a small run go?"
 _TASKS = 10_000
 """Of the workflow `many`."""
 _CALLS = 100_000
+_SMALL_RUNS = 100
+_SIMPLE = ROOT / "meshflow" / "examples" / "simple.py"
 _RUNS = 5
 _ATTACH_S = 1.0
 """What `perf` takes at most until it counts."""
@@ -64,6 +68,7 @@ def measure() -> Report:
                 figures += _events(what, count, action, pids)
             except OSError as problem:
                 skipped.append(f"system calls and the like of a {what}: {problem}")
+        figures += _cpu("run", _SMALL_RUNS, lambda: [run_once(client, _SIMPLE) for _ in range(_SMALL_RUNS)], pids)
     return Report(_QUESTION, tuple(figures), {"MeshFlow": __version__}, tuple(skipped))
 
 
@@ -71,16 +76,26 @@ def _cpu(what: str, count: int, action: Callable[[], object], pids: list[int]) -
     """Microseconds of each stage."""
     values: dict[str, list[float]] = {stage: [] for stage in (*STAGES, IN_ALL)}
     for _ in range(_RUNS):
-        before = {thread: spent for thread, _, spent in threads(pids)}
+        before = _spent_ns(pids)
         action()
-        spent_us = dict.fromkeys(STAGES, 0.0)
-        for thread, stage, spent in threads(pids):
-            spent_us[stage] += (spent - before.get(thread, 0)) / 1000 / count
+        spent_us = {stage: (spent - before[stage]) / 1000 / count for stage, spent in _spent_ns(pids).items()}
         for stage, value in spent_us.items():
             values[stage].append(value)
         values[IN_ALL].append(sum(spent_us.values()))
     for stage, each in values.items():
         yield Figure(f"a {what}: CPU, {stage}", "µs", tuple(each))
+
+
+def _spent_ns(pids: list[int]) -> dict[str, float]:
+    """What each stage has used so far, with the task processes that have ended."""
+    spent = dict.fromkeys(STAGES, 0.0)
+    for (pid, tid), stage, own in threads(pids):
+        spent[stage] += own
+        if stage == _TASK_PROCESSES and pid == tid:
+            with suppress(OSError):  # It has just ended.
+                of_children = Path(f"/proc/{pid}/stat").read_text("ascii").rpartition(")")[2].split()[13:15]
+                spent[stage] += sum(map(int, of_children)) * 1e9 / os.sysconf("SC_CLK_TCK")
+    return spent
 
 
 def _events(what: str, count: int, action: Callable[[], object], pids: list[int]) -> Iterator[Figure]:
@@ -126,7 +141,7 @@ def _perf(action: Callable[[], object], pids: list[int]) -> dict[tuple[int, str]
 def threads(pids: list[int]) -> Iterator[tuple[Thread, str, int]]:
     """All threads of the client, the nodes and what is below them: which, its stage, and its nanoseconds so far."""
     for pid in (os.getpid(), *pids, *_below(pids)):
-        for folder in Path(f"/proc/{pid}/task").iterdir():
+        for folder in _threads_of(pid):
             try:
                 spent = int((folder / "schedstat").read_text().split()[0])
                 name = (folder / "comm").read_text()
@@ -151,8 +166,15 @@ def _below(pids: list[int]) -> list[int]:
     waiting = list(pids)
     while waiting:
         pid = waiting.pop()
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            children = [int(child) for child in (thread / "children").read_text().split()]
-            found += children
-            waiting += children
+        for thread in _threads_of(pid):
+            with suppress(OSError):  # It has just ended.
+                children = [int(child) for child in (thread / "children").read_text().split()]
+                found += children
+                waiting += children
     return found
+
+
+def _threads_of(pid: int) -> list[Path]:
+    with suppress(OSError):  # It has just ended.
+        return list(Path(f"/proc/{pid}/task").iterdir())
+    return []
