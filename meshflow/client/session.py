@@ -216,7 +216,7 @@ class Session:
     def _counted(self, records: list[RunRecord]) -> list[RunRecord]:
         """The records. Open runs get the current counts from their dag runs, because their own counts are only written
         at the end."""
-        asked = [record.run for record in records if not record.state.is_final]
+        asked = [record.run for record in records if not record.state.is_final and not _only_waits(record)]
         answers = self.mesh.perform([ListRuns(parent=run) for run in asked])
         dags = {run: dags for run, dags in zip(asked, answers, strict=True) if isinstance(dags, tuple)}
         return [
@@ -268,6 +268,11 @@ class Session:
         if not isinstance(record, RunRecord):
             raise NotFound(f"there is no run {run!r}; it may have been removed")
         return record
+
+
+def _only_waits(record: RunRecord) -> bool:
+    """Whether a run waits for its time, and so has no dag runs. There may be thousands of them."""
+    return record.start_at is not None and record.owner is None and record.retry_of is None
 
 
 def _found(config: Config | None, connect: str | None) -> tuple[Config, Mesh]:
