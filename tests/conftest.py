@@ -13,8 +13,8 @@ for part in ("runs", "log", "document"):
 # Libraries for S3 would ask the host for credentials, at an address outside of it.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 
-# How busy the machine is may fail no test.
-settings.register_profile("patient", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# How busy the machine is may fail no test, and each run tries the same examples.
+settings.register_profile("patient", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("patient")
 
 
