@@ -70,8 +70,9 @@ _END_EVENTS: dict[State, type[JobEvent]] = {
 }
 
 
-class TaskView(Struct, frozen=False):
-    """A task of a dag run: its current state, and the attempt that has led to it."""
+class TaskView(Struct, frozen=False, gc=False):
+    """A task of a dag run: its current state, and the attempt that has led to it. It is in no cycle, so the garbage
+    collector need not look through those of a large run."""
 
     name: str
     queue: str = ""

@@ -16,7 +16,7 @@ from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 
 
-class Span(Struct):
+class Span(Struct, gc=False):
     """An attempt, from its start to its end, in wall clock times."""
 
     dag: str

@@ -96,7 +96,9 @@ if TYPE_CHECKING:
         __dataclass_fields__: ClassVar[dict[str, dataclasses.Field[Any]]]
         __struct_fields__: ClassVar[tuple[str, ...]]
 
-        def __init_subclass__(cls, *, tag: int | None = None, frozen: bool = True, eq: bool = True) -> None: ...
+        def __init_subclass__(
+            cls, *, tag: int | None = None, frozen: bool = True, eq: bool = True, gc: bool = True
+        ) -> None: ...
 
 else:
     replace = msgspec.structs.replace
