@@ -10,7 +10,9 @@ Invariants:
 
 import hmac
 import ipaddress
-from collections.abc import Sequence
+import mimetypes
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from http.cookies import SimpleCookie
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qs, urlsplit
@@ -138,4 +140,10 @@ def application(client: "Client", options: Sequence[str] = (), hosts: Sequence[s
     """The page and the API of the client's mesh; see `Api` and `Guard`."""
     api = Api(client, options)
     routes = [Route("/", _index), *api.routes(), *_figures(api), Mount("/", StaticFiles(directory=PAGE))]
-    return Guard(Starlette(routes=routes), hosts, token)
+
+    @asynccontextmanager
+    async def prepared(_: Starlette) -> AsyncIterator[None]:
+        await run_in_threadpool(mimetypes.init)  # The first visitor would wait for this, and for the threads.
+        yield
+
+    return Guard(Starlette(routes=routes, lifespan=prepared), hosts, token)
