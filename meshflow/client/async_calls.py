@@ -199,7 +199,9 @@ class Bridge:
         keywords: Mapping[str, Any],
         trailer: Trailer | None,
     ) -> AsyncFuture[Any]:
-        """Submit a call as soon as the futures among its arguments have results, and the trailer is available."""
+        """Submit a call as soon as the futures among its arguments have results, and the trailer is available. Raises
+        as `submit`."""
+        self._check()
         try:
             awaited: AwaitedCall = PickledCall(prepared.call(arguments, keywords))
         except ArgumentsAwaited:
@@ -211,7 +213,7 @@ class Bridge:
         def hand_over() -> None:
             if trailer is not None:
                 prepared.bring(trailer.result(), awaited.call)
-            self.make([future], prepared.code)
+            self._maker.make([awaited.call], prepared.code)  # If it is closed by now, it ends the call with an error.
 
         if trailer is not None:
             awaited.futures.append(trailer)

@@ -96,6 +96,25 @@ def test_what_goes_together_is_of_one_function_and_in_order() -> None:
     run(act)
 
 
+def test_a_call_that_becomes_ready_while_the_client_is_being_closed_ends_like_all_others() -> None:
+    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+        argument = asyncio.get_running_loop().create_future()
+        future = calling.submit(abs, argument)
+        loop, close = asyncio.get_running_loop(), maker.close
+
+        def close_slowly() -> None:
+            maker.close = close  # type: ignore[method-assign]
+            close()
+            loop.call_soon_threadsafe(argument.set_result, 1)
+            asyncio.run_coroutine_threadsafe(asyncio.wait([future]), loop).result()
+
+        maker.close = close_slowly  # type: ignore[method-assign]
+        await asyncio.to_thread(calling._bridge.close)
+        assert str(future.exception()) == "closed"
+
+    assert run(act) == []
+
+
 def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
     async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
         first, second = calling.submit(abs, 1), calling.submit(abs, 2)
