@@ -199,6 +199,7 @@ class Council:
             self._ask_at = now + _ASK_S
             self._ask_to_keep()
         if self._election.is_open and now >= self._election.deadline():
+            self._election.close()
             self._has_news = True
         if now >= self._look_at:
             self._look_at = float("inf")

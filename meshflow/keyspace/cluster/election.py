@@ -50,7 +50,7 @@ class Election:
         return self._again_at
 
     def close(self) -> None:
-        """End the election, because a newer layout is known."""
+        """End the election, because a newer layout is known, or its time is over."""
         self.is_open = False
 
     def handle(self, answer: Vote | Accepted) -> AskAccept | Decided | None:

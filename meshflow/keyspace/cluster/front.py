@@ -24,6 +24,8 @@ from meshflow.protocol.keyspace_messages import Answered, Asked, Layout
 _MAX_TOGETHER = 256
 """The maximum number of requests of one client that are sent together."""
 
+_IN_DOUBT = "; this request was already sent there, and may have been run"
+
 
 class _Pending:
     """The requests for which a client waits."""
@@ -184,7 +186,8 @@ class Front:
         if reason:
             for client, pending in list(self._pending.items()):
                 del self._pending[client]
-                self._engine.release(client, *[write(CommandError(reason), client.protocol)] * pending.count)
+                error = CommandError(reason if pending.asked is None else reason + _IN_DOUBT)
+                self._engine.release(client, *[write(error, client.protocol)] * pending.count)
 
     def install(self, layout: Layout, *, has_seat: bool) -> None:
         """Send the requests that the old leader has not answered to the new one."""

@@ -96,6 +96,8 @@ class ClusterMember:
         self.endings = Endings(me.node, self.holdings, self._fronting, self._outgoing)
         self._layout = Layout()
         """The layout to which this keeper has adapted."""
+        self._seated_in: dict[NodeId, int] = {}
+        """For each keeper of the layout, the number of the layout since which it has been part of all known ones."""
         self._is_arranged = True
         """Whether the keys, if this keeper leads, are on the right keepers."""
         self._is_busy = False
@@ -246,6 +248,8 @@ class ClusterMember:
             return
         if message.number < self._layout.number:
             self._tell(front, Decided(self._layout))
+        if front not in self._seated_in or message.number < self._seated_in[front]:
+            return  # It was sent before a split, and must not replace newer data. A front repeats what it still needs.
         led = self.holdings.led
         for asked in message.asked if led is not None else ():
             if led is not None and not led.leader.is_paused:
@@ -260,6 +264,8 @@ class ClusterMember:
         if self.council.layout.number == self._layout.number:
             return
         had_led, self._layout = self.holdings.led, self.council.layout
+        number = self._layout.number
+        self._seated_in = {each.node: self._seated_in.get(each.node, number) for each in self._layout.keepers}
         is_lost = self.holdings.install(self._layout, self.council.wanted, may_restore=self.restore is not None)
         if is_lost and self.restore is not None:
             self.restore()

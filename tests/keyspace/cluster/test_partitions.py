@@ -36,6 +36,43 @@ def test_a_host_that_is_cut_off_refuses_what_the_others_go_on_with() -> None:
     assert Client(others[1]).ask("GET", names[0]) == b"newer"
 
 
+def test_a_write_from_before_a_split_does_not_replace_what_was_written_meanwhile() -> None:
+    """TCP delivers it when the network is back."""
+    world = World(hosts=3)
+    world.run(3.0)
+    leader = next(node for node in world.nodes.values() if node.member.holdings.led)
+    lone = list(world.nodes.values())[-1]
+    in_doubt = Client(lone)
+    world.cut(lone.host)
+    in_doubt.send(["SET", "key", "doubtful"])
+    world.run(DETECTION_S + 1.0)
+    assert is_refused(in_doubt.replies[0])
+    assert "may have been run" in str(in_doubt.replies[0])
+    assert "may have been run" not in str(Client(lone).ask("SET", "key", "refused"))
+    assert Client(leader).ask("SET", "key", "new") == b"OK"
+
+    late = [message for sender, to, message in world.lost if (sender, to) == (lone.id, leader.id)]
+    world.mend()
+    for seconds in (DETECTION_S, 6.0):
+        world.run(seconds)
+        for message in late:
+            leader.receive(lone.id, message)
+        assert Client(leader).ask("GET", "key") == b"new"
+    assert Client(lone).ask("GET", "key") == b"new"
+
+
+def test_a_keeper_rests_when_the_reason_for_its_proposal_is_gone() -> None:
+    world = World(hosts=3)
+    world.run(3.0)
+    leader = next(node for node in world.nodes.values() if node.member.holdings.led)
+    leader.member.see([leader.id])  # Only this keeper has missed the others.
+    leader.turn()
+    leader.member.see(list(world.nodes))
+    world.run(3.0)
+
+    assert leader.member.deadline() > world.now
+
+
 def test_of_two_hosts_that_lose_each_other_only_the_first_goes_on() -> None:
     world = World(hosts=2)
     world.run(0.5)

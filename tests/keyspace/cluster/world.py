@@ -167,6 +167,8 @@ class World:
         self.nodes: dict[NodeId, Node] = {}
         self.founded: Layout | None = None
         self.copies = copies
+        self.lost: list[tuple[NodeId, NodeId, Any]] = []
+        """The messages that a cut has stopped, with sender and receiver."""
         self._queue: list[tuple[float, int, Callable[[], object]]] = []
         self._number = count()
         self._arrives_at: dict[tuple[NodeId, NodeId], float] = {}
@@ -246,7 +248,9 @@ class World:
         def arrive() -> None:
             if to not in self.nodes or sender not in self.nodes:
                 return
-            if (self.nodes[sender].host.name, self.nodes[to].host.name) not in self._cut:
+            if (self.nodes[sender].host.name, self.nodes[to].host.name) in self._cut:
+                self.lost.append((sender, to, message))
+            else:
                 self.nodes[to].receive(sender, decode_message(data, 1 << 30))
 
         self.after(at - self.now, arrive)
