@@ -30,6 +30,7 @@ from meshflow.keyspace.resp import write
 from meshflow.keyspace.script_calls import call_from_script
 from meshflow.keyspace.settings import Settings
 from meshflow.keyspace.table import COMMANDS, PLAIN, Command, find_command
+from meshflow.keyspace.undo import Undo
 from meshflow.keyspace.upkeep import make_room
 from meshflow.keyspace.users import Refused, Users
 from meshflow.keyspace.waiters import WaitingClients
@@ -194,6 +195,8 @@ class Engine:
                 except CommandError as error:
                     reply = error
                 assert not isinstance(reply, Wait)
+                if command.undo is not None:
+                    self._hand(client, command.undo, request, reply)
                 output.append(b"+OK\r\n" if reply is OK else write(reply, client.protocol))
                 if space.changes != before and self.keeps_log:
                     self.log.append(Change(now_ms, space.seed, client.database.index, request))
@@ -345,10 +348,15 @@ class Engine:
         if not self.is_direct and (placed := self.host.place(client, command, request)) is not None:
             return placed
         reply = self.call(client, command, request)
-        if command.undo is not None and reply and isinstance(reply, bytes | list):
-            self.handed.setdefault(client, []).append((client.database.index, command.undo(request, reply)))
-            client.is_owed = True
+        if command.undo is not None:
+            self._hand(client, command.undo, request, reply)
         return reply
+
+    def _hand(self, client: Client, undo: Undo, request: list[bytes], reply: Reply | Wait) -> None:
+        """Note how to put back what a request has removed for a client."""
+        if type(reply) is bytes or (isinstance(reply, list) and reply):
+            self.handed.setdefault(client, []).append((client.database.index, undo(request, reply)))
+            client.is_owed = True
 
     def _answer_guarded(self, client: Client, command: Command | CommandError, request: list[bytes]) -> Reply | Wait:
         """Run a request of a client that has not logged in, is in a transaction, listens to channels, or wants no

@@ -19,7 +19,6 @@ from collections.abc import Callable
 from contextlib import suppress
 from fcntl import ioctl
 from functools import partial
-from itertools import chain
 from termios import TIOCOUTQ
 from typing import cast
 
@@ -44,7 +43,7 @@ _PASSWORD_S = 10.0
 
 _NO_BYTES = struct.pack("i", 0)
 
-_LISTS, _BYTES = {list}, {bytes}
+_NO_REQUEST = "expected an array of bulk strings"
 
 _OF_BROWSERS = {b"post ", b"host:"}
 """The beginnings of lines from web browsers. Redis clients never send them."""
@@ -127,13 +126,15 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def has_arrived(sock: socket.socket, poll: select.poll) -> bool | None:
+def has_arrived(sock: socket.socket | int, poll: select.poll) -> bool | None:
     """Whether the other host has received all sent data; None: not yet. `poll` watches the socket for errors.
     `SO_ERROR` would clear an error, and then the next read would look as if the client had read everything and left."""
     for _, events in poll.poll(0):
         if events & select.POLLERR:
             return False
-    return ioctl(sock, TIOCOUTQ, _NO_BYTES) == _NO_BYTES or None
+    count = bytearray(_NO_BYTES)  # `bytes` would take twice as long.
+    ioctl(sock, TIOCOUTQ, count)
+    return count == _NO_BYTES or None
 
 
 class Connection(asyncio.Protocol):
@@ -166,8 +167,8 @@ class Connection(asyncio.Protocol):
             engine.spoken[self.client] = None
             self._port.have_turn()
         self._socket: socket.socket = transport.get_extra_info("socket")
-        self._hung_up = select.poll()
-        self._hung_up.register(self._socket.fileno(), select.POLLRDHUP)
+        self._fileno, self._hung_up = self._socket.fileno(), select.poll()
+        self._hung_up.register(self._fileno, select.POLLRDHUP)
 
     def is_there(self) -> bool:
         """Whether the client has not closed its end of the connection. The closing may be known here before it is
@@ -219,21 +220,26 @@ class Connection(asyncio.Protocol):
                 self.transport.abort()
                 return []
             return [*filter(None, map(inline_request, lines))]
-        self._reader.feed(data)
-        requests = []
+        reader, requests = self._reader, []
+        reader.feed(data)
         self._is_within = False
-        while self._reader.has_data():
-            request = self._reader.gets()
+        self._unread_bytes += len(data)
+        while reader.has_data():
+            request = reader.gets()
             if request is ...:
                 self._is_within = True
                 break
-            requests.append(request)
-        self._unread_bytes = 0 if requests else self._unread_bytes + len(data)
-        if not {*map(type, requests)} <= _LISTS or not {*map(type, chain.from_iterable(requests))} <= _BYTES:
-            raise hiredis.ProtocolError("expected an array of bulk strings")
+            if type(request) is not list:
+                raise hiredis.ProtocolError(_NO_REQUEST)
+            for word in request:  # For so few, this is faster than any loop in C.
+                if type(word) is not bytes:
+                    raise hiredis.ProtocolError(_NO_REQUEST)
+            self._unread_bytes = 0
+            if request:
+                requests.append(request)
         if self._unread_bytes > (_MAX_UNREAD_BYTES if self.client.user else _MAX_STRANGE_BYTES):
             raise hiredis.ProtocolError("too big request")
-        return requests if all(requests) else [*filter(None, requests)]
+        return requests
 
     def _refuse(self, text: str) -> None:
         self.client.output.append(write(CommandError(text), self.client.protocol))
@@ -287,7 +293,7 @@ class Connection(asyncio.Protocol):
     def _have_answers_arrived(self) -> bool | None:
         """Whether the client's host has received all answers; None: not yet."""
         is_written = not (self._held_back_count or self.client.output or self.transport.get_write_buffer_size())
-        return has_arrived(self._socket, self._hung_up) if is_written else None
+        return has_arrived(self._fileno, self._hung_up) if is_written else None
 
     def pause_writing(self) -> None:
         """The client does not read its answers."""

@@ -83,7 +83,7 @@ COMMANDS: dict[bytes, Command] = {}
 
 
 PLAIN: dict[bytes, Command] = {}
-"""The commands that access one key, do not wait, and have no other effect."""
+"""The commands that access one key, and do not wait."""
 
 
 def command(name: str, flags: str = "", keys: KeyFinder = FIRST) -> Callable[[Function], Function]:
@@ -108,7 +108,7 @@ def command(name: str, flags: str = "", keys: KeyFinder = FIRST) -> Callable[[Fu
             keys=keys,
             undo=UNDO.get(name.lower()),
         )
-        is_plain = made.on_keys and keys is FIRST and names == 1 and made.undo is None and "blocking" not in made.flags
+        is_plain = made.on_keys and keys is FIRST and names == 1 and "blocking" not in made.flags
         for spelled in (name, name.lower()):
             COMMANDS[spelled.encode()] = made
             if is_plain:

@@ -9,13 +9,11 @@ Undo = Callable[[list[bytes], Any], list[bytes]]
 
 
 def _pop_left(request: list[bytes], reply: Any) -> list[bytes]:
-    taken = reply if isinstance(reply, list) else [reply]
-    return [b"LPUSH", request[1], *reversed(taken)]
+    return [b"LPUSH", request[1], *reversed(reply)] if isinstance(reply, list) else [b"LPUSH", request[1], reply]
 
 
 def _pop_right(request: list[bytes], reply: Any) -> list[bytes]:
-    taken = reply if isinstance(reply, list) else [reply]
-    return [b"RPUSH", request[1], *reversed(taken)]
+    return [b"RPUSH", request[1], *reversed(reply)] if isinstance(reply, list) else [b"RPUSH", request[1], reply]
 
 
 def _pop_many(request: list[bytes], reply: Any) -> list[bytes]:

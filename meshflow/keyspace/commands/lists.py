@@ -59,8 +59,11 @@ def _pop(db: Database, key: bytes, side: bytes, count: bytes | None) -> Reply:
     values = db.get(key, deque)
     if values is None:
         return None if count is None else NULL_ARRAY
-    taken = take(db, key, values, side, wanted)
-    return taken[0] if count is None else taken
+    if count is not None:
+        return take(db, key, values, side, wanted)
+    element = values.popleft() if side == LEFT else values.pop()
+    db.shrunk(key, values)
+    return element
 
 
 def take(db: Database, key: bytes, values: List, side: bytes, count: int = 1) -> list[bytes]:

@@ -99,6 +99,17 @@ def test_what_a_leader_that_stood_still_is_asked_twice_is_run_once(
     assert (writing.ask("LRANGE", "jobs", 0, -1), writing.ask("GET", "a")) == ([b"y"], b"2")
 
 
+@pytest.mark.parametrize("element", [b"job", b""])
+def test_an_element_that_its_client_did_not_get_is_put_back(world: World, element: bytes) -> None:
+    for client in one_of_each(world):
+        other = Client(client.node)
+        assert other.ask("RPUSH", "jobs", element, "next") == 2
+        assert client.ask("LPOP", "jobs") == element
+        client.leave(has_got_all=False)
+        world.run(0.1)
+        assert other.ask("LPOP", "jobs", 5) == [element, b"next"]
+
+
 def test_a_pipeline_is_answered_in_order(world: World) -> None:
     one, two = one_of_each(world)
     before = len(one.replies)
