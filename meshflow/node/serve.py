@@ -5,6 +5,7 @@ one stops it at once. SIGHUP, which a closed terminal sends, drains it too.
 """
 
 import asyncio
+import ctypes
 import gc
 import logging
 import os
@@ -67,6 +68,9 @@ _SEEN_WITHIN_S = 60.0
 
 _REGISTER_S = 60.0
 """The pause between two checks whether this node's entry in the runtime folder still exists."""
+
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # From <malloc.h>.
+_LARGE_BLOCK_BYTES = 4 * 1024 * 1024
 
 _GC_THRESHOLDS = 500_000, 20, 100
 """A run of 100,000 tasks consists of a million objects, and none of them ever needs the garbage collector. With
@@ -140,6 +144,7 @@ def serve(options: NodeOptions) -> int:
     sys.path += [path for path in options.sys_path if path not in sys.path]
     _lead_tasks_here(options)
     raise_descriptor_limit()
+    _return_large_blocks()
     gc.freeze()
     gc.set_threshold(*_GC_THRESHOLDS)
     # The files of a node are for its user alone. The user decides about the files of tasks.
@@ -148,6 +153,15 @@ def serve(options: NodeOptions) -> int:
         return asyncio.run(_serve(replace(options, executor=replace(options.executor, umask=umask))))
     finally:
         os.umask(umask)
+
+
+def _return_large_blocks() -> None:
+    """Let the C library return large freed blocks to the system. By default it learns to keep them, in each thread, and
+    a node that has passed on one large message would stay several times as large (mallopt(3))."""
+    mallopt = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
+    if mallopt is not None:
+        mallopt(_M_MMAP_THRESHOLD, _LARGE_BLOCK_BYTES)
+        mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK_BYTES)
 
 
 def _lead_tasks_here(options: NodeOptions) -> None:

@@ -8,8 +8,10 @@ Invariants:
 3. User code is represented by a digest. The code itself is in `payloads`, as opaque bytes.
 """
 
-from collections import Counter
+from array import array
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import accumulate, compress, islice
+from operator import eq, is_not
 from typing import NamedTuple, Self, overload
 
 from meshflow.errors import InvalidGraph
@@ -57,6 +59,29 @@ class TaskSpec(NamedTuple):
     """Whether the task would do the same with a different name."""
 
 
+class Names(Sequence[str]):
+    """Many names in one text, which takes a fourth of the memory of a list."""
+
+    __slots__ = ("_starts", "_text")
+
+    def __init__(self, names: Sequence[str]) -> None:
+        self._text = "".join(names)
+        self._starts = array("Q", accumulate(map(len, names), initial=0))
+
+    def __len__(self) -> int:
+        return len(self._starts) - 1
+
+    @overload
+    def __getitem__(self, index: int) -> str: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[str]: ...
+    def __getitem__(self, index: int | slice) -> str | list[str]:
+        if isinstance(index, slice):
+            return [self[each] for each in range(len(self))[index]]
+        place = index if index >= 0 else range(len(self))[index]
+        return self._text[self._starts[place] : self._starts[place + 1]]
+
+
 class Tasks(Sequence[TaskSpec]):
     """The tasks of a large dag, in a fifth of the memory of a tuple: their names, and for each its *shape*. This is a
     TaskSpec without a name, which all tasks share that differ only in their names. It equals a tuple of the same
@@ -101,7 +126,9 @@ class Tasks(Sequence[TaskSpec]):
 
     def kinds(self) -> list[TaskSpec]:
         """Each shape once."""
-        return list(dict(zip(map(id, self.shapes), self.shapes, strict=True)).values())
+        shapes = self.shapes
+        changes = compress(islice(shapes, 1, None), map(is_not, shapes, islice(shapes, 1, None)))
+        return list({id(shape): shape for shape in (*shapes[:1], *changes)}.values())
 
 
 MANY = 1024
@@ -202,7 +229,8 @@ def check(spec: DagSpec) -> None:
         InvalidGraph: a duplicate task name, an edge out of range, or a cycle (which is named).
     """
     tasks = Tasks.of(spec.tasks)
-    mapped = [name for name, shape in zip(tasks.names, tasks.shapes, strict=True) if shape.splits is not None]
+    has_mapped = any(shape.splits is not None for shape in tasks.kinds())
+    mapped = [task.name for task in tasks if task.splits is not None] if has_mapped else []
     check_graph(spec.name, tasks.names, mapped, spec.edges)
 
 
@@ -211,8 +239,8 @@ def check_graph(dag: str, names: Sequence[str], mapped: Sequence[str], edges: Se
 
     Raises: as `check`.
     """
-    if len(set(names)) < len(names):
-        name = next(name for name, count in Counter(names).items() if count > 1)
+    ordered = sorted(names)  # A set would take five times the memory.
+    for name in compress(ordered, map(eq, ordered, islice(ordered, 1, None))):
         raise InvalidGraph(dag, f"two tasks are named {name!r}; task names must be unique within a dag")
     for each in mapped:
         _check_instances(dag, each, names)

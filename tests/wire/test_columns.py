@@ -6,10 +6,12 @@ from typing import Any
 
 import msgpack
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol import wire
-from meshflow.protocol.graph import DagSpec, Edge, Tasks, TaskSpec
+from meshflow.protocol.graph import DagSpec, Edge, Names, Tasks, TaskSpec
 from meshflow.protocol.structs import TAG_OF
 
 TASKS = tuple(TaskSpec(f"task_{number}", "task", "digest") for number in range(100))
@@ -117,3 +119,14 @@ def test_the_tasks_of_a_large_dag_share_their_shapes_and_are_written_as_a_tuple_
     assert (found.tasks, found.tasks[5], found.tasks[-3:]) == (tasks, tasks[5], tasks[-3:])
     assert pickle.loads(pickle.dumps(found)) == found
     assert wire.encode(found) == data
+
+
+@given(st.lists(st.text(max_size=5), max_size=6), st.integers(-8, 8), st.slices(8))
+def test_names_in_one_text_are_read_like_a_list(texts: list[str], index: int, part: slice) -> None:
+    names = Names(texts)
+    assert (list(names), names[part]) == (texts, texts[part])
+    if -len(texts) <= index < len(texts):
+        assert names[index] == texts[index]
+    else:
+        with pytest.raises(IndexError):
+            names[index]

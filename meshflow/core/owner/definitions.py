@@ -5,7 +5,8 @@ from typing import Protocol
 
 from meshflow.errors import InvalidGraph, PeerError
 from meshflow.ids import RunId, dag_run_name
-from meshflow.protocol.graph import DagDefinition, Tasks, WorkflowSpec, check
+from meshflow.protocol.graph import DagDefinition, Names, Tasks, WorkflowSpec, check
+from meshflow.protocol.structs import replace
 
 
 class Definitions(Protocol):
@@ -37,11 +38,13 @@ def _checked_dag(definition: DagDefinition) -> DagDefinition:
     except InvalidGraph as problem:
         raise PeerError(str(problem)) from problem
     tasks = Tasks.of(definition.spec.tasks)
-    for payload in dict.fromkeys([shape.payload for shape in tasks.shapes]):
+    for payload in dict.fromkeys([shape.payload for shape in tasks.kinds()]):
         if payload not in definition.payloads:
             user = next(task.name for task in tasks if task.payload == payload)
             raise PeerError(f"dag {definition.spec.name!r} lacks the code {payload!r} of its task {user!r}")
-    return definition
+    if tasks is not definition.spec.tasks:
+        return definition
+    return replace(definition, spec=replace(definition.spec, tasks=Tasks(Names(tasks.names), tasks.shapes)))
 
 
 def _checked_workflow(spec: WorkflowSpec) -> WorkflowSpec:
