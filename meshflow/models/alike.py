@@ -3,9 +3,9 @@
 There may be a million of them, so all loops over tasks are in C.
 """
 
-from collections.abc import Iterable, Sequence
-from itertools import compress, count, islice, pairwise, repeat
-from operator import is_, ne
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import compress, islice, pairwise, repeat
+from operator import is_, is_not, ne
 
 from meshflow.models.action import Named
 
@@ -28,12 +28,18 @@ def series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]
     is_named = set(map(type, names)) == {str} and all(map(is_, names, map(dict.get, contents, repeat(NAME))))
     if not contents or not is_named or len(attributes) > _MAX_ATTRIBUTES:
         return apart(len(tasks))
-    columns: list[Iterable[object]] = [map(type, tasks), *more]
-    columns += [map(id, map(dict.get, contents, repeat(name), repeat(contents))) for name in attributes]
-    starts = {0, len(tasks)}
-    for column in map(list[object], columns):
-        starts.update(compress(count(1), map(ne, column, islice(column, 1, None))))
+    starts = {0, len(tasks), *_changes(map(type, tasks), is_not)}
+    for name in attributes:
+        starts.update(_changes(map(dict.get, contents, repeat(name), repeat(contents)), is_not))
+    for column in more:
+        starts.update(_changes(column, ne))
     return [range(start, end) for start, end in pairwise(sorted(starts))]
+
+
+def _changes(values: Iterable[object], differ: Callable[[object, object], bool]) -> Iterator[int]:
+    """The places of the values that differ from the one before."""
+    column = list(values)
+    return compress(range(1, len(column)), map(differ, column, islice(column, 1, None)))
 
 
 def apart(size: int) -> list[range]:

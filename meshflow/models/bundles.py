@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
+from itertools import repeat
 from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
@@ -51,6 +52,9 @@ _DIGEST_BYTES = 16
 _REFERENCE_BYTES = 8
 """The size of a reference to a pickle that the bundle already contains."""
 
+_STEP = 64
+"""The number of similar tasks that are added to a bundle at once."""
+
 _BUNDLE_BYTES = 64 * 1024
 """A bundle is complete at this size. A larger value means fewer payloads in the store, but a node receives more bytes
 for the first task of a bundle."""
@@ -71,13 +75,15 @@ def pack_tasks(
     Raises:
         PickleFailed: a task cannot be pickled or is too large; the message names the task and the part that causes it.
     """
-    digests: dict[str, str] = {}
+    digests = [""] * len(tasks)
     bundles: dict[str, bytes] = {}
     names = [task.name for task in tasks]
     for code, first, group in _by_code(tasks, names):
         shared = _dump_code(code, first)
-        for members in _chunks(group, len(shared), max_bytes):
-            content: dict[Any, object] = dict(members)
+        for members in _chunks(group, names, len(shared), max_bytes):
+            content: dict[Any, object] = {}
+            for places, packed in members:
+                content.update(zip(names[places.start : places.stop], repeat(packed)))
             if origin is not None:
                 content[None] = tuple(origin)
             if environment:
@@ -85,8 +91,9 @@ def pack_tasks(
             bundle = dump_simple((PYTHON, shared, content))
             digest = blake2b(bundle, digest_size=_DIGEST_BYTES).hexdigest()
             bundles[digest] = bundle
-            digests.update(dict.fromkeys(members, digest))
-    return list(map(digests.__getitem__, names)), bundles
+            for places, _ in members:
+                digests[places.start : places.stop] = [digest] * len(places)
+    return digests, bundles
 
 
 def load_task(data: bytes, name: str) -> Any:
@@ -169,12 +176,15 @@ class Bundle:
 _Packed = bytes | tuple[bytes, str]
 """A pickled task; or the pickle of a similar task, and the attribute that contains the name."""
 
+_Members = list[tuple[range, _Packed]]
+"""Places of tasks, and the form of each of these in a bundle."""
 
-def _by_code(tasks: Sequence[Named], names: Sequence[str]) -> list[tuple[list[object], Named, dict[str, _Packed]]]:
-    """The pickled tasks by name, in groups that use the same functions and classes. Each group has this code, its first
-    task, and all its tasks. The groups are in order of first appearance."""
+
+def _by_code(tasks: Sequence[Named], names: Sequence[str]) -> list[tuple[list[object], Named, _Members]]:
+    """The pickled tasks, in groups that use the same functions and classes. Each group has this code, its first task,
+    and all its tasks. The groups are in order of first appearance."""
     pickler = TaskPickler()
-    groups: dict[tuple[int, ...], tuple[list[object], Named, dict[str, _Packed]]] = {}
+    groups: dict[tuple[int, ...], tuple[list[object], Named, _Members]] = {}
     for places in series(tasks, names):
         is_one = len(places) > 1 and is_simple(type(tasks[places[0]]))
         for place in places[:1] if is_one else places:
@@ -184,10 +194,10 @@ def _by_code(tasks: Sequence[Named], names: Sequence[str]) -> list[tuple[list[ob
             except Exception as exc:  # A user's __reduce__ may raise anything.
                 raise _blame(task, exc) from exc
             # The ids stay unique because the groups keep the code alive.
-            members = groups.setdefault(tuple(map(id, pickler.code)), (pickler.code, task, {}))[2]
-            members[names[place]] = data
+            members = groups.setdefault(tuple(map(id, pickler.code)), (pickler.code, task, []))[2]
+            members.append((range(place, place + 1), data))
             if is_one:
-                members.update(dict.fromkeys(names[place + 1 : places.stop], (data, NAME)))
+                members.append((places[1:], (data, NAME)))
             if len(data) > _BUNDLE_BYTES:
                 pickler = TaskPickler()  # The memo of the old one has grown, and clearing it would take long.
     return list(groups.values())
@@ -200,22 +210,22 @@ def _dump_code(code: list[object], user: Named) -> bytes:
         raise _blame(user, exc) from exc
 
 
-def _chunks(group: dict[str, _Packed], code_bytes: int, max_bytes: int) -> Iterator[dict[str, _Packed]]:
+def _chunks(group: _Members, names: Sequence[str], code_bytes: int, max_bytes: int) -> Iterator[_Members]:
     """The group in pieces of about `_BUNDLE_BYTES`. If their common code is larger, the pieces have the size of the
     code."""
-    chunk: dict[str, _Packed] = {}
+    chunk: _Members = []
     size, full = 0, max(_BUNDLE_BYTES, code_bytes)
-    for name, packed in group.items():
-        if size >= full:
-            yield chunk
-            chunk, size = {}, 0
-        chunk[name] = packed
-        size += len(name)
+    for places, packed in group:
         if isinstance(packed, bytes):
-            check_size(f"task {name!r}", code_bytes + len(packed), max_bytes)
-            size += len(packed)
-        else:
-            size += _REFERENCE_BYTES  # a repeated object is pickled as a reference
+            check_size(f"task {names[places[0]]!r}", code_bytes + len(packed), max_bytes)
+        each_bytes = len(packed) if isinstance(packed, bytes) else _REFERENCE_BYTES
+        for start in range(0, len(places), _STEP):
+            if size >= full:
+                yield chunk
+                chunk, size = [], 0
+            part = places[start : start + _STEP]
+            chunk.append((part, packed))
+            size += sum(map(len, names[part.start : part.stop])) + each_bytes * len(part)
     yield chunk
 
 

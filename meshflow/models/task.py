@@ -371,7 +371,7 @@ class BaseTask:
         context = given[3]  # Programs that run tasks without a mesh may have none.
         self.workflow_name = getattr(context, "workflow_name", self.workflow_name)
         self.dag_name = getattr(context, "dag_name", self.dag_name)
-        action, raised = self._attempt(*given)
+        action, raised = self._attempt(given)
         if self._callback_finally is not None:
             raised = self._finish(raised, *given)
         if raised is None:
@@ -385,7 +385,7 @@ class BaseTask:
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._name!r})"
 
-    def _attempt(self, *given: *_Given) -> tuple[Action | None, BaseException | None]:
+    def _attempt(self, given: _Given) -> tuple[Action | None, BaseException | None]:
         try:
             if self.flow_env:
                 os.environ.update(self.flow_env)  # The process takes them back after the task.
@@ -416,8 +416,9 @@ class BaseTask:
         return raised
 
     def _handed_on(self, action: Action) -> Action:
-        action.data.flatten(in_place=True)
-        action.data.add_task_history(self._name)
+        data = action.data
+        data.flatten()
+        data.add_task_history(self._name)
         return action
 
 

@@ -64,7 +64,7 @@ class TaskData:
             type(self) is TaskData
             and type(self._data) is dict
             and not (self._data and any(isinstance(value, dict) for value in self._data.values()))
-            and len(set(self._task_history)) == len(self._task_history)
+            and (not self._task_history or len(set(self._task_history)) == len(self._task_history))
         )
 
     def __deepcopy__(self, memo: dict[int, Any]) -> Self:
@@ -100,7 +100,7 @@ class MultiTaskData:
 
     def __init__(self, *, dataset: TaskData | None = None, aliases: Sequence[str] | None = None) -> None:
         self._datasets = [] if dataset is None else [dataset]
-        self._aliases: dict[str, int] = dict.fromkeys(aliases or (), 0)
+        self._aliases: dict[str, int] = dict.fromkeys(aliases, 0) if aliases else {}
         self._default_index = 0
 
     @property
@@ -243,13 +243,14 @@ Parts = tuple[list[tuple[dict[Any, Any], list[str]]], dict[str, int], int]
 def taken_apart(data: MultiTaskData) -> Parts | MultiTaskData:
     """The data in built-in containers, which are pickled ten times as fast. Data of user-defined classes is returned
     unchanged."""
-    datasets = data._datasets
     if type(data) is not MultiTaskData:
         return data
-    for each in datasets:  # Not `any`, which takes longer than everything else here.
+    datasets = []
+    for each in data._datasets:
         if type(each) is not TaskData:
             return data
-    return [(each._data, each._task_history) for each in datasets], data._aliases, data._default_index
+        datasets.append((each._data, each._task_history))
+    return datasets, data._aliases, data._default_index
 
 
 def put_together(parts: Parts | MultiTaskData) -> MultiTaskData:
@@ -269,9 +270,9 @@ def compose(inputs: Sequence[tuple[str, str | None, MultiTaskData]], *, task_nam
     first one becomes the default. The default dataset of each result is used without copying it. Without any parent,
     the input is one empty dataset under the task's own name.
     """
-    if not inputs:
-        return MultiTaskData(dataset=TaskData(), aliases=(task_name,))
     data = MultiTaskData()
+    if not inputs:
+        data.add_dataset(task_name)
     for parent, slot, result in inputs:
         data.add_dataset(parent, result.default_dataset, aliases=[slot] if slot else None)
     return data

@@ -26,7 +26,7 @@ def hand_out(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Age
             of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
             dag = dags.get(run)
-            open_tasks = [] if dag is None else [task for task in dict.fromkeys(tasks) if dag.is_waiting(task)]
+            open_tasks = [] if dag is None else dag.waiting_of(tasks)
             for _ in range(len(tasks) - len(open_tasks)):
                 dispatcher.refund(handout.to)
             if dag is not None:

@@ -161,7 +161,7 @@ class DagOwner:
             self._parked = self._dispatcher.take_out(self.run)
         elif not is_paused and self._parked is not None:
             parked, self._parked = self._parked, None
-            self._push([task for task in parked if self.is_waiting(task)])
+            self._push(self.waiting_of(parked))
 
     def _place(self, task: int) -> tuple[str, int, NodeId]:
         """The queue on which the task waits, its priority, and the node that suits it best."""
@@ -182,7 +182,11 @@ class DagOwner:
 
     def is_waiting(self, task: int) -> bool:
         """Whether the task still needs an attempt."""
-        return self.fold.is_open(task) and task not in self.handouts
+        return bool(self.waiting_of((task,)))
+
+    def waiting_of(self, tasks: Sequence[int]) -> list[int]:
+        """Those of the tasks that still need an attempt, each once."""
+        return self.fold.open_of(self.handouts.without(tasks))
 
     def hand_out(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[Job]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
@@ -213,7 +217,7 @@ class DagOwner:
             released.append(effect)
         for entry in batch.entries if batch is not None else ():
             if isinstance(entry, TaskEnded) and entry.rows:  # invariant 5
-                self._enqueue([task for task in self.fold.instances(entry.task) if self.is_waiting(task)])
+                self._enqueue(self.waiting_of(self.fold.instances(entry.task)))
         return released
 
     def code(self, digest: str) -> bytes:
@@ -262,7 +266,7 @@ class DagOwner:
         return effects
 
     def _completed(self, sender: NodeId, report: Completed, now: float) -> list[Effect]:
-        if any(task not in self.fold.started_on for task in report.tasks):  # invariant 6: each follows from the last
+        if not self.fold.started_on.keys() >= set(report.tasks):  # invariant 6: each follows from the last
             return [effect for each in apart(report) for effect in self._finished(sender, each, now)]
         end, stale = completed(
             report, lambda first, tasks: self.handouts.take_pack(sender, first, tasks), self._names.get(sender, sender)
@@ -409,8 +413,8 @@ class DagOwner:
     def wake(self, now: float) -> list[Effect]:
         """Queue tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
         effects: list[Effect] = []
-        self._push([task for task in self._inquiry.release(now) if self.is_waiting(task)])
-        self._enqueue([task for task in self._delayed.pop_due(now) if self.is_waiting(task)])
+        self._push(self.waiting_of(self._inquiry.release(now)))
+        self._enqueue(self.waiting_of(self._delayed.pop_due(now)))
         if now >= self._ask_at():
             self._asked_at = now
             silent = self.handouts.silent(now - self._settings.silent_s)

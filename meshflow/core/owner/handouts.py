@@ -44,6 +44,10 @@ class Handouts:
     def __contains__(self, task: int) -> bool:
         return task in self._current
 
+    def without(self, tasks: Sequence[int]) -> list[int]:
+        """Those of the tasks that have no current attempt, each once."""
+        return [task for task in dict.fromkeys(tasks) if task not in self._current]
+
     @property
     def attempts(self) -> tuple[Attempt, ...]:
         """The current attempts, one for each task."""

@@ -95,7 +95,7 @@ class DagRun:
     def __init__(self, spec: DagSpec, *, keeps_ends: bool = True) -> None:
         count = len(spec.tasks)
         self.tasks = given = Tasks.of(spec.tasks)
-        if any(shape.splits is not None for shape in given.shapes):
+        if any(shape.splits is not None for shape in given.kinds()):
             # Splitting lists calls no code of the task, so it may be repeated with the same result.
             self._names = list(given.names)
             self._shapes = [
@@ -164,6 +164,13 @@ class DagRun:
     def is_open(self, task: int) -> bool:
         """Whether the task may run: its parents are done, it has not ended, and nothing stops the run."""
         return self._undone[task] == 0 and not self.states[task].is_final and self.stop is Stop.NONE
+
+    def open_of(self, tasks: Iterable[int]) -> list[int]:
+        """Those of the tasks that are open. There may be thousands, so this makes no call for each."""
+        if self.stop is not Stop.NONE:
+            return []
+        undone, states = self._undone, self.states
+        return [task for task in tasks if not undone[task] and not states[task].is_final]
 
     def has_parents(self, task: int) -> bool:
         """Whether the task is not a root."""
