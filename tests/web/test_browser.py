@@ -186,6 +186,17 @@ def test_a_run_shows_all_that_it_has_made_and_markup_stays_text(page: Page, scan
     check_what_was_made(page)
 
 
+def test_a_slow_first_look_is_not_started_again(page: Page, scanned: RunHandle) -> None:
+    held = []
+    page.route(f"**/api/v1/runs/{scanned.id}", lambda route: held.append(route), times=2)
+    with page.expect_response("**/api/v1/events"):
+        page.goto(f"#/runs/{scanned.id}")
+    page.evaluate("new Promise(resolve => setTimeout(resolve, 1000))")  # After the page's own timer for news.
+    (first,) = held
+    first.continue_()
+    expect(page.get_by_text("Critical path")).to_be_visible()
+
+
 def test_its_report_shows_the_same_offline(page: Page, scanned: RunHandle, tmp_path: Path) -> None:
     page.goto(f"#/runs/{scanned.id}")
     with page.expect_download() as download:

@@ -478,7 +478,10 @@ function go(address) {
   refresh();
 }
 
-async function refresh() {
+let looking;  // The latest look, which news must not start again.
+function refresh() { return looking = look(); }
+
+async function look() {
   const own = ++turn, hash = currentHash(), names = pathOf(hash), began = performance.now();
   const place = names[0] === "runs" && names[1] ? "run" : ["nodes", "schedules", "submit"].includes(names[0]) ? names[0] : "runs";
   const isOther = String(pathOf(shownHash).slice(0, 2)) !== String(names.slice(0, 2));
@@ -530,6 +533,7 @@ async function change() {
   if (isChanging) return;
   isChanging = true;
   while (hasChanged && !document.hidden) {
+    await looking.catch(() => {});
     hasChanged = false;
     const began = performance.now();
     await refresh();
