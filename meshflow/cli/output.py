@@ -165,7 +165,7 @@ def view_document(view: "RunView", *, with_tasks: bool = True) -> Document:
         retry_of=view.retry_of,
         counts={
             "total": view.task_count,
-            "done": sum(task.state.is_final for task in view.tasks),
+            "done": sum([task.state.is_final for dag in view.dags.values() for task in dag.tasks]),
             "reused": view.reused,
         },
         dags=[_dag_document(dag, dag.tasks if with_tasks else ()) for dag in view.dags.values()],

@@ -134,15 +134,19 @@ def critical(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
             start, end = task.started_at, task.ended_at
             took.append(end - start if start is not None and end is not None and end > start else 0.0)
             continue
-        own = [task, *(tasks[place] for place in task.instances)]
+        own = _with_instances(task, tasks)
         starts = [each.started_at for each in own if each.started_at is not None]
         ends = [each.ended_at for each in own if each.ended_at is not None]
         took.append(max(0.0, max(ends) - min(starts)) if starts and ends else 0.0)
     return set(critical_path(spec, took)) if any(took) else set()
 
 
+def _with_instances(task: TaskView, tasks: Sequence[TaskView]) -> list[TaskView]:
+    return [task, *tasks[task.instances.start : task.instances.stop]] if task.instances else [task]
+
+
 def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
-    own = [task, *map(tasks.__getitem__, task.instances or ())]
+    own = _with_instances(task, tasks)
     box.states.update([each.state._value_ for each in own])  # `value` is a property, which large runs would feel.
     box.tasks += [each.name for each in own[: _MOST_NAMED - len(box.tasks)]]
 

@@ -46,6 +46,27 @@ _ASK_SHARE = 0.1
 """The part of its time that a follower may spend on asking. In a large mesh, or with a silent node, it takes long."""
 
 
+class TaskFinder:
+    """Finds the tasks of a view by name, and what they wait for. It reads the names and edges of each dag only once,
+    so the view must not change while it is used."""
+
+    def __init__(self, view: RunView) -> None:
+        self._view = view
+        self._places: dict[str, dict[str, int]] = {}
+        self._dags = {name: Dag(dag.spec, dag.tasks, is_still=True) for name, dag in view.dags.items() if dag.spec}
+
+    def why(self, task: str, nodes: Sequence[Node]) -> tuple[DagView, TaskView, Reason] | None:
+        """The first task of this name, `NAME` or `DAG/NAME`, with its own reason; None: there is no such task."""
+        for dag in self._view.dags.values():
+            if dag.name not in self._places:
+                self._places[dag.name] = {each.name: place for place, each in enumerate(dag.tasks)}
+            places = self._places[dag.name]
+            if found := [places[name] for name in (task, task.removeprefix(f"{dag.name}/")) if name in places]:
+                own, behind = dag.tasks[min(found)], self._dags.get(dag.name)
+                return dag, own, of_task(own, nodes) if behind is None else behind.why(min(found), nodes)
+        return None
+
+
 def explained(
     run: "RunHandle",
     reports: Sequence[NodeReport],
@@ -53,10 +74,11 @@ def explained(
     *,
     view: RunView | None = None,
     with_output: bool = False,
+    finder: TaskFinder | None = None,
 ) -> Reason:
     """The reason for the state of `run`, or of one of its tasks: `NAME`, or `DAG/NAME` if several dag runs have a task
     with this name. `view` is the known state of the run; None: it is read. `with_output` adds the last output of failed
-    tasks.
+    tasks. A `finder` of the view saves work if many tasks are explained.
 
     Raises:
         NotFound: the run has no such task.
@@ -73,16 +95,13 @@ def explained(
             causes = zip(reason.because, failed_tasks(view.tasks), strict=True)
             return replace(reason, because=tuple(_with_output(run, view, *cause) for cause in causes))
         return reason
-    for dag in view.dags.values():
-        names = (task, task.removeprefix(f"{dag.name}/"))
-        for index, each in enumerate(dag.tasks):
-            if each.name in names:
-                own = of_task(each, nodes) if dag.spec is None else Dag(dag.spec, dag.tasks).why(index, nodes)
-                if not own.is_over and (error := store_error_of(reports)):
-                    return of_store(own.subject, error)
-                own = within_limits(dag.run, own, nodes)
-                has_failed = own.code in ("failed", "retry_backoff")
-                return _with_output(run, view, own, each) if with_output and has_failed else within(view, own)
+    if found := (finder or TaskFinder(view)).why(task, nodes):
+        dag, each, own = found
+        if not own.is_over and (error := store_error_of(reports)):
+            return of_store(own.subject, error)
+        own = within_limits(dag.run, own, nodes)
+        has_failed = own.code in ("failed", "retry_backoff")
+        return _with_output(run, view, own, each) if with_output and has_failed else within(view, own)
     check_task(task, _names(view), run.id)
     raise NotFound(f"run {run.id} has no task yet: {of_run(view, nodes, time.time())}")
 

@@ -6,7 +6,7 @@ Invariant: in a lane nothing overlaps, so a lane is what one slot did. Which slo
 import heapq
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from operator import attrgetter
+from operator import attrgetter, le
 from typing import NamedTuple
 
 from meshflow.client.run_view import RunView
@@ -82,6 +82,8 @@ def lanes(spans: Iterable[Span]) -> dict[str, list[list[Span]]]:
 
 
 def _lanes(spans: Sequence[Span]) -> list[list[Span]]:
+    if all(map(le, map(attrgetter("end"), spans), map(attrgetter("start"), spans[1:]))):
+        return [list(spans)]
     found: list[list[Span]] = []
     ends: list[tuple[float, int]] = []
     for span in spans:
@@ -107,11 +109,18 @@ def bars(lane: Sequence[Span], finest_s: float) -> list[Bar]:
     """The attempts of a lane. Those shorter than `finest_s` are joined, unless there is such a pause between them."""
     found: list[Bar] = []
     first, end, count = lane[0], lane[0].end, 1
+    joins = _joins(first, finest_s)
     for span in lane[1:]:
-        is_short = span.end - span.start < finest_s and first.end - first.start < finest_s
-        if is_short and span.state == first.state and span.start - end < finest_s:
-            end, count = span.end, count + 1
+        start = span.start
+        if span.state == joins and span.end - start < finest_s and start - end < finest_s:
+            count += 1
         else:
             found.append(Bar(first, end, count))
-            first, end, count = span, span.end, 1
+            first, count, joins = span, 1, _joins(span, finest_s)
+        end = span.end
     return [*found, Bar(first, end, count)]
+
+
+def _joins(first: Span, finest_s: float) -> str:
+    """The state of the attempts that may join a bar that begins with this one; empty: it is long, and stays alone."""
+    return first.state if first.end - first.start < finest_s else ""

@@ -209,12 +209,14 @@ def _moment(at: float, seen_from: float | None) -> str:
 
 class Dag:
     """The tasks of a dag run, with the tasks for which each one waits. A mapped task that was split waits for its
-    instances, and so do the tasks after it."""
+    instances, and so do the tasks after it. `is_still`: the tasks do not change, so what was found stays true."""
 
-    def __init__(self, spec: DagSpec, tasks: Sequence[Task]) -> None:
+    def __init__(self, spec: DagSpec, tasks: Sequence[Task], *, is_still: bool = False) -> None:
+        self._is_still = is_still
         self._tasks = tasks
         self._spec = spec
         self._known_parents: dict[int, list[int]] | None = None
+        self._known_blockers: dict[tuple[int, ...], list[int]] = {}
 
     @property
     def _parents(self) -> dict[int, list[int]]:
@@ -231,13 +233,16 @@ class Dag:
         chain, which wait for something else."""
         task = self._tasks[index]
         parents = self._parents.get(index, []) if task.state is State.WAITING else []
-        blockers = sorted(self._blockers(task.instances or parents))
+        before = tuple(task.instances or parents)
+        if not (self._is_still and before in self._known_blockers):
+            self._known_blockers[before] = sorted(self._blockers(before))
+        blockers = self._known_blockers[before]
         if not blockers and (failed := failed_tasks([self._tasks[each] for each in task.instances or ()])):
             text, because = f"failed in its instance {failed[0].name!r}", tuple(of_task(each, nodes) for each in failed)
             return Reason("failed", f"task {task.name!r}", text, failed[0].ended_at, because=because)
         if not blockers:
             return of_task(task, nodes)
-        names = named([repr(self._tasks[each].name) for each in blockers])
+        names = named([repr(self._tasks[each].name) for each in blockers[:_MOST_NAMED]], len(blockers))
         because = tuple(of_task(self._tasks[each], nodes) for each in blockers[:_MOST_NAMED])
         since = min((each.since for each in because if each.since is not None), default=None)
         text = f"waits for {'task' if len(blockers) == 1 else 'tasks'} {names}"
@@ -299,9 +304,9 @@ def _called(names: Sequence[str]) -> str:
     return f"task {names[0]!r}" if len(names) == 1 else f"each of {len(names)} tasks ({named(names)})"
 
 
-def named(names: Sequence[str]) -> str:
-    """The names of the first tasks, and the number of the others."""
-    more = len(names) - _MOST_NAMED
+def named(names: Sequence[str], count: int = 0) -> str:
+    """The names of the first tasks, and the number of the others. `count`: the number of all, if some are left out."""
+    more = (count or len(names)) - _MOST_NAMED
     return ", ".join(names[:_MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
 
 

@@ -14,8 +14,8 @@ Invariants:
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, groupby, repeat
-from operator import itemgetter
+from itertools import chain, compress, groupby, islice, pairwise, repeat
+from operator import itemgetter, ne
 from typing import NamedTuple, TypeVar, cast
 
 from meshflow.protocol.graph import MANY, Tasks, TaskSpec
@@ -116,8 +116,15 @@ def _put_together(cls: type[Row], count: int, columns: Sequence[Sequence[object]
 
 def _shapes(count: int, columns: Sequence[Sequence[object]]) -> list[TaskSpec]:
     """The shapes of tasks, from all their columns except the names. Only the columns that vary are read for each."""
-    varying = [each for each in columns if len(each) == count] or [[None] * count]
-    places = dict(zip(zip(*varying, strict=True), range(count), strict=True))
-    rows = ([each[place % len(each)] for each in columns] for place in places.values())
-    shapes = {key: TaskSpec._make(("", *row)) for key, row in zip(places, rows, strict=True)}
-    return list(map(shapes.__getitem__, zip(*varying, strict=True)))
+    varying = [each for each in columns if len(each) == count]
+    starts = {0, count}
+    for each in varying:
+        starts.update(compress(range(1, count), map(ne, each, islice(each, 1, None))))
+    known: dict[tuple[object, ...], TaskSpec] = {}
+    shapes: list[TaskSpec] = []
+    for start, end in pairwise(sorted(starts)):
+        key = tuple([each[start] for each in varying])
+        if key not in known:
+            known[key] = TaskSpec._make(("", *[each[start % len(each)] for each in columns]))
+        shapes += [known[key]] * (end - start)
+    return shapes

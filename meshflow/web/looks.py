@@ -24,7 +24,7 @@ from meshflow.cli.output import (
     view_document,
 )
 from meshflow.client.drawing import critical, folded, stem
-from meshflow.client.explanation import explained, nodes_of, what_tasks_wait_for
+from meshflow.client.explanation import TaskFinder, explained, nodes_of, what_tasks_wait_for
 from meshflow.client.timeline import Span, bars, lanes
 from meshflow.client.troubles import find_troubles, waiting_by_queue
 from meshflow.core.upkeep.code import FILES
@@ -40,7 +40,7 @@ from meshflow.web.views import Seen, Views
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.node_report import NodeReport
-    from meshflow.client.run_view import RunView, TaskView
+    from meshflow.client.run_view import DagView, RunView, TaskView
 
 _MOST_CODE_BYTES = 256 * 1024
 """Larger files are only named."""
@@ -149,7 +149,7 @@ def runs(site: Site, asked: Asked) -> Document:
         if states and record.state.value not in states:
             return False
         text = f"{record.run} {record.name} {record.reason} {_written(record)}".lower() if words else ""
-        return all(word in text for word in words)
+        return all(map(text.__contains__, words))
 
     records = list(islice(filter(fits, _records(site, asked, limit + 1)), limit + 1))
     has_more, records = len(records) > limit, records[:limit]
@@ -217,22 +217,23 @@ def tasks(site: Site, asked: Asked) -> Document:
     """The tasks of a run, and the reasons why they wait."""
     query, offset = asked.query_params, _number(asked, "offset", 0)
     words, name = query.get("q", "").lower(), query.get("state", "")
-    states = [state for state in State if name in ("", state.value)]
     with site.views.see(asked.path_params["run"]) as seen:
         view = seen.view
-        found = [
-            (dag, task)
-            for dag in view.dags.values()
-            for task in dag.tasks
-            if task.state in states and (not words or words in f"{dag.name}/{task.name}".lower())
-        ]
+        found = [(dag, _fitting(dag, name, words)) for dag in view.dags.values()]
+        shown = islice(((dag, task) for dag, own in found for task in own), min(offset, view.task_count), None)
         waits = {} if view.state.is_final else what_tasks_wait_for(view, site.client.nodes())
         items = [
             task_document(dag, task)
             | {"reason": waits.get((dag.name, task.name)) or task.reason or None, "run": view.run}
-            for dag, task in found[offset : offset + _limit(asked, _MOST_TASKS, 200)]
+            for dag, task in islice(shown, _limit(asked, _MOST_TASKS, 200))
         ]
-    return listing("tasks", items, total=len(found))
+    return listing("tasks", items, total=sum(len(own) for _, own in found))
+
+
+def _fitting(dag: "DagView", state: str, words: str) -> list["TaskView"]:
+    """The tasks in this state with these words in their names. An empty one fits all."""
+    found = [task for task in dag.tasks if task.state._value_ == state] if state else dag.tasks
+    return [task for task in found if words in f"{dag.name}/{task.name}".lower()] if words else found
 
 
 def graph(site: Site, asked: Asked) -> Document:
@@ -358,7 +359,12 @@ def task(site: Site, asked: Asked) -> Document:
 
 
 def task_detail(
-    seen: Seen, reports: Sequence["NodeReport"], dag: str, task: str, events: Sequence[Document]
+    seen: Seen,
+    reports: Sequence["NodeReport"],
+    dag: str,
+    task: str,
+    events: Sequence[Document],
+    finder: TaskFinder | None = None,
 ) -> Document:
     """The document of a task, from its part of `Seen.attempts`.
 
@@ -371,7 +377,7 @@ def task_detail(
         f"{seen.run.id}/{dag}/{task}",
         name=task,
         dag=dag,
-        explanation=reason_document(explained(seen.run, reports, f"{dag}/{task}", view=seen.view)),
+        explanation=reason_document(explained(seen.run, reports, f"{dag}/{task}", view=seen.view, finder=finder)),
         attempts=[event for event in events if event["event"] != "started"],
         started_at=started[-1]["at"] if started else None,
     )

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.cli.output import Document, instant, listing, task_document
+from meshflow.client.explanation import TaskFinder
 from meshflow.protocol.records import State
 from meshflow.version import __version__
 from meshflow.web import looks
@@ -70,8 +71,9 @@ def report(client: "Client", run: "RunHandle") -> str:
         kept[f"{address}/tasks"] = listing("tasks", [task_document(*pair) for pair in chosen], total=len(every))
         events = seen.attempts([(dag.name, task.name) for dag, task in chosen])
         reports = [] if seen.view.state.is_final else client.nodes()
+        finder = TaskFinder(seen.view)
         for (dag, task), found in events.items():
-            kept[f"{address}/tasks/{dag}/{task}"] = looks.task_detail(seen, reports, dag, task, found)
+            kept[f"{address}/tasks/{dag}/{task}"] = looks.task_detail(seen, reports, dag, task, found, finder)
     for name in [f"{dag.name}/{task.name}" for dag, task in chosen if _interest(task) <= 1][:_MOST_FAILURES]:
         kept[f"{address}/logs?task={name}"] = looks.logs(site, _Asked(own, {"task": name}))
     return _page(kept, _plain(kept[address], kept[f"{address}/tasks"]))

@@ -9,12 +9,26 @@ import pytest
 
 from meshflow.client.client import Client
 from meshflow.config.config import Config
+from meshflow.core.reasons import Dag
 from meshflow.ids import RunId
+from meshflow.protocol import wire
+from meshflow.protocol.graph import Edge, TaskSpec
 from meshflow.protocol.records import Claimed, State, TaskEnded, Usage
 from meshflow.protocol.requests import Append, PutBlob, UpdateRun, notebook_key
 from meshflow.web.report import report
 from tests.client.fake_mesh import FakeMesh
-from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch, creation, whole_run, workflow_log
+from tests.client.run_stories import (
+    DAG,
+    DEFINITION,
+    OWNER,
+    RECORD,
+    RUN,
+    batch,
+    creation,
+    dag_log,
+    whole_run,
+    workflow_log,
+)
 
 EVIL = "</script><script>alert(1)</script>"
 
@@ -90,3 +104,17 @@ def test_the_log_and_the_edges_are_not_read_again_for_each_task(monkeypatch: pyt
     with Client(Config(), mesh=mesh.connect()) as client:
         report(client, client.run(RUN))
     again.assert_not_called()
+
+
+def test_the_work_for_waiting_tasks_does_not_grow_with_their_number(monkeypatch: pytest.MonkeyPatch) -> None:
+    tasks = tuple(TaskSpec(f"t{number}", "task", "d1") for number in range(50))
+    spec = replace(DEFINITION.spec, tasks=tasks, edges=tuple(Edge(0, child) for child in range(1, 50)))
+    mesh = FakeMesh()
+    mesh.store.perform([creation(), PutBlob(RUN, "dag/main_dag", wire.encode(replace(DEFINITION, spec=spec)))])
+    mesh.store.perform([Append(workflow_log()[0]), Append(dag_log()[0])])
+    searches = Mock(wraps=Dag._blockers)
+    monkeypatch.setattr(Dag, "_blockers", lambda *given: searches(*given))
+    with Client(Config(), mesh=mesh.connect()) as client:
+        text = report(client, client.run(RUN))
+    assert text.count("waits for task 't0'") == 49
+    assert searches.call_count <= 2
