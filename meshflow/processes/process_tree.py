@@ -10,6 +10,7 @@ import signal
 import struct
 import sys
 import termios
+import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cache
@@ -25,6 +26,13 @@ _IS_LINUX = sys.platform == "linux"
 # From <linux/prctl.h>; the standard library has no binding.
 _PR_SET_PDEATHSIG = 1
 _PR_SET_CHILD_SUBREAPER = 36
+
+# Places in `_stat_of`, and a flag there: proc_pid_stat(5).
+_PARENT, _FLAGS, _START_CODE, _ENV_START, _ENV_END = 1, 6, 23, 47, 48
+_PF_EXITING = 4
+
+_EXEC_S, _EXEC_POLL_S = 1.0, 0.0002
+"""The longest wait for a process that changes its program, and the pause between two looks, in seconds."""
 
 _INT_BYTES = struct.calcsize("i")
 _NONE = bytes(_INT_BYTES)
@@ -112,13 +120,32 @@ def mark_of(pid: int) -> str:
     """The mark of the program in a process; empty: it has none, or the process is a fork that has not started a
     program."""
     with suppress(OSError):  # The process has ended.
-        with open(f"/proc/{pid}/environ", "rb") as file:
-            variables = file.read().split(b"\0")
-        for variable in variables:
+        for variable in _environment_of(pid).split(b"\0"):
             name, _, text = variable.partition(b"=")
             if name == MARK.encode():
                 return text.decode(errors="replace")
     return ""
+
+
+def _environment_of(pid: int) -> bytes:
+    """The variables of a process. While it changes its program, the kernel shows none of them, or a part, so this waits
+    for that. Raises OSError if the process is gone."""
+    give_up_at = time.monotonic() + _EXEC_S
+    while True:
+        with open(f"/proc/{pid}/environ", "rb") as file:
+            variables = file.read()
+        stat = _stat_of(pid)
+        is_whole = int(stat[_START_CODE]) and len(variables) == int(stat[_ENV_END]) - int(stat[_ENV_START])
+        is_untold = int(stat[_FLAGS]) & _PF_EXITING or not int(_stat_of(os.getpid())[_ENV_END])  # as in some sandboxes
+        if is_whole or is_untold or time.monotonic() > give_up_at:
+            return variables
+        time.sleep(_EXEC_POLL_S)
+
+
+def _stat_of(pid: int) -> list[bytes]:
+    """The fields in `/proc/PID/stat` after the name, which may contain any character. Raises as `_environment_of`."""
+    with open(f"/proc/{pid}/stat", "rb") as file:
+        return file.read().rpartition(b")")[2].split()
 
 
 def has_ended(child: int) -> bool:
@@ -143,11 +170,7 @@ def children_by_parent() -> dict[int, list[int]]:
         if not entry.isdigit():
             continue
         with suppress(OSError):  # The process has ended in the meantime.
-            with open(f"/proc/{entry}/stat", "rb") as file:
-                stat = file.read()
-            # The name is in brackets and may contain any character. The parent is the second field after it.
-            parent = int(stat[stat.rindex(b")") + 1 :].split()[1])
-            table.setdefault(parent, []).append(int(entry))
+            table.setdefault(int(_stat_of(int(entry))[_PARENT]), []).append(int(entry))
     return table
 
 

@@ -155,6 +155,9 @@ def start(
                 is_out_of_memory = True
                 os.kill(pid, signal.SIGKILL)
         time.sleep(LOOK_S)
+    if name is not None:  # A container ends with its first process.
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(process.pid, signal.SIGKILL)
     note(name, process.pid, "exited", is_out_of_memory)
     sys.exit(process.returncode if process.returncode >= 0 else 128 - process.returncode)
 

@@ -1,12 +1,14 @@
 """Who descends from whom, and how an end is told."""
 
 import os
+import select
 import signal
 import subprocess
 
 import pytest
 
 from meshflow.processes import process_tree
+from meshflow.tasks.afterwards import MARK
 from tests.patience import PATIENCE_S
 
 
@@ -33,11 +35,7 @@ def test_a_whole_tree_is_killed() -> None:
         process_tree.kill_trees([child.pid])
 
         assert child.wait(PATIENCE_S) == -signal.SIGKILL
-        signal.pidfd_send_signal  # noqa: B018
-        os.set_blocking(grandchild, True)
-        import select
-
-        assert select.select([grandchild], [], [], 10)[0]
+        assert select.select([grandchild], [], [], PATIENCE_S)[0]
         os.close(grandchild)
 
 
@@ -85,3 +83,22 @@ def test_a_signal_to_a_process_that_is_gone_does_nothing() -> None:
 )
 def test_exit_codes_are_told_in_words(code: int, text: str) -> None:
     assert process_tree.describe_exit_code(code) == text
+
+
+def test_the_mark_is_found_while_a_process_changes_its_program() -> None:
+    """Meanwhile the kernel shows no environment, or a part. The cleaner of a container would be killed."""
+    again = 'exec sh -c "$0" "$0"'
+    environment = {"PATH": os.defpath, "BEFORE": "x" * 20_000, MARK: "kept"}
+    with subprocess.Popen(["sh", "-c", again, again], env=environment) as child:
+        try:
+            assert {process_tree.mark_of(child.pid) for _ in range(2000)} == {"kept"}
+        finally:
+            child.kill()
+
+
+@pytest.mark.parametrize("program", [["sleep", "60"], ["true"]])
+def test_a_process_without_a_mark_is_not_waited_for(program: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(process_tree, "_EXEC_S", 10 * PATIENCE_S)
+    with subprocess.Popen(program, env={"PATH": os.defpath}) as child:
+        assert {process_tree.mark_of(child.pid) for _ in range(100)} == {""}
+        child.kill()

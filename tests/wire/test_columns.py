@@ -121,7 +121,7 @@ def test_the_tasks_of_a_large_dag_share_their_shapes_and_are_written_as_a_tuple_
     assert wire.encode(found) == data
 
 
-@given(st.lists(st.text(max_size=5), max_size=6), st.integers(-8, 8), st.slices(8))
+@given(st.lists(st.text("aé名🙂", max_size=5), max_size=6), st.integers(-8, 8), st.slices(8))
 def test_names_in_one_text_are_read_like_a_list(texts: list[str], index: int, part: slice) -> None:
     names = Names(texts)
     assert (list(names), names[part]) == (texts, texts[part])
