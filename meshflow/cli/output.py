@@ -108,8 +108,9 @@ def instant(at: float | datetime | None) -> str | None:
         return None
     if isinstance(at, datetime):
         return at.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    second, milliseconds = divmod(round(at * 1e6) // 1000, 1000)
-    return f"{_second(second)}.{milliseconds:03}Z"
+    whole = int(at)  # The fraction is rounded alone, as `datetime` does.
+    carry, milliseconds = divmod(round((at - whole) * 1e6) // 1000, 1000)
+    return f"{_second(whole + carry)}.{milliseconds:03}Z"
 
 
 @lru_cache(maxsize=64)

@@ -6,7 +6,7 @@ import sys
 from datetime import UTC, datetime
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from meshflow.cli.output import cells, instant, print_json, print_view, table, view_document
@@ -69,5 +69,6 @@ def test_a_large_run_is_the_same_json_as_a_small_one_would_be(argument, monkeypa
 
 
 @given(st.floats(-1e9, 1e10))
+@example(1125899907.2649994)
 def test_an_instant_is_the_same_from_seconds_and_from_a_datetime(at: float) -> None:
     assert instant(at) == instant(datetime.fromtimestamp(at, UTC))
