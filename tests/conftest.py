@@ -5,10 +5,16 @@ import os
 
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 # The contract of stores is imported by tests in several folders; its assertions must explain themselves in all of them.
 for part in ("runs", "log", "document"):
     pytest.register_assert_rewrite(f"tests.store.contract_{part}")
+
+# Hypothesis also draws the constants of all modules that are imported by then, and has no setting against it. So the
+# examples of a test would depend on the tests that ran before it, whatever the seed.
+if hasattr(providers, "Constants"):
+    providers._get_local_constants = providers.Constants
 
 # Libraries for S3 would ask the host for credentials, at an address outside of it.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
