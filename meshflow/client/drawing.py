@@ -8,7 +8,8 @@ Invariants:
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
+from operator import attrgetter
 
 from meshflow.client.dag_shape import critical_path, layers
 from meshflow.client.run_view import TaskView
@@ -61,6 +62,11 @@ def stem(name: str) -> str:
     return name.rstrip(_DIGITS) or name
 
 
+def stems(names: Iterable[str]) -> list[str]:
+    """The same for many names, without a call for each."""
+    return [name.rstrip(_DIGITS) or name for name in names]
+
+
 @rarely_collected
 def folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     """The drawing of a dag run. In a large dag, tasks with the same stem, parents and children are first made
@@ -72,7 +78,7 @@ def folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     for edge in spec.edges:
         around.setdefault(edge.child, []).append(edge.parent)
         around.setdefault(edge.parent, []).append(~edge.child)
-    keys: list[object] = [task.name.rstrip(_DIGITS) or task.name for task in tasks[:count]]
+    keys: list[object] = [*stems(map(attrgetter("name"), tasks[:count]))]
     for place, near in around.items():
         keys[place] = (keys[place], *near)
     groups: dict[object, list[int]] = defaultdict(list)

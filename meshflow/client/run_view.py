@@ -408,14 +408,18 @@ def _is_setback(entry: TaskEnded) -> bool:
 def _queue(tasks: list[TaskView], at: float) -> None:
     state = State.QUEUED
     for task in tasks:
-        task.state, task.queued_at, task.next_at = state, at, None
+        task.state, task.queued_at = state, at
+        if task.next_at is not None:  # Here and below: reading a field takes a third of the time of writing it.
+            task.next_at = None
 
 
 def _start(tasks: list[TaskView], attempt: int, node: str, at: float) -> None:
     state = State.RUNNING
     for task in tasks:
         task.state, task.attempt, task.node = state, attempt, node
-        task.started_at, task.ended_at, task.reason, task.usage = at, None, "", None
+        task.started_at = at
+        if task.ended_at is not None or task.reason or task.usage:
+            task.ended_at, task.reason, task.usage = None, "", None
 
 
 def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
@@ -443,9 +447,10 @@ def _end_pack(dag: DagView, entry: PackEnded, at: float) -> None:
     attempt, node = entry.attempt, entry.node
     for index, started_at, ended_at in zip(entry.tasks, entry.started_at, entry.ended_at, strict=False):
         task = tasks[index]
-        task.attempt, task.node = attempt or task.attempt, node or task.node
-        task.started_at, task.ended_at = started_at or task.started_at, ended_at or at
-        task.state, task.reason, task.is_reused = state, "", is_reused
+        task.state, task.started_at, task.ended_at = state, started_at or task.started_at, ended_at or at
+        if task.attempt != attempt or task.node != node or task.reason or task.is_reused is not is_reused:
+            task.attempt, task.node = attempt or task.attempt, node or task.node
+            task.reason, task.is_reused = "", is_reused
 
 
 def _of_dag(event: type[JobEvent], dag: DagView, at: float, workflow_run: RunId) -> JobEvent:

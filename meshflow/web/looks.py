@@ -23,7 +23,7 @@ from meshflow.cli.output import (
     task_document,
     view_document,
 )
-from meshflow.client.drawing import critical, folded, stem
+from meshflow.client.drawing import critical, folded, stem, stems
 from meshflow.client.explanation import TaskFinder, explained, nodes_of, what_tasks_wait_for
 from meshflow.client.timeline import Span, bars, lanes
 from meshflow.client.troubles import find_troubles, waiting_by_queue
@@ -291,8 +291,8 @@ def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]], tasks: 
         for number, lane in enumerate(own)
     ]
     of_tasks: dict[str, list[float]] = defaultdict(list)
-    for span in spans:
-        of_tasks[stem(span.task)].append(span.end - span.start)
+    for name, span in zip(stems(map(attrgetter("task"), spans)), spans, strict=True):
+        of_tasks[name].append(span.end - span.start)
     of_nodes = {node: [span.end - span.start for lane in own for span in lane] for node, own in by_node}
     names = {task for _, task in decisive}
     first = [span for span in spans if span.task in names and (span.dag, span.task) in decisive][:_MOST_EXPLAINED]

@@ -59,7 +59,15 @@ function keptAnswer(address) {
   return found.kind === "lines" ? only(found, isOwn) : found;
 }
 
-async function ask(path, body) {
+// The answers for the latest look. When a slow answer has arrived, the page is drawn from them again.
+const answers = new Map();
+function ask(path, body) {
+  if (body !== undefined) return request(path, body);
+  if (!answers.has(path)) answers.set(path, request(path));
+  return answers.get(path);
+}
+
+async function request(path, body) {
   if (kept) return keptAnswer(path);
   const options = body === undefined ? {} : { method: "POST", headers: { "X-MeshFlow": "1", "Content-Type": "application/json" }, body: JSON.stringify(body) };
   const answer = await fetch(`${api}/${path}`, options).catch(() => { throw Object.assign(new Error("the page's server does not answer"), { isAway: true }); });
@@ -78,10 +86,10 @@ function later(path, version) {
   if (slow.size > 8) slow.delete(slow.keys().next().value);
   if (entry.version !== version && !entry.isAsked) {
     Object.assign(entry, { version, isAsked: true });
-    ask(path).catch(error => ({ error: error.message })).then(answer => {
+    request(path).catch(error => ({ error: error.message })).then(answer => {
       entry.answer = answer;
       setTimeout(() => { entry.isAsked = false; if (answer.error) entry.version = null; }, 3000);
-      refresh();
+      looking = look();
     });
   }
   return entry.answer;
@@ -479,7 +487,7 @@ function go(address) {
 }
 
 let looking;  // The latest look, which news must not start again.
-function refresh() { return looking = look(); }
+function refresh() { answers.clear(); return looking = look(); }
 
 async function look() {
   const own = ++turn, hash = currentHash(), names = pathOf(hash), began = performance.now();
