@@ -1,13 +1,14 @@
 """How many requests a second does the keyspace answer, beside a Redis server?
 
 `redis-benchmark`, which comes with Redis, asks one MeshFlow node, one of three that leads the keys while another has a
-copy, and `redis-server` without a disk. All are there from the beginning and take turns, so that what the machine does
-meanwhile hits none of them alone.
+copy, and `redis-server` without a disk. All are there from the beginning and take turns at each kind of work, so that
+what the machine does meanwhile hits none of them alone.
 """
 
 import csv
 import time
 from contextlib import ExitStack
+from itertools import cycle
 from typing import Any
 
 import redis
@@ -18,7 +19,7 @@ from benchmarks.systems import NotAvailable, find_redis, in_rounds, run
 from meshflow.version import __version__
 from tests.suites.mesh import ThreeNodes
 
-_ROUNDS = 3
+_ROUNDS = 7
 _TIMEOUT_S = 120.0
 _SETTLE_S = 30.0
 """For keys to have a copy."""
@@ -43,8 +44,8 @@ _COMMON = ("--csv", "-c", "50", "-r", "1000")
 ONE, THREE, REDIS = "one node", "three nodes", "redis-server"
 _TARGETS = {"SET -c 50": 60_000, "GET -c 50": 60_000, "SET -P 16": 400_000, "GET -P 16": 400_000}
 """For one node, from issue 5."""
-_COUNTS = {ONE: (100_000, 500_000), THREE: (20_000, 100_000), REDIS: (100_000, 500_000)}
-"""Requests of each kind, and of each kind with `_PACKED`: enough for some seconds."""
+_COUNTS = {ONE: (40_000, 300_000), THREE: (10_000, 100_000), REDIS: (40_000, 300_000)}
+"""Requests of each kind, and of each kind with `_PACKED`: enough for about a second."""
 
 
 def measure() -> Report:
@@ -66,10 +67,11 @@ def measure() -> Report:
                 _await_copy(ports[system])
 
         def ask(system: str) -> None:
-            for work in WORK:
-                values[system, work].append(requests_per_s(ports[system], work, _COUNTS[system]))
+            work = next(works[system])
+            values[system, work].append(requests_per_s(ports[system], work, _COUNTS[system]))
 
-        skipped = in_rounds([ONE, THREE, REDIS], _ROUNDS, start, ask)
+        works = {system: cycle(WORK) for system in _COUNTS}
+        skipped = in_rounds([THREE, ONE, REDIS], _ROUNDS * len(WORK), start, ask)
     version = run(["redis-benchmark", "--version"], _TIMEOUT_S).split()[1]
     return Report(_QUESTION, figures(values), {"MeshFlow": __version__, "Redis": version}, skipped)
 
