@@ -38,7 +38,11 @@ KINDS = ("processes", "files", "together")
 
 def measure(flow_mb: int = 1_000) -> Report:
     """All three."""
-    figures = [Figure(f"{size} MB to the next task, {OURS}", "ms", _next_task(size * MB)) for size in (8, 100)]
+    figures = [
+        Figure(f"{size} MB to the next task, {name}", "ms", _next_task(size * MB, preload))
+        for name, preload in ((OURS, []), (f"{OURS} with preload", ["numpy"]))
+        for size in (8, 100)
+    ]
     skipped = []
     if reason := why_not():
         skipped.append(f"between two hosts: {reason}")
@@ -60,9 +64,10 @@ def _run(client: Client, count: int, size_bytes: int) -> list[float]:
     return [float(line.text) for line in run.logs() if line.stream == "stdout"]
 
 
-def _next_task(size_bytes: int) -> tuple[float, ...]:
+def _next_task(size_bytes: int, preload: list[str]) -> tuple[float, ...]:
     plans = [NodePlan("maker", ("workflow", "dag", "make"), 1), NodePlan("user", ("task",), 1)]
     config = Config()
+    config.load_from_dict({"node": {"preload": preload}})
     with PrivateMesh(config, plans) as mesh, Client(config, mesh=mesh.connect()) as client:
         return tuple(1000 * _run(client, 1, size_bytes)[0] for _ in range(RUNS + 1))[1:]
 

@@ -157,7 +157,9 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             max_queued_messages=limits.max_queued_messages,
             max_connections=limits.max_connections,
         ),
-        "executor": ExecutorSettings(max_value_bytes=limits.max_value_bytes, max_output_bytes=limits.max_output_bytes),
+        "executor": ExecutorSettings(
+            max_value_bytes=limits.max_value_bytes, max_output_bytes=limits.max_output_bytes, preload=node.preload
+        ),
         "max_shelf_bytes": limits.max_shelf_bytes,
         "on_ready": None,
         "quiet": False,

@@ -126,6 +126,7 @@ class PrivateMesh:
         content = {
             "libraries": [*given.libraries, *libraries],
             "workflows": list(given.workflows),
+            "node": {"preload": list(given.node.preload)},
             "mesh": {"name": _NAME},
             "limits": asdict(given.limits),
         }

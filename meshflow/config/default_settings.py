@@ -12,6 +12,7 @@ node:
   queues: [workflow, dag, task]
   slots: 0                  # number of tasks at the same time; 0: one for each processor core
   name: ''                  # empty: host name and process id
+  preload: []               # installed packages that are imported once, not by each run: [numpy, pandas]
 
 mesh:
   name: default             # nodes on one host find each other by this name

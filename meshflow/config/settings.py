@@ -51,6 +51,8 @@ class NodeSettings(Struct):
     """The number of tasks that may run at the same time; 0: one per processor core."""
     name: str = ""
     """The name of the node; empty: made from the host name."""
+    preload: tuple[str, ...] = ()
+    """Installed packages that are imported once, and not by each run."""
 
 
 class MeshSettings(Struct):

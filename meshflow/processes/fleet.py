@@ -64,6 +64,8 @@ class ExecutorSettings(Struct):
     """The time between SIGTERM and SIGKILL for a task that exceeds its time limit; 0: it has no time to clean up."""
     umask: int = -1
     """The file mode mask at the start of tasks; -1: that of the node."""
+    preload: tuple[str, ...] = ()
+    """Installed modules that the template imports."""
 
 
 class FleetEvents(TaskProcessEvents, Protocol):
@@ -84,7 +86,7 @@ class Fleet:
         self._settings = settings
         self._loop = loop
         self._events = events
-        self._launcher = Launcher(node_name, loop, self, settings.umask)
+        self._launcher = Launcher(node_name, loop, self, settings.umask, settings.preload)
         self._warm_count = 0
         self._last_number = 0
         self._processes: dict[int, TaskProcess] = {}

@@ -91,9 +91,9 @@ class StartedTemplate:
                 self.control.close()
                 raise
 
-    def tell(self, node_name: str, thread_count: int) -> None:
-        """Send the current environment for tasks. Afterwards, the template accepts orders. `thread_count`: see
-        `Launcher`."""
+    def tell(self, node_name: str, thread_count: int, preload: Sequence[str] = ()) -> None:
+        """Send the current environment for tasks. Afterwards, the template accepts orders. `thread_count` and
+        `preload`: see `Launcher`."""
         now = _environment()
         if thread_count:
             now.setdefault(_THREADS, str(thread_count))
@@ -102,7 +102,7 @@ class StartedTemplate:
         path = [os.path.abspath(entry) for entry in sys.path]
         assert self.process.stdin is not None
         with suppress(BrokenPipeError), self.process.stdin as told:  # If the other end is closed, `_hear` will notice.
-            told.write(json.dumps([node_name, path, changed]).encode())
+            told.write(json.dumps([node_name, path, changed, preload]).encode())
 
     def close(self) -> None:
         """End the template, if it is still running. Must be called when it has no child processes."""
@@ -153,8 +153,11 @@ class Launcher:
         loop: "asyncio.AbstractEventLoop",
         events: LauncherEvents,
         umask: int = -1,
+        preload: Sequence[str] = (),
     ) -> None:
-        """`umask` is the file mode mask of the task processes; -1: that of this process."""
+        """`umask` is the file mode mask of the task processes; -1: that of this process. The template imports the
+        modules in `preload`."""
+        self._preload = preload
         self._node_name = node_name
         self._loop = loop
         self._events = events
@@ -218,7 +221,7 @@ class Launcher:
             self._template = _early.pop()
         else:
             self._template = StartedTemplate(self._umask)
-        self._template.tell(self._node_name, self.thread_count)
+        self._template.tell(self._node_name, self.thread_count, self._preload)
         self._control = self._template.control
         self._control.setblocking(False)
         self._partial = b""

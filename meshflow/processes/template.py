@@ -39,7 +39,7 @@ from contextlib import ExitStack, suppress
 
 from meshflow.ids import RunId
 from meshflow.models import bundles
-from meshflow.processes import child, code_folder, out_of_memory, process_tree, segments, traces
+from meshflow.processes import child, code_folder, out_of_memory, preload, process_tree, segments, traces
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.exit import ALONE
 from meshflow.processes.node_line import NodeLink
@@ -96,13 +96,14 @@ def _hear_of_node() -> str | None:
         os.dup2(nothing.fileno(), 0)
     if not data:
         return None
-    node_name, sys.path[:], environment = json.loads(data)
+    node_name, sys.path[:], environment, modules = json.loads(data)
     for name, text in environment.items():
         if text is None:
             os.environ.pop(name, None)
         else:
             os.environ[name] = text
     time.tzset()
+    preload.import_all(modules)
     return str(node_name)
 
 
@@ -198,6 +199,7 @@ class Template:
         os.close(self._wake_reader)
         os.close(self._wake_writer)
         self._control.close()
+        preload.renew()
         return Birth(endpoints, self._me, self._mark(number))
 
     def _mark(self, number: int) -> str:
