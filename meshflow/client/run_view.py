@@ -409,7 +409,7 @@ def _queue(tasks: list[TaskView], at: float) -> None:
     state = State.QUEUED
     for task in tasks:
         task.state, task.queued_at = state, at
-        if task.next_at is not None:  # Here and below: reading a field takes a third of the time of writing it.
+        if task.next_at is not None:  # Here and below: reading a field is faster than writing it.
             task.next_at = None
 
 

@@ -126,7 +126,7 @@ def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def has_arrived(sock: socket.socket | int, poll: select.poll) -> bool | None:
+def has_arrived(sock: socket.socket, poll: select.poll) -> bool | None:
     """Whether the other host has received all sent data; None: not yet. `poll` watches the socket for errors.
     `SO_ERROR` would clear an error, and then the next read would look as if the client had read everything and left."""
     for _, events in poll.poll(0):
@@ -167,8 +167,8 @@ class Connection(asyncio.Protocol):
             engine.spoken[self.client] = None
             self._port.have_turn()
         self._socket: socket.socket = transport.get_extra_info("socket")
-        self._fileno, self._hung_up = self._socket.fileno(), select.poll()
-        self._hung_up.register(self._fileno, select.POLLRDHUP)
+        self._hung_up = select.poll()
+        self._hung_up.register(self._socket.fileno(), select.POLLRDHUP)
 
     def is_there(self) -> bool:
         """Whether the client has not closed its end of the connection. The closing may be known here before it is
@@ -231,7 +231,7 @@ class Connection(asyncio.Protocol):
                 break
             if type(request) is not list:
                 raise hiredis.ProtocolError(_NO_REQUEST)
-            for word in request:  # For so few, this is faster than any loop in C.
+            for word in request:
                 if type(word) is not bytes:
                     raise hiredis.ProtocolError(_NO_REQUEST)
             self._unread_bytes = 0
@@ -293,7 +293,7 @@ class Connection(asyncio.Protocol):
     def _have_answers_arrived(self) -> bool | None:
         """Whether the client's host has received all answers; None: not yet."""
         is_written = not (self._held_back_count or self.client.output or self.transport.get_write_buffer_size())
-        return has_arrived(self._fileno, self._hung_up) if is_written else None
+        return has_arrived(self._socket, self._hung_up) if is_written else None
 
     def pause_writing(self) -> None:
         """The client does not read its answers."""

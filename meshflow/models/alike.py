@@ -3,11 +3,12 @@
 There may be a million of them, so all loops over tasks are in C.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import compress, islice, pairwise, repeat
-from operator import is_, is_not, ne
+from collections.abc import Iterable, Sequence
+from itertools import pairwise, repeat
+from operator import is_, is_not
 
 from meshflow.models.action import Named
+from meshflow.protocol.graph import changes
 
 NAME = "_name"
 """The attribute that contains the name of a task."""
@@ -28,18 +29,12 @@ def series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]
     is_named = set(map(type, names)) == {str} and all(map(is_, names, map(dict.get, contents, repeat(NAME))))
     if not contents or not is_named or len(attributes) > _MAX_ATTRIBUTES:
         return apart(len(tasks))
-    starts = {0, len(tasks), *_changes(map(type, tasks), is_not)}
+    starts = {0, len(tasks), *changes([*map(type, tasks)], is_not)}
     for name in attributes:
-        starts.update(_changes(map(dict.get, contents, repeat(name), repeat(contents)), is_not))
+        starts.update(changes([*map(dict.get, contents, repeat(name), repeat(contents))], is_not))
     for column in more:
-        starts.update(_changes(column, ne))
+        starts.update(changes([*column]))
     return [range(start, end) for start, end in pairwise(sorted(starts))]
-
-
-def _changes(values: Iterable[object], differ: Callable[[object, object], bool]) -> Iterator[int]:
-    """The places of the values that differ from the one before."""
-    column = list(values)
-    return compress(range(1, len(column)), map(differ, column, islice(column, 1, None)))
 
 
 def apart(size: int) -> list[range]:

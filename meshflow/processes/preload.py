@@ -15,13 +15,20 @@ def import_all(names: Sequence[str]) -> None:
     """Import these modules. If one cannot be used, the node's output says why, and tasks import it themselves."""
     for name in names:
         try:
-            top = find_spec(name.partition(".")[0])
-            places = [] if top is None else [top.origin] if top.has_location else top.submodule_search_locations
-            if not all(is_installed(f"{place}/") for place in places or ()):
+            if _may_be_edited(name.partition(".")[0]):
                 raise ImportError("it is not an installed package, and runs bring their own version of such code")
             import_module(name)
         except (Exception, SystemExit) as problem:  # An import may raise anything.
             print(f"node.preload: {name!r} is left out: {problem}", file=sys.stderr, flush=True)
+
+
+def _may_be_edited(top: str) -> bool:
+    """Whether a package has files that were not installed."""
+    spec = find_spec(top)
+    if spec is None:
+        return False
+    places = [spec.origin] if spec.has_location else spec.submodule_search_locations or []
+    return not all(is_installed(f"{place}/") for place in places)
 
 
 def renew() -> None:

@@ -14,11 +14,11 @@ Invariants:
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from itertools import chain, compress, groupby, islice, pairwise, repeat
-from operator import itemgetter, ne
+from itertools import chain, groupby, pairwise, repeat
+from operator import itemgetter
 from typing import NamedTuple, TypeVar, cast
 
-from meshflow.protocol.graph import MANY, Tasks, TaskSpec
+from meshflow.protocol.graph import MANY, Tasks, TaskSpec, changes
 from meshflow.protocol.native import refuse
 
 Row = TypeVar("Row", bound=NamedTuple)
@@ -117,9 +117,7 @@ def _put_together(cls: type[Row], count: int, columns: Sequence[Sequence[object]
 def _shapes(count: int, columns: Sequence[Sequence[object]]) -> list[TaskSpec]:
     """The shapes of tasks, from all their columns except the names. Only the columns that vary are read for each."""
     varying = [each for each in columns if len(each) == count]
-    starts = {0, count}
-    for each in varying:
-        starts.update(compress(range(1, count), map(ne, each, islice(each, 1, None))))
+    starts = {0, count}.union(*map(changes, varying))
     known: dict[tuple[object, ...], TaskSpec] = {}
     shapes: list[TaskSpec] = []
     for start, end in pairwise(sorted(starts)):

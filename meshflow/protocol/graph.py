@@ -9,9 +9,9 @@ Invariants:
 """
 
 from array import array
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import accumulate, compress, islice
-from operator import eq, is_not
+from operator import eq, is_not, ne
 from typing import NamedTuple, Self, overload
 
 from meshflow.errors import InvalidGraph
@@ -57,6 +57,11 @@ class TaskSpec(NamedTuple):
     """Whether it declares files on a volume."""
     has_free_name: bool = False
     """Whether the task would do the same with a different name."""
+
+
+def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:
+    """The places of the values that differ from the one before. The loop is in C, because there may be a million."""
+    return compress(range(1, len(values)), map(differ, values, islice(values, 1, None)))
 
 
 class Names(Sequence[str]):
@@ -126,9 +131,8 @@ class Tasks(Sequence[TaskSpec]):
 
     def kinds(self) -> list[TaskSpec]:
         """Each shape once."""
-        shapes = self.shapes
-        changes = compress(islice(shapes, 1, None), map(is_not, shapes, islice(shapes, 1, None)))
-        return list({id(shape): shape for shape in (*shapes[:1], *changes)}.values())
+        firsts = (*self.shapes[:1], *(self.shapes[place] for place in changes(self.shapes, is_not)))
+        return list({id(shape): shape for shape in firsts}.values())
 
 
 MANY = 1024
@@ -240,7 +244,8 @@ def check_graph(dag: str, names: Sequence[str], mapped: Sequence[str], edges: Se
     Raises: as `check`.
     """
     ordered = sorted(names)  # A set would take five times the memory.
-    for name in compress(ordered, map(eq, ordered, islice(ordered, 1, None))):
+    name = next(compress(ordered, map(eq, ordered, islice(ordered, 1, None))), None)
+    if name is not None:
         raise InvalidGraph(dag, f"two tasks are named {name!r}; task names must be unique within a dag")
     for each in mapped:
         _check_instances(dag, each, names)

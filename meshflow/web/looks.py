@@ -149,7 +149,7 @@ def runs(site: Site, asked: Asked) -> Document:
         if states and record.state.value not in states:
             return False
         text = f"{record.run} {record.name} {record.reason} {_written(record)}".lower() if words else ""
-        return all(map(text.__contains__, words))
+        return all(word in text for word in words)
 
     records = list(islice(filter(fits, _records(site, asked, limit + 1)), limit + 1))
     has_more, records = len(records) > limit, records[:limit]
