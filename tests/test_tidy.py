@@ -12,7 +12,7 @@ import networkx
 
 from tests.source_tree import Module, check, functions, imports, is_within, module_of, modules, refuse
 
-BASE = ("errors", "ids", "moved", "rare_collection", "version")
+BASE = ("errors", "ids", "moved", "rare_collection", "system", "version")
 WRITTEN = ("config.document", "config.durations", "config.texts", "config.yes_no")
 """How people write things."""
 SHARED_MEMORY = ("values.parcel", "processes.call_progress")
@@ -21,6 +21,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
     "ids": (),
     "moved": (),
     "rare_collection": (),
+    "system": (),
     "version": (),
     "protocol": BASE,
     "event_log": (*BASE, "protocol"),

@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from meshflow.models.payload import Large
+from meshflow.system import linux
 from meshflow.values.parcel import Parcel, filed
 
 MIN_BYTES = 256 * 1024
@@ -116,7 +117,7 @@ def reopen(fileno: int, flags: int) -> int:
 
 
 def _create() -> int:
-    created = os.memfd_create("meshflow-value")
+    created = linux.memfd_create("meshflow-value")
     try:
         return reopen(created, os.O_RDWR)  # The kernel does not count the opening that made the file.
     finally:

@@ -13,6 +13,8 @@ import mmap
 import os
 import sys
 
+from meshflow.system import linux
+
 BEGUN, HALT, NOTED, SHOWN = range(4)
 """The cells for the started call and its packet, for the packet that must be stopped, and for the state of
 `Progress.notes` (`processes/notes.py`). The cells from `SHOWN` on contain the position in the notes at which each
@@ -33,7 +35,7 @@ class Progress:
 
     def __init__(self, fileno: int | None = None, notes_bytes: int = _NOTES_BYTES) -> None:
         """Raises OSError: there is no descriptor or memory for it."""
-        self.fileno = os.memfd_create("meshflow-progress") if fileno is None else fileno
+        self.fileno = linux.memfd_create("meshflow-progress") if fileno is None else fileno
         """The descriptor for the other side. `sent` closes it."""
         try:
             if fileno is None:

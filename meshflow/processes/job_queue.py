@@ -13,6 +13,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from contextlib import ExitStack, suppress
 
+from meshflow.system import linux
+
 _MAX_PACKET_BYTES = 16 * 1024
 """A larger frame is sent as a file in memory. Its descriptor is in the packet."""
 
@@ -138,7 +140,7 @@ def send(to: socket.socket, number: int, frame: bytes, filenos: Sequence[int] = 
     with ExitStack() as opened:
         sent = list(filenos)
         if is_in_file:
-            file = opened.enter_context(open(os.memfd_create("meshflow-job"), "wb", buffering=0))
+            file = opened.enter_context(open(linux.memfd_create("meshflow-job"), "wb", buffering=0))
             view = memoryview(frame)
             while view:
                 view = view[file.write(view) :]

@@ -40,6 +40,7 @@ from meshflow.processes.pipes import (
 from meshflow.processes.process_tree import unread_bytes
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
+from meshflow.system import linux
 from meshflow.values.parcel import Parcel
 
 _MAX_FRAME_BYTES = 1024 * 1024 * 1024
@@ -59,7 +60,7 @@ _GATHER_COUNT = 2
 """Messages wait only if there are at least this number of jobs behind the head. With fewer, the process may run out of
 work."""
 
-_SEALS = fcntl.F_SEAL_SEAL | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_WRITE
+_SEALS = linux.F_SEAL_SEAL | linux.F_SEAL_SHRINK | linux.F_SEAL_GROW | linux.F_SEAL_WRITE
 
 _RETRY_S = 0.1
 """The pause, in seconds, before another attempt to send a large job that waits for room, after there was no memory or
@@ -248,7 +249,7 @@ class TaskProcess:
         parcels = [Parcel(fileno, ended.file_bytes) for fileno in filenos]  # Unused parcels close their files.
         try:
             if len(parcels) == 1 and os.fstat(filenos[0]).st_size == ended.file_bytes:
-                fcntl.fcntl(filenos[0], fcntl.F_ADD_SEALS, _SEALS)
+                fcntl.fcntl(filenos[0], linux.F_ADD_SEALS, _SEALS)
                 return parcels[0]
         except OSError as problem:
             raise PeerError(f"no file in memory: {problem}") from problem

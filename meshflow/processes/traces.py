@@ -8,9 +8,6 @@ Some things are reset here, such as warning filters, seeds of random numbers, lo
 matplotlib, but only for tasks. The calls of a program may rely on the changes of earlier calls, as in a process pool.
 """
 
-import _locale
-import _signal  # type: ignore[import-not-found]
-import _socket
 import gc
 import locale
 import logging
@@ -67,6 +64,9 @@ _SETTERS: dict[ModuleType, tuple[str, ...]] = {
     signal: ("signal", "pthread_sigmask", "setitimer"),
 }
 """The functions whose calls are noted."""
+
+_query_locale, _query_signal_mask = locale.setlocale, signal.pthread_sigmask
+"""These setters also tell the current value. Such calls are not noted."""
 
 _handlers: list["weakref.ref[logging.Handler]"] = []
 """The handlers of logging that tasks have created, without those that modules have created."""
@@ -179,12 +179,30 @@ def _change_matplotlib(matplotlib: Any) -> None:
 
 
 def _change_asyncio(asyncio: Any) -> None:
-    events = asyncio.events
-    _undoing(
-        asyncio,
-        lambda: partial(setattr, events, "_event_loop_policy", events._event_loop_policy),
-        "set_event_loop_policy",
-    )
+    """Undo changes of the event loop and its policy. After `asyncio.run`, there is no loop, and before Python 3.14 a
+    task that asks for one would get an error instead of a new loop."""
+    set_loop = asyncio.set_event_loop
+    get_policy = getattr(asyncio, "get_event_loop_policy", lambda: None)  # Python 3.16 has no policies.
+    set_policy = getattr(asyncio, "set_event_loop_policy", lambda _: None)
+
+    def put_back(policy: object) -> None:
+        with warnings.catch_warnings(action="ignore"):
+            set_policy(policy)
+            with suppress(RuntimeError):
+                if not asyncio.get_event_loop().is_closed():
+                    return
+            if sys.version_info >= (3, 14):
+                set_loop(None)
+            else:
+                set_policy(type(policy)())
+
+    def before() -> Callable[[], object]:
+        with warnings.catch_warnings(action="ignore"):
+            return partial(put_back, get_policy())
+
+    for module in (asyncio, asyncio.events):
+        _undoing(module, before, "set_event_loop", "set_event_loop_policy")
+    _undoing(asyncio.BaseEventLoop, before, "close")
 
 
 def watch() -> None:
@@ -237,7 +255,7 @@ class Traces:
             (self._task_count % _FILES_EVERY == 0 and _are_many_open())
             or sys.argv != self._arguments
             or logging.root.handlers[:1] != self._log_handlers
-            or (len(threading._active) > 1 and any(map(_is_of_task, threading.enumerate())))  # type: ignore[attr-defined]
+            or (threading.active_count() > 1 and any(map(_is_of_task, threading.enumerate())))
             or (bool(_handlers) and _are_in_use())
             or any(map(operator.call, self._looks))
             or (bool(_calls) and self._have_calls_changed())
@@ -275,14 +293,14 @@ def _are_many_open() -> bool:
 def _set_by_calls() -> tuple[object, ...]:
     """The values that take long to check. They are only changed by calls that are noted."""
     return (
-        _locale.setlocale(_locale.LC_ALL, None),
-        _socket.getdefaulttimeout(),
+        _query_locale(locale.LC_ALL),
+        socket.getdefaulttimeout(),
         (sys.getrecursionlimit(), sys.getswitchinterval(), sys.gettrace(), sys.getprofile()),
         (gc.isenabled(), gc.get_threshold()),
         logging.root.manager.disable,
-        list(map(_signal.getsignal, _SIGNALS)),
-        _signal.pthread_sigmask(_signal.SIG_BLOCK, ()),
-        [any(_signal.getitimer(kind)) for kind in (_signal.ITIMER_VIRTUAL, _signal.ITIMER_PROF)],
+        list(map(signal.getsignal, _SIGNALS)),
+        _query_signal_mask(signal.SIG_BLOCK, ()),
+        [any(signal.getitimer(kind)) for kind in (signal.ITIMER_VIRTUAL, signal.ITIMER_PROF)],
         list(map(resource.getrlimit, _LIMITS)),
         (os.getresuid(), os.getresgid(), os.getgroups()),
     )
@@ -320,15 +338,6 @@ def _precision_differs() -> bool:
     return (now.prec, now.rounding) != (first.prec, first.rounding)
 
 
-def _renew_event_loop() -> None:
-    """Let asyncio create a new event loop on request. After `asyncio.run`, there is none, and a task that asks for one
-    would get an error."""
-    policy = sys.modules["asyncio.events"]._event_loop_policy
-    here = getattr(policy, "_local", None)
-    if here is not None and here._set_called and (here._loop is None or here._loop.is_closed()):
-        policy._local = policy._Local()
-
-
 def _close_figures() -> bool:
     """Close all figures. Otherwise the next task would draw into them."""
     figures = sys.modules["matplotlib._pylab_helpers"].Gcf
@@ -342,7 +351,6 @@ _OF_MODULES: dict[str, Callable[[], object]] = {
     "multiprocessing.context": _start_method_differs,
     "decimal": _precision_differs,
     "psutil": _note_call,
-    "asyncio.events": _renew_event_loop,
     "matplotlib._pylab_helpers": _close_figures,
 }
 """The checks for state that can only change after this module was imported. Some of them undo the change, and then

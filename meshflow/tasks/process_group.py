@@ -32,6 +32,7 @@ from functools import partial
 from typing import IO, NoReturn, Protocol
 
 from meshflow.errors import StopTask, WorkflowError
+from meshflow.system import linux
 from meshflow.tasks.identity import Identity
 
 GRACE_S = 2.0
@@ -276,8 +277,8 @@ def _stop() -> NoReturn:
 
 def _exit_fileno(process: "subprocess.Popen[bytes]") -> int:
     """A descriptor that becomes readable when the process has exited."""
-    with contextlib.suppress(AttributeError, OSError):  # Not every system, kernel and sandbox has it.
-        return os.pidfd_open(process.pid)
+    with contextlib.suppress(OSError):  # Not every system, kernel and sandbox has it.
+        return linux.pidfd_open(process.pid)
     reader, writer = os.pipe()
     threading.Thread(target=_close_after, args=(process, writer), daemon=True).start()
     return reader

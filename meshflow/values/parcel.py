@@ -8,12 +8,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from functools import cached_property
 
+from meshflow.system import linux
+
 _MAX_PIECES = 1024
 """The maximum number of pieces for one write call (IOV_MAX of Linux)."""
 
 _NAME_BYTES = 16
 
-_FLAGS = os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING
+_FLAGS = linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING
 
 
 class Parcel:
@@ -44,7 +46,7 @@ class Parcel:
     def is_in_memory(self) -> bool:
         """Whether the file is in memory."""
         with suppress(OSError):  # Only files in memory have seals.
-            fcntl.fcntl(self.fileno, fcntl.F_GET_SEALS)
+            fcntl.fcntl(self.fileno, linux.F_GET_SEALS)
             return True
         return False
 
@@ -116,6 +118,6 @@ def filed(pieces: Iterable[bytes | memoryview]) -> Parcel:
     Raises:
         OSError: there is no descriptor or memory for it.
     """
-    parcel = Parcel(os.memfd_create("meshflow-value", _FLAGS), 0)
+    parcel = Parcel(linux.memfd_create("meshflow-value", _FLAGS), 0)
     parcel.append(*pieces)
     return parcel

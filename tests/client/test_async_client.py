@@ -23,6 +23,7 @@ from meshflow.client.client import Client
 from meshflow.client.mesh import NoMesh
 from meshflow.client.references import WaitTimeout
 from meshflow.protocol.records import State
+from meshflow.system import linux
 from tests.patience import PATIENCE_S, promised
 
 pytestmark = pytest.mark.system
@@ -221,7 +222,7 @@ def test_who_gives_up_a_call_ends_it(run: Run, tmp_path: Path, way: str) -> None
 
     async def act(client: AsyncClient) -> None:
         future = client.submit(work)
-        process = os.pidfd_open(int(await asyncio.to_thread(begun.read_text)))
+        process = linux.pidfd_open(int(await asyncio.to_thread(begun.read_text)))
         await give_up(client, future)
         assert future.cancelled()
         assert not future.cancel()

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from meshflow.models.written_pages import address_of, is_unwritten
+from meshflow.system import linux
 
 PAGES = 64
 SIZE = PAGES * mmap.PAGESIZE
@@ -14,7 +15,7 @@ SIZE = PAGES * mmap.PAGESIZE
 
 @pytest.fixture
 def mapped() -> Iterator[mmap.mmap]:
-    fileno = os.memfd_create("test")
+    fileno = linux.memfd_create("test")
     os.write(fileno, b"a" * SIZE)
     with mmap.mmap(fileno, SIZE, flags=mmap.MAP_PRIVATE) as made:
         yield made

@@ -21,6 +21,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Completed, Finished, Input, Job
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Request, WriteOutput
+from meshflow.system import linux
 from meshflow.tasks.python_task import PythonTask
 from meshflow.values.parcel import Parcel
 from tests.patience import PATIENCE_S
@@ -227,7 +228,7 @@ class ExecutorBench:
         watches: list[int] = []
         try:
             for pid in pids:
-                watches.append(os.pidfd_open(pid))
+                watches.append(linux.pidfd_open(pid))
                 self.loop.add_reader(watches[-1], gone.set)
         except ProcessLookupError:
             gone.set()

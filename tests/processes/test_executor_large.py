@@ -10,6 +10,7 @@ from meshflow.models.parcels import dump_data
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.processes.job_queue import MAX_FILES
 from meshflow.protocol.records import State
+from meshflow.system import linux
 from meshflow.values.parcel import Parcel, filed
 from tests.processes.executor_bench import ExecutorBench, data_of
 from tests.processes.test_executor_queue_harm import hostile
@@ -33,7 +34,7 @@ def test_a_large_result_comes_as_a_file_that_nobody_can_change_any_more(bench: E
 
     assert data_of(ended) == {"made": b"m" * SIZE}
     file = bench.files[ended.attempt]
-    assert fcntl.fcntl(file.fileno, fcntl.F_GET_SEALS) & fcntl.F_SEAL_WRITE
+    assert fcntl.fcntl(file.fileno, linux.F_GET_SEALS) & linux.F_SEAL_WRITE
     with pytest.raises(PermissionError):
         os.pwrite(file.fileno, b"x", 0)
 

@@ -11,6 +11,7 @@ from contextlib import contextmanager, suppress
 
 import pytest
 
+from meshflow.system import linux
 from tests.patience import promised
 from tests.processes.executor_bench import is_alive
 from tests.source_tree import ROOT
@@ -74,7 +75,7 @@ def end_times(pids: list[int]) -> list[float]:
     watches = {}
     for pid in pids:
         try:
-            watches[os.pidfd_open(pid)] = pid
+            watches[linux.pidfd_open(pid)] = pid
         except ProcessLookupError:
             ended[pid] = 0.0
     for watch in watches:

@@ -17,6 +17,7 @@ from meshflow.processes.pipes import StoreAsked, TaskEnded, pack
 from meshflow.protocol import wire
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetField
+from meshflow.system import linux
 from tests.processes.executor_bench import PATIENCE_S, ExecutorBench, data_of
 from tests.processes.queueing import held, hold, let_go, pids_of, stop, tell, turn
 
@@ -181,7 +182,7 @@ def test_jobs_that_cannot_be_handed_over_wait_until_they_can_be(
     single.executor.resize(0)
     attempts = [single.start(tell, inputs=[("a", None, {"blob": LARGE[:20_000]})]) for _ in range(100)]
     with monkeypatch.context() as broken:
-        broken.setattr(os, "memfd_create", refuse)
+        broken.setattr(linux, "memfd_create", refuse)
         single.executor.resize(1)
     assert {single.end(attempt).state for attempt in attempts} == {State.COMPLETED}
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from meshflow.processes.job_queue import JobQueue, take_packet
+from meshflow.system import linux
 
 LARGE = bytes(range(256)) * 8 * 1024
 
@@ -183,7 +184,7 @@ def refuse(*_: object) -> int:
 def test_a_large_job_without_memory_is_not_added(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
     ends.queue.put(1, b"before")
     with monkeypatch.context() as broken:
-        broken.setattr(os, "memfd_create", refuse)
+        broken.setattr(linux, "memfd_create", refuse)
         with pytest.raises(OSError, match="Too many open files"):
             ends.queue.put(2, LARGE)
     assert not ends.queue.is_full
@@ -200,7 +201,7 @@ def test_a_large_job_that_waits_when_memory_runs_out_goes_on_waiting(
     for _ in range(count - 1):
         take(ends.jobs)
     with monkeypatch.context() as broken:
-        broken.setattr(os, "memfd_create", refuse)
+        broken.setattr(linux, "memfd_create", refuse)
         with pytest.raises(OSError, match="Too many open files"):
             ends.queue.flush()
     assert ends.queue.is_full

@@ -8,6 +8,7 @@ import subprocess
 import pytest
 
 from meshflow.processes import process_tree
+from meshflow.system import linux
 from meshflow.tasks.afterwards import MARK
 from tests.patience import PATIENCE_S
 
@@ -30,7 +31,7 @@ def test_the_table_of_processes_knows_our_children_whatever_their_name() -> None
 def test_a_whole_tree_is_killed() -> None:
     with subprocess.Popen(["sh", "-c", "setsid sleep 60 & echo $!; wait"], stdout=subprocess.PIPE, text=True) as child:
         assert child.stdout is not None
-        grandchild = os.pidfd_open(int(child.stdout.readline()))
+        grandchild = linux.pidfd_open(int(child.stdout.readline()))
 
         process_tree.kill_trees([child.pid])
 

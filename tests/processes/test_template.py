@@ -15,6 +15,7 @@ from contextlib import ExitStack
 import pytest
 
 from meshflow.processes.orders import ORDER, REPORT, Endpoints, Order, Report
+from meshflow.system import linux
 from meshflow.tasks.afterwards import MARK
 from tests.processes.executor_bench import PATIENCE_S, is_alive
 
@@ -99,7 +100,7 @@ class LateTemplate:
 
     def until_ended(self, number: int) -> None:
         """Wait for the end of a process, before it is reaped."""
-        watch = os.pidfd_open(self._pids[number])
+        watch = linux.pidfd_open(self._pids[number])
         assert select.select([watch], [], [], PATIENCE_S)[0]
         os.close(watch)
 

@@ -155,6 +155,29 @@ def test_nobody_has_the_event_loop_of_the_task_before(bench: ExecutorBench) -> N
     assert first == second
 
 
+@pytest.mark.parametrize("ending", ["run", "close"])
+def test_nobody_has_the_closed_event_loop_of_the_task_before(bench: ExecutorBench, ending: str) -> None:
+    def work(data: Given, *_: Given) -> None:
+        import asyncio
+        import warnings
+
+        warnings.simplefilter("ignore")
+        try:
+            data["found"] = "closed" if asyncio.get_event_loop().is_closed() else "open"
+        except RuntimeError:
+            data["found"] = "none"
+        if ending == "run":
+            asyncio.run(asyncio.sleep(0))
+        else:
+            asyncio.set_event_loop(asyncio.new_event_loop())
+            asyncio.get_event_loop().close()
+        data["pid"] = os.getpid()
+
+    first, second = (data_of(bench.run(work)) for _ in range(2))
+
+    assert first == second
+
+
 def test_nobody_has_the_seed_or_settings_of_the_task_before(bench: ExecutorBench) -> None:
     pytest.importorskip("numpy")
 

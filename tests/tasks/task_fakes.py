@@ -6,9 +6,10 @@ from typing import Any
 
 from meshflow.models.datastore import DataStoreDocument, DataStoreDocumentSection
 from meshflow.models.signal import Request, Response
+from meshflow.system import linux
 from tests.patience import PATIENCE_S
 
-_pidfd_open = os.pidfd_open
+_pidfd_open = linux.pidfd_open
 """Kept, for a test may take it away."""
 
 

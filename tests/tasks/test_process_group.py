@@ -13,6 +13,7 @@ import pytest
 
 from meshflow.errors import StopTask
 from meshflow.processes.fleet import ExecutorSettings
+from meshflow.system import linux
 from meshflow.tasks import process_group
 from meshflow.tasks.identity import Identity
 from meshflow.tasks.output import Output
@@ -35,11 +36,15 @@ def heard(lines: list[str]) -> Output:
     return Output(None, lines.append)
 
 
+def refuse_pidfd(pid: int) -> int:
+    raise OSError("not implemented")
+
+
 @pytest.fixture(params=["pidfd", "thread"])
 def exit_watch(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     """Both ways of noticing the end of the shell."""
     if request.param == "thread":
-        monkeypatch.delattr(os, "pidfd_open")
+        monkeypatch.setattr(linux, "pidfd_open", refuse_pidfd)
 
 
 @pytest.fixture(autouse=True)
@@ -66,10 +71,7 @@ def test_the_command_runs_in_a_session_of_its_own() -> None:
 
 
 def test_a_kernel_without_pidfd_is_served_too(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(pid: int) -> int:
-        raise OSError("not implemented")
-
-    monkeypatch.setattr(os, "pidfd_open", refuse)
+    monkeypatch.setattr(linux, "pidfd_open", refuse_pidfd)
     with start("exit 3") as group:
         assert group.wait(None) == 3
 

@@ -1,0 +1,85 @@
+"""System calls and constants that Python has only if it was built with recent headers.
+
+The builds of conda-forge, and older ones of uv, are made for old versions of the C library, so they lack these names on
+every kernel. No other module takes them from `os` or `fcntl`.
+
+Source: memfd_create(2), pidfd_open(2), fcntl(2), syscall(2).
+"""
+
+import errno
+import os
+import sys
+from collections.abc import Callable
+from functools import cache
+
+MFD_CLOEXEC = 1
+MFD_ALLOW_SEALING = 2
+
+F_ADD_SEALS = 1033
+F_GET_SEALS = 1034
+F_SEAL_SEAL = 1
+F_SEAL_SHRINK = 2
+F_SEAL_GROW = 4
+F_SEAL_WRITE = 8
+
+_MEMFD_CREATE = {"x86_64": 319, "aarch64": 279, "riscv64": 279, "ppc64le": 360, "s390x": 350}
+"""The number of the system call in a 64-bit program. The C library has a function for it only since glibc 2.27."""
+
+_PIDFD_OPEN = 434
+"""New system calls have the same number on all of these processors."""
+
+
+def memfd_create(name: str, flags: int = MFD_CLOEXEC) -> int:
+    """The descriptor of a new file in memory.
+
+    Raises:
+        OSError: there is no descriptor or memory for it, or the system has no such files.
+    """
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, flags)
+    return _memfd_create()(name.encode(), flags)
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor that becomes readable when this process has exited.
+
+    Raises:
+        OSError: there is no such process, or the kernel is older than Linux 5.3.
+    """
+    if hasattr(os, "pidfd_open"):
+        return os.pidfd_open(pid)
+    return _pidfd_open()(pid, 0)
+
+
+@cache
+def _memfd_create() -> Callable[..., int]:
+    return _system_call("memfd_create", _MEMFD_CREATE.get(os.uname().machine))
+
+
+@cache
+def _pidfd_open() -> Callable[..., int]:
+    return _system_call("pidfd_open", _PIDFD_OPEN)
+
+
+def _system_call(name: str, number: int | None) -> Callable[..., int]:
+    """The function of the C library, or else the system call with this number."""
+    import ctypes  # Other builds of Python need not spend the time.
+
+    libc = ctypes.CDLL(None, use_errno=True)
+    function, first = getattr(libc, name, None), []
+    if function is None:
+        if number is None or sys.platform != "linux" or sys.maxsize < 2**32:
+            raise OSError(errno.ENOSYS, f"this system has no {name}")
+        function, first = libc.syscall, [ctypes.c_long(number)]
+
+    def call(*arguments: int | bytes) -> int:
+        result: int = function(*first, *arguments)
+        if result < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return result
+
+    return call
+
+
+if not hasattr(os, "memfd_create") and sys.platform == "linux":
+    _memfd_create()  # Now, in a template, and not in each process that is forked from it.
