@@ -16,6 +16,8 @@ from types import FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
+from meshflow.models.loaded_modules import spec_of
+
 modules: dict[str, str] = {}
 """The original file or folder of each module that a task process has received with its run, except modules within
 packages."""
@@ -84,7 +86,7 @@ def _made_again(module: str, name: str, file: str, definition: bytes) -> Any:
 def _is_from(top: str, file: str) -> bool:
     """Whether this process imports the module `top` from that file or folder."""
     try:
-        spec = getattr(sys.modules.get(top), "__spec__", None) or find_spec(top)
+        spec = spec_of(sys.modules.get(top)) or find_spec(top)
     except (ImportError, ValueError):
         return False
     return spec is not None and file in (spec.origin, *(spec.submodule_search_locations or ()))

@@ -6,9 +6,13 @@ Like `__reduce__`, each function here explains how to create one kind of object 
 import functools
 import sys
 from collections.abc import Callable, Mapping
+from importlib import import_module
 from operator import attrgetter
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, NewType
+
+from meshflow.models import annotations
+from meshflow.models.loaded_modules import variable
 
 
 def reduce_cached(function: Any) -> str | tuple[Any, ...]:
@@ -38,6 +42,43 @@ def reduce_typing(value: Any) -> str | tuple[Any, ...]:
     if module is not None and module.__name__ != "__main__" and vars(module).get(name) is value:
         return name
     return type(value), (name, value.__supertype__) if type(value) is NewType else (name,)
+
+
+def reduce_reference(value: Any) -> tuple[Any, ...]:
+    """Pickles a `ForwardRef` as its text. From Python 3.14 on it contains all variables of its module."""
+    kind: Any = type(value)
+    return functools.partial(kind, module=value.__forward_module__), (value.__forward_arg__,)
+
+
+def reduce_annotated(value: Any, reduce: Callable[[Any], Any]) -> Any:
+    """The result of `reduce` for a function or class whose annotations are evaluated when they are read. cloudpickle
+    would lose those of a class, and fail for those of a function that name a type which only type checkers import."""
+    if isinstance(value, type):
+        reduced = reduce(value)
+        if isinstance(reduced, tuple) and len(reduced) > 2 and (own := annotations.own(value)):
+            reduced[2][0].pop("__annotations_cache__", None)
+            reduced[2][0]["__annotations__"] = own
+        return reduced
+    try:
+        return reduce(value)
+    except NameError:
+        evaluate, value.__annotations__ = value.__annotate__, annotations.own(value)
+        try:
+            return reduce(value)
+        finally:
+            value.__annotate__ = evaluate
+
+
+def reduce_module(module: ModuleType) -> tuple[Any, ...] | None:
+    """Pickles a module of a library's own class: by its name, like `torch.backends.cudnn`, or as an attribute of
+    another module, like `torch.ops.aten`. None: it cannot be found in these ways."""
+    name = str(variable(module, "__name__"))
+    above, _, last = name.rpartition(".")
+    if sys.modules.get(name) is module:
+        return import_module, (name,)
+    if variable(sys.modules.get(above), last) is module:
+        return getattr, (sys.modules[above], last)
+    return None
 
 
 def is_dispatching(value: object) -> bool:

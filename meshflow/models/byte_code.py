@@ -10,7 +10,11 @@ from contextlib import suppress
 from types import CodeType
 from typing import Any
 
+from meshflow.models import annotations
+
 _LOADS = frozenset(dis.hasconst)
+_STORE = bytes([dis.opmap["STORE_NAME"]])
+_NOTHING = bytes([dis.opmap["NOP"], 0])
 _OPTIONS = 0xFFFF
 """The flags that affect the behaviour of code. The others are only for the compiler, or tell whether there is a
 docstring."""
@@ -31,12 +35,15 @@ def parts(code: CodeType) -> tuple[tuple[object, ...], list[object]]:
     may also be code."""
     operations, constants = bytearray(code.co_code), []
     argument = 0
+    is_class = "__firstlineno__" in code.co_names
     for place in range(0, len(operations), 2):
         operation = operations[place]
         argument = argument << 8 | operations[place + 1]
         if operation == dis.EXTENDED_ARG:
             continue
-        if operation in _LOADS:
+        if is_class and _stores_line(code, operations[place + 2 : place + 4]):
+            operations[place : place + 2] = _NOTHING
+        elif operation in _LOADS:
             constants.append(code.co_consts[argument])
             operations[place + 1] = 0
         argument = 0
@@ -48,6 +55,11 @@ def parts(code: CodeType) -> tuple[tuple[object, ...], list[object]]:
     return told, constants
 
 
+def _stores_line(code: CodeType, instruction: bytearray) -> bool:
+    """Whether this is the instruction with which a class stores its line number, from Python 3.13 on."""
+    return instruction[:1] == _STORE and code.co_names[instruction[1]] == "__firstlineno__"
+
+
 def reads_texts(code: CodeType) -> bool:
     """Whether the code may use docstrings and annotations."""
     return _mentions(code, _READERS)
@@ -55,10 +67,17 @@ def reads_texts(code: CodeType) -> bool:
 
 def texts_of(value: Any) -> object:
     """The docstring and the annotations of a function, class or module."""
-    annotations: object = None
+    told: object = None
     with suppress(Exception):  # From Python 3.14 on, they are computed when they are read.
-        annotations = [(name, str(each)) for name, each in value.__annotations__.items()]
-    return getattr(value, "__doc__", None), annotations
+        told = [(name, str(each)) for name, each in _annotations(value).items()]
+    return getattr(value, "__doc__", None), told
+
+
+def _annotations(value: Any) -> Any:
+    try:
+        return value.__annotations__
+    except NameError:
+        return {name: getattr(each, "__forward_arg__", each) for name, each in annotations.own(value).items()}
 
 
 def reads_names(code: CodeType) -> bool:

@@ -31,9 +31,10 @@ from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import WorkflowImportError
-from meshflow.models import beside, payload
+from meshflow.models import beside, payload, shared_libraries
 from meshflow.models.importing import looking, script_at
-from meshflow.models.snapshot import INSTALLED, set_aside, unpacked, used
+from meshflow.models.loaded_modules import places_of, spec_of, variable
+from meshflow.models.snapshot import INSTALLED, MOVED, set_aside, unpacked, used
 from meshflow.models.when_imported import has_been_imported
 
 if TYPE_CHECKING:
@@ -126,8 +127,7 @@ class Entered:
         sys.path[:] = [entry for entry in sys.path if entry not in self._roots]
         beside.modules.clear()
         for name, module in list(sys.modules.items()):
-            spec = getattr(module, "__spec__", None)
-            places = [getattr(spec, "origin", None), *getattr(module, "__path__", ())]
+            places = [getattr(spec_of(module), "origin", None), *places_of(module)]
             if module is self._script or any(str(place).startswith(f"{self.folder}/") for place in places):
                 del sys.modules[name]
         sys.modules.update(self._aside)
@@ -143,7 +143,11 @@ class Entered:
 
     def original(self, path: str) -> str:
         """The path that a file had when the run was submitted."""
-        number, _, inside = path[len(self.folder) + 1 :].partition("/")
+        place = path[len(self.folder) + 1 :]
+        for real, is_moved, there in (root.partition(MOVED) for root in reversed(self.origin.roots)):
+            if is_moved and f"{place}/".startswith(f"{there}/"):
+                return real + place[len(there) :]
+        number, _, inside = place.partition("/")
         return os.path.join(self.origin.roots[int(number)], inside)
 
     def show_lines(self, path: str) -> str:
@@ -233,9 +237,12 @@ def note_on(reason: str) -> str:
         return ""
     if not reason.startswith(_OF_PACKAGES):
         return ""
+    for path in origin.left_out:
+        if f"{os.path.basename(path)}: cannot open shared object" in reason and not path.endswith("/"):
+            return f"{path} is too large, or too far from its module, to be taken along; install it on the nodes"
     if missing := _MISSING.search(reason):
         return _note_on_module(missing[1], origin)
-    here = {name: getattr(sys.modules.get(name), "__version__", version) for name, version in origin.installed}
+    here = {name: variable(sys.modules.get(name), "__version__") or version for name, version in origin.installed}
     others = [f"{name} {here[name]}, not {version}" for name, version in origin.installed if here[name] != version]
     return f"where the run was submitted there were other versions: this node has {', '.join(others)}" if others else ""
 
@@ -337,12 +344,18 @@ class _Loader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         """Called by `importlib`."""
         original = self._entered.show_lines(str(self.path))
-        if module.__name__.partition(".")[0] not in self._entered.origin.packages:
+        if module.__name__.partition(".")[0] not in self._entered.origin.packages and not self._needs_copy(original):
             module.__file__ = original
         super().exec_module(module)
         for name, value in self._entered.changed(module.__name__).items():
             _set(module, name, value)
         has_been_imported(module)
+
+    def _needs_copy(self, original: str) -> bool:
+        """Whether the module has shared libraries beside it, for `ctypes`, whose originals are not on this host."""
+        if os.path.exists(original):
+            return False
+        return any(map(shared_libraries.is_named_so, os.listdir(os.path.dirname(self.path))))
 
 
 def _of_file(code: CodeType, path: str) -> CodeType:

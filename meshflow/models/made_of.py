@@ -32,7 +32,8 @@ from pathlib import Path
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeVar
 
-from meshflow.models import by_value, byte_code
+from meshflow.models import by_value, byte_code, shared_libraries
+from meshflow.models.loaded_modules import file_of, places_of
 from meshflow.models.payload import PROTOCOL, CodePickler
 from meshflow.models.store_use import Keys
 from meshflow.models.task import BaseTask
@@ -288,9 +289,8 @@ def _class_parts(cls: type) -> object:
 def _compiled(value: object) -> list[Source]:
     """The file of the user's own extension module that `value` is, or that contains it; empty if there is none."""
     name = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None)
-    file = getattr(sys.modules.get(name or ""), "__file__", None)
-    is_own = isinstance(file, str) and file.endswith(_EXTENSIONS) and not _is_installed(file)
-    return [Source(str(file))] if is_own else []
+    file = file_of(sys.modules.get(name or ""))
+    return [Source(file)] if file.endswith(_EXTENSIONS) and not _is_installed(file) else []
 
 
 def _function_parts(function: FunctionType) -> object:
@@ -424,7 +424,7 @@ def _path_of(level: int, parts: Sequence[str], file: str) -> str:
         with suppress(ImportError, ValueError):
             spec = importlib.util.find_spec(name)
             return (spec.origin or "") if spec is not None and spec.has_location else ""
-    return "" if level else getattr(sys.modules.get(name), "__file__", None) or ""
+    return "" if level else file_of(sys.modules.get(name))
 
 
 def _source_parts(source: Source) -> object:
@@ -441,7 +441,8 @@ def _source_parts(source: Source) -> object:
         with suppress(SyntaxError, ValueError):
             code = byte_code.of_source(data)
             return _code_parts(code), sorted(_imported(code, source.path).items())
-    return data
+    libraries = shared_libraries.needed(source.path) if data.startswith(shared_libraries.MAGIC) else []
+    return (data, [Source(path) for path in libraries]) if libraries else data
 
 
 # --- what is installed ---
@@ -462,12 +463,12 @@ def _installed_name(value: object) -> str:
 
 
 def _is_installed_module(module: ModuleType) -> bool:
-    file = getattr(module, "__file__", None)
-    if not isinstance(file, str):
-        file = next(iter(getattr(module, "__path__", ())), None)
-    if isinstance(file, str):
-        return _is_installed(file)
-    return module.__name__ != "__main__" and sys.modules.get(module.__name__) is module
+    if places := places_of(module):
+        return _is_installed(places[0])
+    return module.__name__ != "__main__" and (
+        sys.modules.get(module.__name__) is module
+        or (type(module) is not ModuleType and bool(by_value.reduce_module(module)))
+    )
 
 
 @functools.cache

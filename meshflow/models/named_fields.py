@@ -3,6 +3,8 @@
 from contextlib import suppress
 from typing import Any, ForwardRef, get_args, get_type_hints
 
+from meshflow.models import annotations
+
 _MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "_fields", "__required_keys__")
 """The attributes by which classes of dataclasses, attrs, msgspec, NamedTuple and TypedDict are recognized."""
 
@@ -18,7 +20,7 @@ def settle(kind: Any) -> None:
     for part in get_args(kind):
         settle(part)
     for each in getattr(kind, "__mro__", ()) if has_fields(kind) else ():
-        own = vars(each).get("__annotations__", {})
+        own = annotations.own(each)
         if any(isinstance(field, str | ForwardRef) for field in own.values()):
             with suppress(Exception):  # It may name types that only type checkers import.
                 found = get_type_hints(each, include_extras=True)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from types import CodeType, FunctionType, ModuleType
 from typing import TypeGuard
 
+from meshflow.models.loaded_modules import file_of
 from meshflow.models.snapshot import is_installed
 from meshflow.models.when_imported import when_imported
 
@@ -111,7 +112,7 @@ def _parts(code: Iterable[object]) -> Iterator[tuple[CodeType, dict[str, object]
 
 
 def _is_own_module(value: object) -> TypeGuard[ModuleType]:
-    return isinstance(value, ModuleType) and not is_installed(getattr(value, "__file__", None) or _STANDARD)
+    return isinstance(value, ModuleType) and not is_installed(file_of(value) or _STANDARD)
 
 
 def _nested(code: CodeType) -> Iterator[CodeType]:

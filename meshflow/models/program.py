@@ -21,6 +21,7 @@ from meshflow.errors import MeshflowError
 from meshflow.models import payload
 from meshflow.models.circumstances import Circumstances, changed, environment
 from meshflow.models.entering import Entered, Origin, enter
+from meshflow.models.loaded_modules import file_of, spec_of
 from meshflow.models.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
 
 MAIN = "__main__"
@@ -89,8 +90,8 @@ def _may_spawn(script: str) -> bool:
 
 
 def _is_own(name: str, module: ModuleType) -> bool:
-    file = getattr(module, "__file__", None)
-    return "." not in name and name not in (MAIN, "meshflow") and isinstance(file, str) and not is_installed(file)
+    file = file_of(module)
+    return "." not in name and name not in (MAIN, "meshflow") and bool(file) and not is_installed(file)
 
 
 def _script() -> str | None:
@@ -152,15 +153,13 @@ def _is_script(path: str) -> bool:
 
 
 def _is_current(spec: ModuleSpec) -> bool:
-    return getattr(sys.modules.get(spec.name), "__spec__", None) is spec
+    return spec_of(sys.modules.get(spec.name)) is spec
 
 
 def _specs() -> dict[str, ModuleSpec]:
     """The specs with which Python has found the program's own modules, by their files."""
-    found = [
-        (getattr(module, "__file__", None), getattr(module, "__spec__", None)) for module in [*sys.modules.values()]
-    ]
-    return {_real(file): spec for file, spec in found if isinstance(file, str) and spec and not is_installed(file)}
+    found = [(file, spec_of(module)) for module in [*sys.modules.values()] if (file := file_of(module))]
+    return {_real(file): spec for file, spec in found if spec and not is_installed(file)}
 
 
 class ProgramCode:
@@ -235,8 +234,8 @@ class ProgramCode:
         return len(self._modules) > (MAIN in self._modules)
 
     def _is_own(self, name: str) -> bool:
-        file = getattr(sys.modules.get(name), "__file__", None)
-        if name != MAIN and (file is None or is_installed(file)):
+        file = file_of(sys.modules.get(name))
+        if name != MAIN and (not file or is_installed(file)):
             self._installed.add(name)
         return name not in self._installed
 

@@ -31,6 +31,7 @@ from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
 from meshflow.models import circumstances
 from meshflow.models.entering import Origin
 from meshflow.models.importing import printing, script_at
+from meshflow.models.loaded_modules import places_of
 from meshflow.models.neighbours import Neighbours
 from meshflow.models.snapshot import INSTALLED, Snapshot, hidden, is_installed, set_aside, taken
 
@@ -255,10 +256,15 @@ def _is_neighbour(name: str, module: ModuleType, inside: tuple[str, ...]) -> boo
     The running program does not count, nor does MeshFlow, even in a checkout of it, nor an installed module, even if a
     user keeps a workflow in `site-packages`.
     """
-    file = getattr(module, "__file__", None)
-    # A package without `__init__.py` has no file, but perhaps several folders.
-    places = [file] if isinstance(file, str) else list(getattr(module, "__path__", ()))
-    if not places or not places[0].startswith(inside) or name in ("__main__", "meshflow"):
+    if name in ("__main__", "meshflow"):
+        return False
+    places = places_of(module)
+    if not places:  # A module may put any object in its own place.
+        is_object = type(module) is not ModuleType and name not in sys.stdlib_module_names
+        return is_object and any(
+            os.path.isfile(f"{each}{name}{end}") for each in inside for end in (".py", "/__init__.py")
+        )
+    if not places[0].startswith(inside):
         return False
     expected = [f"{each}{entry}" for each in inside for entry in (f"{name}.py", f"{name}/__init__.py", name)]
     return all(place in expected for place in places)

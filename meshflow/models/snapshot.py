@@ -10,6 +10,9 @@ ones, such as a home folder, only the modules that the script imports are includ
 program has no script, as the tests that pytest runs, and belongs to a large package, the same is done module by module.
 A constant text that is used as a module name, as in `import_module`, counts as an import.
 
+A package that is installed in editable mode is included under its name, wherever its folders are, and with its metadata
+(`distributions.py`). A compiled module is included with the libraries that it finds beside it (`shared_libraries.py`).
+
 Invariants:
 1. Equal names mean equal files under equal paths, wherever the roots are.
 2. The cost is limited, whatever the folders contain: in files looked at, files included, and bytes.
@@ -25,17 +28,19 @@ import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from hashlib import blake2b
-from importlib.machinery import BuiltinImporter, FrozenImporter, all_suffixes
+from importlib.machinery import BuiltinImporter, FrozenImporter, ModuleSpec, all_suffixes
 from importlib.util import find_spec
-from itertools import chain, islice
+from itertools import accumulate, chain, islice
 from operator import attrgetter
 from pathlib import Path
 from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
+from meshflow.models import distributions, shared_libraries
+from meshflow.models.loaded_modules import file_of, spec_of, variable
 from meshflow.protocol import wire
 
 MAX_FILES = 4000
@@ -74,6 +79,13 @@ _LEFT_OUT = ("__pycache__", "node_modules", *INSTALLED)
 _ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
 """A folder with one of these entries is an environment of Python."""
 
+MOVED = "//="
+"""Separates a file or folder from its path in the snapshot, if these do not follow from a root. Such an entry stands
+among the roots and contains no files, so that older nodes can import the module too."""
+
+_PLUGINS = "importlib.metadata.entry_points"
+"""Code that uses this function may import the entry points of any distribution."""
+
 _EVERYWHERE = sys.stdlib_module_names | {"meshflow"}
 
 _SUFFIXES = tuple(all_suffixes())
@@ -86,8 +98,11 @@ _WORD = re.compile(rb"\w+")
 _FINDERS = (b"import_module", b"__import__", b"run_module")
 _TEXT = re.compile(rb"""["']([A-Za-z_]\w*)""")
 """The beginning of a text that may be the name of a module."""
+_LIBRARY = re.compile(rb"""["'/](\w+)\.so\b""")
+"""The name of a shared library in a text, as for `ctypes`."""
 _STANDARD = os.path.join(os.path.dirname(os.__file__), "")
 _MESHFLOW = os.path.join(Path(__file__).parents[1], "")
+_CHECKOUT = os.path.join(os.path.realpath(Path(__file__).parents[2]), "")
 
 
 class _File(NamedTuple):
@@ -98,6 +113,8 @@ class _File(NamedTuple):
     digest: str
     imports: dict[str, None]
     """Names in lines of a Python file that look like imports: names of modules, and of objects in them."""
+    libraries: Sequence[str] = ()
+    """The paths of the shared libraries that a compiled file finds beside it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,6 +193,9 @@ def used(top: str, files: Mapping[str, bytes]) -> dict[str, list[str]]:
             if each in of_top and each not in found:
                 found[each] = of_top[each]
                 ahead.append(each)
+    compiled = [path for path in sorted(files) if files[path].startswith(shared_libraries.MAGIC)]
+    if any(path in compiled for paths in found.values() for path in paths):
+        found[top] = [*found[top], *(path for path in compiled if path not in found[top])]
     return found
 
 
@@ -227,9 +247,9 @@ def set_aside(script: str, folders: Iterable[str], others: Collection[str] = ())
     treated in the same way."""
     found: dict[str, ModuleType] = {}
     for name in dict.fromkeys(map(_top_of, imports_of(script))):
-        file = getattr(sys.modules.get(name), "__file__", None)
+        file = file_of(sys.modules.get(name))
         is_there = name in _EVERYWHERE and name not in others
-        if is_there or not isinstance(file, str) or not is_installed(file):
+        if is_there or not file or not is_installed(file):
             continue
         places = [f"{folder}/{name}{end}" for folder in folders for end in (".py", _PACKAGE)]
         if any(os.path.isfile(place) and place != script for place in places):
@@ -298,20 +318,21 @@ class _Top(NamedTuple):
 
     root: str
     entry: str
-    """The name of its file or folder."""
+    """The path of its file or folder in the root, as it follows from its name."""
     is_folder: bool
+    elsewhere: str = ""
+    """The real path of that file or folder, if an editable install has given it another name."""
 
     @property
     def path(self) -> str:
         """The path of that file or folder."""
-        return f"{self.root}/{self.entry}"
+        return self.elsewhere or f"{self.root}/{self.entry}"
 
 
 class _Part(NamedTuple):
     """A module or package that can be imported from a folder."""
 
-    root: str
-    entry: str
+    top: _Top
     modules: list[Found]
     others: list[Found]
     """Data files."""
@@ -336,8 +357,13 @@ class _Taking:
         self._most_files = most_files
         self._tops: dict[str, list[_Top]] = {}
         """The modules and packages that can be imported, by name."""
-        self._files: dict[str, tuple[str, str]] = {}
-        """`{path: (path in the snapshot, digest)}`"""
+        self._files: dict[str, tuple[str, str, str]] = {}
+        """The path in the snapshot, the digest and the original path of each file. A file is included once, and once
+        more for each other name that an editable install gives it."""
+        self._moved: list[str] = []
+        """The entries with `MOVED`."""
+        self._outside: dict[str, None] = {}
+        """The names of the packages that are in none of the first roots, and the names that were looked up in them."""
         self._added: list[_Part] = []
         """The packages and modules whose data files are added after all modules."""
         self._packages: list[str] = []
@@ -364,17 +390,23 @@ class _Taking:
         while wanted:
             name = next(iter(wanted))
             del wanted[name]
-            package = _top_of(name)
+            package, parts = _top_of(name), []
             if package not in done:
                 done[package] = []
                 self._tell_hidden(package)
-                for part in self._parts(package):
-                    if not self._is_large(part):
-                        wanted |= self._add(part)
-                    if part not in self._added or not part.is_whole:
-                        done[package].append(part)
+                parts = self._parts(package)
+            for part in (*parts, *self._parts_elsewhere(name)):
+                if not self._is_large(part):
+                    wanted |= self._add(part)
+                if part not in self._added or not part.is_whole:
+                    done[package].append(part)
             for part in done[package]:
-                wanted |= self._add_module(part.root, name)
+                wanted |= self._add_module(part.top, name)
+            if name == _PLUGINS:
+                plugins = [module for each in self._editable() for module in each.plugins()]
+                wanted |= dict.fromkeys(module for module in plugins if _top_of(module) not in done)
+        if tops := [top for name in done for top in self._tops.get(name, ())]:
+            self._add_metadata(tops)
         for path, held in self._held.items():  # They may be gone.
             for root in [root for root in self._roots if path.startswith(f"{root}/")][:1]:
                 self._put(root, held.found)
@@ -385,22 +417,22 @@ class _Taking:
         for part in self._added:
             self._add_data(part)
         if small is None:
-            self._left_out += [f"{root}/" for root in self._roots]
+            self._left_out += [f"{root}/" for root in self._roots if not root.endswith(INSTALLED)]
         names = [name for name in sorted(done) if not self._tops.get(name) and name not in _EVERYWHERE]
-        # Not by `getattr`: some compute it, with a warning.
-        versions = [(name, vars(sys.modules[name]).get("__version__")) for name in names if name in sys.modules]
-        return self._snapshot(tuple((name, version) for name, version in versions if isinstance(version, str)))
+        versions = [(name, variable(sys.modules.get(name), "__version__")) for name in names]
+        # As plain texts: that of torch is of a subclass.
+        return self._snapshot(tuple((name, "".join(text)) for name, text in versions if isinstance(text, str)))
 
     def _snapshot(self, installed: tuple[tuple[str, str], ...]) -> Snapshot:
-        ordered = sorted((inside, digest, path) for path, (inside, digest) in self._files.items())
+        ordered = sorted(self._files.values())
         name = blake2b(digest_size=_NAME_BYTES)
         for inside, digest, _ in ordered:
             name.update(f"{inside}\0{digest}\n".encode())
         return Snapshot(
             name.hexdigest(),
-            tuple(self._roots),
+            (*self._roots, *self._moved),
             {inside: digest for inside, digest, _ in ordered},
-            tuple(sorted(self._packages)),
+            tuple(sorted({*self._packages})),
             tuple(self._left_out),
             {inside: path for inside, _, path in ordered},
             installed,
@@ -417,17 +449,36 @@ class _Taking:
         count = len(part.modules) + len(part.others)
         return self._most_files < MAX_FILES and (count > self._most_files or part.size > _FEW_BYTES)
 
-    def _add_module(self, root: str, name: str) -> dict[str, None]:
+    def _add_module(self, top: _Top, name: str) -> dict[str, None]:
         """Add a module, if one with this name exists, and the packages that contain it. Returns the names that they
         import."""
         wanted: dict[str, None] = {}
-        path = root
+        entry = ""
         for each in name.split("."):
-            path += f"/{each}"
-            for found in (found for suffix in (_PACKAGE, *_SUFFIXES) for found in _found(path + suffix)):
-                if self._has_room([found]):
-                    wanted |= self._put(root, found)
+            entry = f"{entry}/{each}".lstrip("/")
+            for inside in (entry + suffix for suffix in (_PACKAGE, *_SUFFIXES)):
+                for found in _found(top.path + inside[len(top.entry) :]) if _is_within(inside, top.entry) else ():
+                    if self._has_room([found]):
+                        wanted |= self._put(top, found)
         return wanted
+
+    @cached_property
+    def _distributions(self) -> list[distributions.Distribution]:
+        return list(distributions.installed())
+
+    def _editable(self) -> list[distributions.Distribution]:
+        """The distributions that are installed in editable mode, except MeshFlow, which every node has."""
+        return [each for each in self._distributions if each.project and each.project != _CHECKOUT]
+
+    def _add_metadata(self, tops: Sequence[_Top]) -> None:
+        """Add the metadata of the distributions to which these modules and packages belong."""
+        names = {_top_of(top.entry).lower() for top in tops}
+        owners = [each for each in self._editable() if any(each.contains(top.path) for top in tops)]
+        for each in dict.fromkeys([*owners, *(each for each in self._distributions if each.name in names)]):
+            root = os.path.dirname(each.folder)
+            self._roots += [root] if root not in self._roots else []
+            for found in chain.from_iterable(map(_found, each.files())):
+                self._put(root, found)
 
     def _small(self, names: Sequence[str]) -> list[_Part] | None:
         """The modules and packages with these names; None: there are so many files that they may be anything."""
@@ -452,27 +503,72 @@ class _Taking:
         if name in _EVERYWHERE and not _is_own(name):
             return []
         if name not in self._tops:
-            self._tops[name] = _outside(name)
-            self._roots += [top.root for top in self._tops[name] if top.root not in self._roots]
-        found = []
-        for top in self._tops[name]:
-            modules, others = list[Found](), list[Found]()
-            self._has_skipped = False
-            files = self.walk(top.path) if top.is_folder else _found(top.path)
-            for file in islice(files, self._most_files + 1):
-                (modules if file.is_module else others).append(file)
-            is_whole = not self._has_skipped and len(modules) + len(others) <= self._most_files
-            found.append(_Part(top.root, top.entry, modules, others, is_whole))
+            self._tops[name] = self._tops_outside(name)
+        return [self._part(top) for top in self._tops[name]]
+
+    def _tops_outside(self, name: str) -> list[_Top]:
+        """The places of a module that is in none of the folders, for example of an editable install. Empty if it is
+        installed, or does not exist."""
+        try:
+            spec = spec_of(sys.modules.get(name)) or find_spec(name)
+        except (ImportError, ValueError):
+            return []
+        tops = self._placed(name, spec)
+        if tops or (spec is not None and spec.origin is None):  # Editable installs may add to any namespace.
+            self._outside[name] = None
+        return tops
+
+    def _parts_elsewhere(self, name: str) -> list[_Part]:
+        """The modules and packages that lead to this name, and are not in the folder of the package around them."""
+        package, *inner = name.split(".")
+        found: list[_Part] = []
+        for each in accumulate(inner, "{}.{}".format, initial=package) if package in self._outside else ():
+            if each not in self._outside:
+                self._outside[each] = None
+                spec = spec_of(sys.modules.get(each)) or distributions.mapped(each)
+                tops = self._placed(each, spec) if spec is not None and spec.name == each else []
+                self._tops[package] += tops
+                found += map(self._part, tops)
         return found
+
+    def _placed(self, name: str, spec: ModuleSpec | None) -> list[_Top]:
+        """The places of the user's own module, unless they are known already. Their roots are added."""
+        if spec is None:
+            return []
+        folders = [each for each in spec.submodule_search_locations or () if os.path.isdir(each)]
+        file = spec.origin if spec.has_location and spec.origin else ""
+        is_folder = spec.submodule_search_locations is not None
+        known = self._tops.get(_top_of(name), [])
+        tops = []
+        for place in folders or ([os.path.dirname(file) if is_folder else file] if file else []):
+            if is_installed(place) and not (os.path.islink(place) and any(e.contains(place) for e in self._editable())):
+                continue
+            entry = name.replace(".", "/") + ("" if is_folder else _suffix_of(place))
+            if any(_is_within(entry, top.entry) and place == top.path + entry[len(top.entry) :] for top in known):
+                continue
+            root = known[0].root if known else os.path.dirname(place)
+            self._roots += [root] if root not in self._roots else []
+            tops.append(_Top(root, entry, is_folder, "" if place == f"{root}/{entry}" else place))
+            if tops[-1].elsewhere:
+                self._moved.append(f"{place}{MOVED}{self._roots.index(root)}/{entry}")
+        return tops
+
+    def _part(self, top: _Top) -> _Part:
+        modules, others = list[Found](), list[Found]()
+        self._has_skipped = False
+        files = self.walk(top.path) if top.is_folder else _found(top.path)
+        for file in islice(files, self._most_files + 1):
+            (modules if file.is_module else others).append(file)
+        return _Part(top, modules, others, not self._has_skipped and len(modules) + len(others) <= self._most_files)
 
     def _add(self, part: _Part) -> dict[str, None]:
         """Add its modules, all or none. Returns the names that they import."""
         wanted: dict[str, None] = {}
         if not self._has_room(part.modules):
-            self._left_out.append(os.path.join(part.root, part.entry))
+            self._left_out.append(part.top.path)
             return wanted
         for file in part.modules:
-            wanted |= self._put(part.root, file)
+            wanted |= self._put(part.top, file)
         self._added.append(part)
         return wanted
 
@@ -482,28 +578,42 @@ class _Taking:
         left_out = []
         for file in others:
             if self._has_room([file]):
-                self._put(part.root, file)
+                self._put(part.top, file)
             else:
                 left_out.append(file.path)
         self._left_out += left_out[:_MAX_NAMED]
         if others and not left_out and part.is_whole:
-            self._packages.append(part.entry)
+            self._packages.append(part.top.entry.partition("/")[0])
 
     def _has_room(self, files: Sequence[Found]) -> bool:
         return self._size + sum(file.size for file in files) <= MAX_BYTES and len(self._files) + len(files) <= MAX_FILES
 
-    def _put(self, root: str, found: Found) -> dict[str, None]:
-        """Add a file, if it can be read. Returns the names that it imports."""
+    def _put(self, within: _Top | str, found: Found) -> dict[str, None]:
+        """Add a file of a package or of a root, if it can be read. Returns the names that it imports."""
+        top = _Top(within, "", is_folder=True) if isinstance(within, str) else within
+        inside = (top.entry + found.path[len(top.path.rstrip("/")) :]).lstrip("/")
+        place = f"{self._roots.index(top.root)}/{inside}"
+        key = place if top.elsewhere else found.path
         held = self._held.get(found.path)
-        file = None if found.path in self._files else held.file if held else _file(found)
-        if file is None:
+        file = None if key in self._files else held.file if held else _file(found)
+        if file is None or not inside.isprintable():  # This also excludes names that are not texts.
             return {}
-        inside = found.path[len(root) :].lstrip("/")
-        if not inside.isprintable():  # This also excludes names that are not texts.
-            return {}
-        self._files[found.path] = f"{self._roots.index(root)}/{inside}", file.digest
+        self._files[key] = place, file.digest, found.path
         self._size += found.size
+        for library in chain.from_iterable(map(_found, file.libraries)):
+            self._put_library(library, os.path.join(place, os.path.relpath(library.path, found.path)))
         return dict.fromkeys(_absolute(name, inside) for name in file.imports)
+
+    def _put_library(self, found: Found, place: str) -> None:
+        """Add a shared library where a compiled module will look for it, which may be beside the roots."""
+        place = os.path.normpath(place)
+        if any(place == each for each, _, _ in self._files.values()):
+            return
+        if not place.startswith("../") and self._has_room([found]) and (file := _file(found)):
+            self._files[place if found.path in self._files else found.path] = place, file.digest, found.path
+            self._size += found.size
+        else:
+            self._left_out.append(found.path)
 
     def walk(self, package: str) -> Iterator[Found]:
         """The files of a package, modules first. Without `__init__.py`, only the modules."""
@@ -527,7 +637,7 @@ class _Taking:
                     yield from _found(entry.path)
                 elif not entry.is_dir():
                     data += [entry.path] if has_data else []
-                elif not entry.name.startswith(".") and entry.name not in _LEFT_OUT and not _is_loop(entry):
+                elif _is_visible(entry.name) and not _is_loop(entry):
                     if seen_count <= _MAX_LOOKED_AT and (has_data or not _is_data(entry.path)):
                         ahead.append((entry.path, has_data))
                     else:
@@ -543,8 +653,8 @@ class _Taking:
 def _is_own(name: str) -> bool:
     """Whether this program has loaded its own module under a name of the standard library. This happens if the program
     was started in the folder of the module."""
-    file = getattr(sys.modules.get(name), "__file__", None)
-    return isinstance(file, str) and not is_installed(file)
+    file = file_of(sys.modules.get(name))
+    return bool(file) and not is_installed(file)
 
 
 def _found(path: str) -> Iterator[Found]:
@@ -571,7 +681,7 @@ def _tops(root: str) -> Iterator[tuple[str, _Top]]:
         return
     for entry in entries:
         name = entry.name
-        if name.endswith(_SUFFIXES):
+        if name.endswith(_SUFFIXES) or shared_libraries.is_named_so(name):
             yield name.partition(".")[0], _Top(root, name, is_folder=False)
         elif name.isidentifier() and name not in _LEFT_OUT and entry.is_dir():
             yield name, _Top(root, name, is_folder=True)
@@ -600,18 +710,18 @@ def _is_package(folder: str, depth: int = 1) -> bool:
     )
 
 
-def _outside(name: str) -> list[_Top]:
-    """The path of a module that is in none of the folders, for example of an editable install. Empty if it is
-    installed, or does not exist."""
-    try:
-        spec = getattr(sys.modules.get(name), "__spec__", None) or find_spec(name)
-    except (ImportError, ValueError):
-        return []
-    if spec is None or (not spec.has_location and not spec.submodule_search_locations):
-        return []
-    is_folder = spec.submodule_search_locations is not None
-    places = spec.submodule_search_locations or [spec.origin]
-    return [_Top(*os.path.split(place), is_folder) for place in places if not is_installed(place)]
+def _is_visible(folder: str) -> bool:
+    """Whether a folder with this name belongs to the package around it."""
+    return folder == ".libs" or not (folder.startswith(".") or folder in _LEFT_OUT)
+
+
+def _is_within(path: str, entry: str) -> bool:
+    return path == entry or path.startswith(f"{entry}/")
+
+
+def _suffix_of(path: str) -> str:
+    """The end of a module's file name: `.py`, or `.abi3.so`."""
+    return "".join(os.path.basename(path).partition(".")[1:])
 
 
 @lru_cache(maxsize=10_000)
@@ -642,7 +752,8 @@ def _file(found: Found) -> _File | None:
         except OSError:
             return None
         imports = _imports(data) if path.endswith(".py") else {}
-        known = _known[path] = _File(state if is_settled else (), _digest(data), imports)
+        libraries = shared_libraries.needed(path) if data.startswith(shared_libraries.MAGIC) else []
+        known = _known[path] = _File(state if is_settled else (), _digest(data), imports, libraries)
     return known
 
 
@@ -657,6 +768,10 @@ def _imports(data: bytes) -> dict[str, None]:
             names |= dict.fromkeys((inside + each).decode() for each in _WORD.findall(several))
     if any(finder in data for finder in _FINDERS):
         names |= dict.fromkeys(map(bytes.decode, _TEXT.findall(data)))
+    if b".so" in data:
+        names |= dict.fromkeys(map(bytes.decode, _LIBRARY.findall(data)))
+    if b"entry_points" in data:
+        names[_PLUGINS] = None
     names.pop("", None)
     return names
 

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, S
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from enum import Enum, Flag
-from inspect import Parameter, isabstract, signature
+from inspect import Parameter, isabstract
 from numbers import Integral
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
@@ -26,6 +26,7 @@ import msgspec
 from meshflow.config.document import BadDocument, parse_yaml
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.yes_no import truth
+from meshflow.models.annotations import signature
 from meshflow.models.named_fields import has_fields
 
 _SEVERAL: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}

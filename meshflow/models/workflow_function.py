@@ -16,6 +16,7 @@ from types import FunctionType, SimpleNamespace
 from typing import Any, Generic, ParamSpec, get_type_hints, overload
 
 from meshflow.errors import UsageError
+from meshflow.models import annotations
 from meshflow.models.dag import Dag
 from meshflow.models.named_fields import settle
 from meshflow.models.parameters import Option, Parameters
@@ -46,7 +47,7 @@ class WorkflowFunction(Generic[P]):
         self.docstring = inspect.getdoc(function)
         self.parameters = Parameters(
             _option(self.name, parameter, self.docstring or "", function.__globals__)
-            for parameter in inspect.signature(function).parameters.values()
+            for parameter in annotations.signature(function).parameters.values()
         )
         Dag(self.name, queue=queue)  # Reports errors in these here, and not at each submission.
 
@@ -57,7 +58,7 @@ class WorkflowFunction(Generic[P]):
             UsageError: the arguments do not fit the function, or a call of a task in it is wrong.
         """
         try:
-            inspect.signature(self.function).bind(*arguments, **keywords)
+            annotations.signature(self.function).bind(*arguments, **keywords)
         except TypeError as exc:
             raise UsageError(f"workflow {self.name!r} cannot be called like this: {exc}") from None
         with recording(self.name) as wiring:

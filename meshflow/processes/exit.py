@@ -16,6 +16,7 @@ from contextlib import suppress
 from itertools import islice
 
 from meshflow.models import snapshot
+from meshflow.models.loaded_modules import file_of
 from meshflow.processes import process_tree
 
 ALONE = 93
@@ -48,7 +49,7 @@ def leave(module_count: int) -> None:
 
 def is_installed(module: str) -> bool:
     """Whether an imported module belongs to Python or to an installed package, and not to the user."""
-    file = getattr(sys.modules.get(module), "__file__", None)
+    file = file_of(sys.modules.get(module))
     return snapshot.is_installed(file) if file else module in sys.builtin_module_names
 
 

@@ -15,6 +15,7 @@ from pkgutil import resolve_name
 from typing import Any, Unpack
 
 from meshflow.errors import AbortWorkflow, StopTask, UsageError
+from meshflow.models import annotations
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -122,7 +123,7 @@ class FunctionTask(Step):
         """
         func = self._imported()
         parameters = self._parameters(func)
-        bound = inspect.signature(func).bind_partial()
+        bound = annotations.signature(func).bind_partial()
         variables = Variables(self._vars, data, store)
         for parameter, source in parameters:
             try:
@@ -172,7 +173,7 @@ class FunctionTask(Step):
                 "give a function that returns its result"
             )
         try:
-            parameters = inspect.signature(func).parameters
+            parameters = annotations.signature(func).parameters
         except (TypeError, ValueError) as exc:
             raise UsageError(
                 f"task {self.name!r} cannot call {func!r:.80}, which does not tell its parameters: {exc}; give a "

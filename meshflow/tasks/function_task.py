@@ -15,6 +15,7 @@ from types import FunctionType
 from typing import Any, Generic, TypeVar, Unpack, overload
 
 from meshflow.errors import PickleFailed, TaskReturnActionInvalid, UsageError
+from meshflow.models import annotations
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.parcels import load
@@ -311,7 +312,7 @@ class TaskFunction(Generic[T]):
 
     def _bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> inspect.BoundArguments:
         given = _given_names(self.function)
-        whole = inspect.signature(self.function)
+        whole = annotations.signature(self.function)
         signature = whole.replace(parameters=[each for each in whole.parameters.values() if each.name not in given])
         for name in given:
             if name in keywords:
@@ -352,7 +353,7 @@ def task(function: Any = None, /, *, name: str | None = None, **options: Unpack[
 
 def _given_names(function: Callable[..., object]) -> list[str]:
     """The parameters of the function that get their values where the task runs."""
-    parameters = inspect.signature(function).parameters
+    parameters = annotations.signature(function).parameters
     return [name for name in _GIVEN if name in parameters and parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
 
 

@@ -54,3 +54,9 @@ def test_many_constants_are_told_apart() -> None:
     assert told(text) == told(text)
     assert told(text) != told(text.replace("last", "lost"))
     assert told(text) != told(text.replace("299.5", "399.5"))
+
+
+@pytest.mark.parametrize("line_count", [1, 300])
+def test_the_line_of_a_class_makes_no_difference(line_count: int) -> None:
+    assert told("# A comment.\n" * line_count + PLAIN) == told(PLAIN)
+    assert told("class A:\n    y = 1") != told("class A:\n    y = 2")

@@ -1,0 +1,98 @@
+"""Finds the metadata of packages that are installed in editable mode, so that a snapshot can include it.
+
+Such packages ask `importlib.metadata` for their version and for entry points. Installers put the metadata into a folder
+on `sys.path`, apart from the code.
+
+Source: PEP 610, PEP 660.
+"""
+
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from importlib.machinery import ModuleSpec
+from typing import NamedTuple
+
+_FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
+_GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)
+_MODULE = re.compile(r"=[ \t]*([\w.]+)")
+_COMMANDS = ("console_scripts", "gui_scripts")
+
+
+class Distribution(NamedTuple):
+    """What an installer has noted about a project."""
+
+    folder: str
+    """The folder of the metadata."""
+    name: str
+    """In lower case and with underscores, like the name of a module."""
+    project: str
+    """The folder of its sources, with a slash at the end; empty: it is not known to be editable."""
+
+    def contains(self, path: str) -> bool:
+        """Whether a file or folder is among its sources."""
+        return bool(self.project) and f"{os.path.realpath(path)}/".startswith(self.project)
+
+    def files(self) -> list[str]:
+        """The paths of the files that `importlib.metadata` reads, which need not all exist."""
+        return [os.path.join(self.folder, name) for name in _FILES]
+
+    def plugins(self) -> list[str]:
+        """The modules of its entry points, except those of commands."""
+        groups = _GROUP.findall(_text(os.path.join(self.folder, "entry_points.txt")))
+        return [module for group, lines in groups if group not in _COMMANDS for module in _MODULE.findall(lines)]
+
+
+def installed() -> Iterator[Distribution]:
+    """The distributions on `sys.path`."""
+    for entry in sys.path:
+        with suppress(OSError):
+            yield from _in_folder(os.path.abspath(entry), os.stat(entry or ".").st_mtime_ns)
+
+
+def mapped(name: str) -> ModuleSpec | None:
+    """The module with this name, if the finder of an editable install knows a place for it. Nothing is imported."""
+    for finder in sys.meta_path:
+        if "editable" in getattr(finder, "__module__", ""):
+            with suppress(Exception):  # Some build the project first.
+                if spec := finder.find_spec(name, None):
+                    return spec
+    return None
+
+
+@lru_cache(maxsize=64)
+def _in_folder(folder: str, _changed_ns: int) -> list[Distribution]:
+    found = []
+    for entry in sorted(os.listdir(folder)):
+        stem, suffix = os.path.splitext(entry)
+        if suffix in (".dist-info", ".egg-info"):
+            path = os.path.join(folder, entry)
+            # `setup.py develop` leaves the metadata among the sources.
+            is_among_sources = suffix == ".egg-info" and not folder.endswith("-packages")
+            project = folder if is_among_sources else _project_of(path)
+            name = stem.partition("-")[0].replace(".", "_").lower()
+            found.append(Distribution(path, name, project and os.path.join(os.path.realpath(project), "")))
+    return found
+
+
+def _project_of(folder: str) -> str:
+    text = _text(os.path.join(folder, "direct_url.json"))
+    if "editable" not in text:
+        return ""
+    import json  # Few distributions are editable.
+    from urllib.parse import unquote, urlsplit
+
+    with suppress(ValueError, LookupError, TypeError):
+        origin = json.loads(text)
+        return str(unquote(urlsplit(origin["url"]).path)) if origin["dir_info"]["editable"] else ""
+    return ""
+
+
+def _text(path: str) -> str:
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""
