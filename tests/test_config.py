@@ -366,9 +366,11 @@ def test_what_is_no_age_is_refused_with_its_line(age: str) -> None:
 def test_limits_are_read_and_their_borders_are_told() -> None:
     limits = loaded("limits: {max_connections: 100, max_value_bytes: 65536}").settings.limits
     assert (limits.max_connections, limits.max_value_bytes) == (100, 65536)
+    for size_bytes in (0, 2**40):
+        assert loaded(f"limits: {{max_value_bytes: {size_bytes}}}").settings.limits.max_value_bytes == size_bytes
     for line, border in (
         ("max_message_bytes: 1000", "'limits.max_message_bytes' is 1000; expected at least 67108864"),
-        ("max_value_bytes: 536870913", "'limits.max_value_bytes' is 536870913; expected at most 536870912"),
+        ("max_value_bytes: 65535", "'limits.max_value_bytes' is 65535; expected at least 65536"),
         ("max_connections: 15", "'limits.max_connections' is 15; expected at least 16"),
         ("max_queued_messages: 0", "'limits.max_queued_messages' is 0; expected at least 1000"),
         ("max_output_bytes: -1", "'limits.max_output_bytes' is -1; expected a whole number"),

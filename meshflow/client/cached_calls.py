@@ -3,12 +3,14 @@
 The event loop of the client searches for the result of such a call, and makes the call only if there is none.
 
 Invariants:
-1. The kept result is exactly what the call has returned: it is pickled before any other code can change it.
+1. The kept result is exactly what the call has returned: it is pickled before any other code can change it. A
+   result in parts is not copied; instead, its future ends when the store has it.
 2. If a call returned before another one was submitted, its result is saved before the search for the other one.
 3. A store that does not answer delays calls by at most ten seconds. Then they are made as if there were no cache.
 """
 
 import math
+import os
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -20,13 +22,17 @@ from typing import Any
 from meshflow.client.call_results import Outcome
 from meshflow.client.store_asks import StoreAsks
 from meshflow.core.caller.call_batches import Call
-from meshflow.core.upkeep.result_generations import keep, look_up
+from meshflow.core.upkeep.result_generations import generation, keep, look_up, parts_name
 from meshflow.errors import MeshflowError
-from meshflow.models.payload import dumps, loads
+from meshflow.ids import RunId
+from meshflow.models import parcels
+from meshflow.models.payload import dump_parts, dumps
+from meshflow.protocol import parts
 from meshflow.protocol.requests import Answer, Request
+from meshflow.values.parcel import Parcel, filed
 
 MAX_BYTES = 16 * 1024 * 1024
-"""Larger results of calls are not stored, because they must fit into messages. Results of tasks need not."""
+"""Larger results of calls are stored in parts, because they must fit into messages."""
 
 _WAITING_BYTES = 64 * 1024 * 1024
 """The maximum size of the results that wait to be stored. Further results are not stored."""
@@ -55,7 +61,7 @@ def key_of(make: Callable[..., str], *parts: object) -> str:
 
 class CallCache:
     """Looks up the results of calls in the store, and passes the other calls to `make`. Results larger than `max_bytes`
-    are not stored."""
+    are stored in parts."""
 
     def __init__(
         self, asks: StoreAsks, make: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
@@ -67,6 +73,8 @@ class CallCache:
         """Whether `flush` must be called."""
         self._to_find: list[tuple[Sequence[Call], bytes]] = []
         self._to_keep: deque[tuple[str, bytes]] = deque()
+        self._to_begin: list[Callable[[float], None]] = []
+        """Starts the saving of results in parts."""
         self._waiting_bytes = 0
         self._away_until = -math.inf
 
@@ -80,10 +88,38 @@ class CallCache:
         self.is_due = True
         self._to_find += [(calls[start : start + _AT_ONCE], code) for start in range(0, len(calls), _AT_ONCE)]
 
-    def keep(self, key: str, result: object) -> None:
-        """Store a result, if that is possible."""
+    def keep(self, key: str, result: object, then: Callable[[], object] = lambda: None) -> None:
+        """Store a result, if that is possible. `then` is called when the result may be changed."""
         with suppress(MeshflowError):
-            self._keep(key, dumps(result, max_bytes=self._max_bytes))
+            pickled, large = dump_parts(result, parcels.LARGE_BYTES)
+            if sum(map(len, (*pickled, *large))) <= self._max_bytes:
+                self._keep(key, dumps(result) if large else b"".join(pickled))
+            elif key:
+                self.is_due = True
+                self._to_begin.append(
+                    partial(self._perform, _written(key, parcels.Unwritten(pickled, large)), lambda _: then(), None)
+                )
+                return
+        then()
+
+    def _perform(
+        self,
+        steps: parts.Steps[parts.T],
+        then: Callable[[parts.T], object],
+        answers: Sequence[Answer] | None,
+        now: float,
+    ) -> None:
+        """Continue `steps` with these answers; None: begin them."""
+        try:
+            requests = next(steps) if answers is None else steps.send(answers)
+        except StopIteration as end:
+            then(end.value)
+            return
+
+        def reply(answers: Sequence[Answer] | None, now: float) -> None:
+            self._perform(steps, then, answers or [None] * len(requests), now)
+
+        self._asks.ask(requests, reply, now)
 
     def _keep(self, key: str, data: bytes) -> None:
         if key and len(data) <= self._max_bytes and self._waiting_bytes + len(data) <= _WAITING_BYTES:
@@ -105,6 +141,8 @@ class CallCache:
                 requests += keep(key, data, time.time())
                 size_bytes += len(data)
             self._asks.ask(requests, partial(self._kept, size_bytes), now)
+        while self._to_begin:
+            self._to_begin.pop()(now)
         to_find, self._to_find = self._to_find, []
         for calls, code in to_find:
             keys = [call.key if isinstance(call, KeyedCall) else "" for call in calls]
@@ -133,7 +171,12 @@ class CallCache:
             outcome: Any = call.mark
             if outcome is None:  # The call has already ended.
                 continue
-            if isinstance(old, bytes) and not isinstance(new, bytes):
+            is_old = isinstance(old, bytes) and not isinstance(new, bytes)
+            if head := parts.head_in(old if is_old else new):
+                run = look_up(key, time.time())[is_old].run
+                self._perform(_read(run, head), partial(self._came, call, key, code, is_old), None, now)
+                continue
+            if is_old and isinstance(old, bytes):
                 self._keep(key, old)
                 new = old
             if isinstance(new, bytes) and _tell(outcome, new):
@@ -144,16 +187,56 @@ class CallCache:
         if left:
             self._make(left, code)
 
+    def _came(self, call: Call, key: str, code: bytes, is_old: bool, found: list[object]) -> None:
+        """A result in parts was read; empty: it could not be read."""
+        outcome: Any = call.mark
+        if outcome is None:
+            return
+        if not found:
+            call.mark = _Keeping(self, key, outcome)
+            self._make([call], code)
+            return
+        call.mark, call.data, call.held = None, b"", None
+        tell = partial(_end, outcome.set_kept, found[0])
+        if is_old:
+            self.keep(key, found[0], tell)
+        else:
+            tell()
+
+
+def _written(key: str, content: parcels.Unwritten) -> parts.Steps[object]:
+    wall_at = time.time()
+    yield keep(key, b"", wall_at)[:1]
+    head = parts.Head(parts_name(key, os.urandom(8)), len(content))
+    return (yield from parts.write(generation(wall_at), key, head, content.read))
+
+
+def _read(run: RunId, head: parts.Head) -> parts.Steps[list[object]]:
+    """The result in these parts, in a list; empty if it cannot be read here."""
+    with suppress(OSError):
+        parcel = filed([])
+        if (yield from parts.read(run, head, parcel.append)):
+            return _loaded(parcel)
+    return []
+
+
+def _loaded(data: bytes | Parcel) -> list[object]:
+    try:
+        return [parcels.load(data, is_own=True)]
+    except BaseException:  # Unpickling runs the user's code.
+        return []
+
+
+def _end(set_result: Callable[[Any], None], result: object) -> None:
+    with suppress(InvalidStateError):  # It was cancelled.
+        set_result(result)
+
 
 def _tell(outcome: Outcome, data: bytes) -> bool:
     """Pass the stored result to the future of a call. False: it cannot be read here."""
-    try:
-        result = loads(data)
-    except BaseException:  # Unpickling runs the user's code.
-        return False
-    with suppress(InvalidStateError):  # It was cancelled.
-        outcome.set_kept(result)
-    return True
+    if found := _loaded(data):
+        _end(outcome.set_kept, found[0])
+    return bool(found)
 
 
 class _Keeping:
@@ -170,5 +253,4 @@ class _Keeping:
 
     def set_result(self, result: object) -> None:
         """The call returned."""
-        self._cache.keep(self._key, result)
-        self._outcome.set_result(result)
+        self._cache.keep(self._key, result, partial(_end, self._outcome.set_result, result))

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Unpack
 
 from meshflow.client.references import NotFound
-from meshflow.client.results import Ask, all_results, failure_of
+from meshflow.client.results import Ask, Fetch, all_results, failure_of
 from meshflow.client.run_view import RunView
 from meshflow.models.calls import load_results, unpack_flat
 from meshflow.models.parcels import load_data
@@ -34,7 +34,7 @@ def pack_calls(
     return pack_dag(name or called, dag, function=function)
 
 
-def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False) -> list[Any]:
+def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetch: "Fetch | None" = None) -> list[Any]:
     """The result of each call of a run that has ended, in order; as `RunHandle.results`."""
     dag = f"{DAG_NAME}:1"
     tasks = [task.name for task in view.dags[dag].tasks] if dag in view.dags else []
@@ -45,13 +45,13 @@ def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False) -> l
         )
     if view.state is not State.COMPLETED and not return_exceptions:
         raise failure_of(view)
-    found = all_results(ask, view, dag)
+    found = all_results(ask, view, dag, fetch=fetch)
     results: list[Any] = []
     for name in tasks:
         if name not in found:
             results += [failure_of(view) for _ in calls_of(name)]
             continue
-        for is_returned, result in load_results(unpack_flat(value_of(load_data(found[name])))):
+        for is_returned, result in load_results(unpack_flat(value_of(load_data(found.pop(name))))):
             if not is_returned and not return_exceptions:
                 raise result
             results.append(result)

@@ -17,16 +17,18 @@ from typing import TYPE_CHECKING, Protocol
 
 from meshflow.client.node_report import NodeReport
 from meshflow.errors import PeerError, StoreUnavailable, UsageError
-from meshflow.ids import NodeId
+from meshflow.ids import NodeId, RunId
 from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
 from meshflow.protocol.client_messages import AskStatus, Drain, Draining, NodeStatus, StoreAnswers, StoreAsk, Watched
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
+from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
 from meshflow.store.remote import AskTooLarge, RemoteStore
 
 if TYPE_CHECKING:
     from meshflow.client.client_loop import ClientLoop
+    from meshflow.values.parcel import Parcel
 
 _TURN_S = 0.02
 """The time for which each of several nodes is listened to in turn. The first node usually answers within this time."""
@@ -51,6 +53,9 @@ class NoMesh(UsageError):
 
 class Link(Protocol):
     """A connection to one node; `network.line.Line` is one."""
+
+    me: NodeId
+    """The id by which the node knows this connection."""
 
     def send(self, message: Message) -> None:
         """Send, without waiting; the message may be lost.
@@ -274,6 +279,12 @@ class Mesh:
             for link in links.values():
                 link.close()
         return answers
+
+    def fetch(self, run: RunId, value: Value, maker: str = "") -> "bytes | Parcel | None":
+        """A large value, as from `Fetcher.fetch`."""
+        from meshflow.client.fetching import Fetcher
+
+        return Fetcher(self._dial, self.living(), self).fetch(run, value, maker)
 
     # --- the node in use ---
 

@@ -1,6 +1,7 @@
 """The result of a task: in the log of its dag run, or if it is large, among the blobs of the run."""
 
 from collections.abc import Callable, Collection, Mapping
+from typing import TYPE_CHECKING, TypeAlias
 
 from meshflow.client.mesh import Mesh
 from meshflow.client.references import Ambiguous, NotFound
@@ -9,10 +10,23 @@ from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.blob_messages import AskBlob
+from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import Entry, PackEnded, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
 
+if TYPE_CHECKING:
+    from meshflow.values.parcel import Parcel
+
 Ask = Callable[[Request], Answer]
+
+Pickle: TypeAlias = "bytes | Parcel"
+"""A result, for `parcels.load_data`. It is only in a file if a `Fetch` was given."""
+
+Fetch: TypeAlias = "Callable[[RunId, Value, str], Pickle | None]"
+"""`Mesh.fetch`, for results that are too large for a message."""
+
+_FETCHED_BYTES = 32 * 1024 * 1024
+"""Smaller results are read in a message, because each fetched one needs a descriptor."""
 
 Want = Callable[[RunId, Value], None]
 """Asks the node that holds a value of the dag run to save it in the store."""
@@ -55,8 +69,14 @@ def result_task(view: RunView, dag: str | None = None) -> tuple[str, str]:
 
 
 def find_result(
-    ask: Ask, view: RunView, task: str, dag: str | None = None, *, want: Want | None = None
-) -> bytes | list[bytes]:
+    ask: Ask,
+    view: RunView,
+    task: str,
+    dag: str | None = None,
+    *,
+    want: Want | None = None,
+    fetch: "Fetch | None" = None,
+) -> "Pickle | list[Pickle]":
     """The pickled result of the task with this name in the dag run `dag`; None: the only dag run in which the task has
     ended. For a mapped task, this is a list of the results of its instances, in order.
 
@@ -81,19 +101,20 @@ def find_result(
     tasks = view.dags[name].tasks
     instances = tasks[place].instances
     if instances is None:
-        return _value(
-            ask, run, _ended(ask, run, {place: tasks[place].attempt})[place], f"task {task!r} of {where}", want
-        )
+        ended = _ended(ask, run, {place: tasks[place].attempt})[place]
+        return _value(ask, run, ended, f"task {task!r} of {where}", want, fetch)
     open_count = sum(1 for each in instances if not tasks[each].state.is_final)
     if open_count:
         raise NotFound(
             f"task {task!r} of {where} has no result: {open_count} of its {len(instances)} instances have not ended"
         )
     ends = _ended(ask, run, {each: tasks[each].attempt for each in instances})
-    return [_value(ask, run, ends[each], f"task {tasks[each].name!r} of {where}", want) for each in instances]
+    return [_value(ask, run, ends[each], f"task {tasks[each].name!r} of {where}", want, fetch) for each in instances]
 
 
-def all_results(ask: Ask, view: RunView, dag: str, names: Collection[str] | None = None) -> dict[str, bytes]:
+def all_results(
+    ask: Ask, view: RunView, dag: str, names: Collection[str] | None = None, *, fetch: "Fetch | None" = None
+) -> dict[str, Pickle]:
     """The pickled results of all completed tasks in the dag run with this name, by task name. `names`: only these
     tasks; None: all.
 
@@ -110,7 +131,8 @@ def all_results(ask: Ask, view: RunView, dag: str, names: Collection[str] | None
     }
     ends = _ended(ask, run, places)
     return {
-        tasks[place].name: _value(ask, run, ends[place], f"task {tasks[place].name!r} of {dag}") for place in places
+        tasks[place].name: _value(ask, run, ends[place], f"task {tasks[place].name!r} of {dag}", None, fetch)
+        for place in places
     }
 
 
@@ -131,22 +153,31 @@ def _without(what: str, state: State, reason: str) -> str:
     return f"{what} has no result: it ended {state.value}" + (why and f" ({why})")
 
 
-def _value(ask: Ask, run: RunId, ended: TaskEnded, what: str, want: Want | None = None) -> bytes:
+def _value(ask: Ask, run: RunId, ended: TaskEnded, what: str, want: Want | None, fetch: "Fetch | None") -> Pickle:
     value = ended.value
     if ended.state is not State.COMPLETED and not value.blob and not value.inline:
         raise NotFound(_without(what, ended.state, ended.reason))
     if not value.blob:
         return value.inline
-    data = ask(GetBlob(workflow_of(run), value.blob))
-    if data is None and value.holder and want is not None:
-        want(run, value)
-        data = ask(GetBlob(workflow_of(run), value.blob))
-    if not isinstance(data, bytes):
+    if fetch is None and value.size_bytes > MAX_WHOLE_BYTES:
+        raise NotFound(f"the result of {what} has {value.size_bytes} bytes, too many to show; get it in a program")
+    data = (
+        fetch(run, value, ended.node) if fetch and value.size_bytes > _FETCHED_BYTES else _read(ask, run, value, want)
+    )
+    if data is None:
         raise NotFound(
             f"the result of {what} was larger than 64 KiB and no longer exists: such a result is deleted when all "
             "tasks that use it have ended; to keep it, set persist=True on the task, or submit the run with keep_data"
         )
     return data
+
+
+def _read(ask: Ask, run: RunId, value: Value, want: Want | None) -> bytes | None:
+    data = ask(GetBlob(workflow_of(run), value.blob))
+    if data is None and value.holder and want is not None:
+        want(run, value)
+        data = ask(GetBlob(workflow_of(run), value.blob))
+    return data if isinstance(data, bytes) else None
 
 
 def _ended(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, TaskEnded]:

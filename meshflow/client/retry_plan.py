@@ -231,7 +231,9 @@ class _Mending:
         places: list[tuple[str, str]] = []
         for dag_run, dag in view.dags.items():
             try:
-                results = all_results(self._client.ask, view, dag_run, names.get(dag.dag, ()))
+                results = all_results(
+                    self._client.ask, view, dag_run, names.get(dag.dag, ()), fetch=self._client.mesh.fetch
+                )
             except NotFound:
                 found[dag_run] = dict.fromkeys(names.get(dag.dag, ()), "its result is no longer known")
                 continue

@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.client.references import NotFound
-from meshflow.client.results import Ask, all_results
+from meshflow.client.results import Ask, Fetch, all_results
 from meshflow.client.run_view import RunView
 
 if TYPE_CHECKING:
@@ -19,7 +19,7 @@ class RunFile(NamedTuple):
     file: "FileRef"
 
 
-def files_of(ask: Ask, view: RunView) -> list[RunFile]:
+def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunFile]:
     """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
     files are not known any more."""
     from meshflow.models.parcels import load_data
@@ -29,7 +29,7 @@ def files_of(ask: Ask, view: RunView) -> list[RunFile]:
     for name, dag in view.dags.items():
         steps = [] if dag.spec is None else [task.name for task in dag.spec.tasks if task.has_files]
         try:
-            results = all_results(ask, view, name, steps) if steps else {}
+            results = all_results(ask, view, name, steps, fetch=fetch) if steps else {}
         except NotFound:
             continue
         found += [

@@ -247,19 +247,21 @@ class RunHandle:
         view = self.view()
         if task is None:
             dag, task = result_task(view, dag)
-        found = find_result(self._client.ask, view, task, dag, want=want_from(self._client.mesh))
-        if isinstance(found, bytes):
+        mesh = self._client.mesh
+        found = find_result(self._client.ask, view, task, dag, want=want_from(mesh), fetch=mesh.fetch)
+        if not isinstance(found, list):
             return value_of(load_data(found))
         items = no_items()
-        for each in found:
-            add_item(items, load_data(each))
+        found.reverse()
+        while found:  # Each pickle is released as soon as its value exists.
+            add_item(items, load_data(found.pop()))
         return value_of(items)
 
     def files(self) -> "list[RunFile]":
         """The files that the completed steps of the run have made on volumes, each with its task."""
         from meshflow.client.run_files import files_of
 
-        return files_of(self._client.ask, self.view())
+        return files_of(self._client.ask, self.view(), self._client.mesh.fetch)
 
     def results(self, timeout_s: float | None = None, *, return_exceptions: bool = False) -> list[Any]:
         """For a run of `map_durable`: wait for its end, and return the results of all calls in order.
@@ -274,7 +276,9 @@ class RunHandle:
         from meshflow.client.durable import results_of
 
         self.wait(timeout_s)
-        return results_of(self._client.ask, self.view(), return_exceptions=return_exceptions)
+        return results_of(
+            self._client.ask, self.view(), return_exceptions=return_exceptions, fetch=self._client.mesh.fetch
+        )
 
     def stop(self, reason: str = "") -> bool:
         """Stop the run: no new task starts, and running tasks finish. Returns False if the run has already ended."""

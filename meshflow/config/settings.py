@@ -38,6 +38,7 @@ class _Rule(NamedTuple):
     is_url: bool = False
     least: int = 0
     most: float = math.inf
+    may_be_zero: bool = False
     why: str = ""
     """The reason for these limits."""
 
@@ -165,14 +166,9 @@ class LimitSettings(Struct):
     max_connections: Annotated[int, _Rule(least=16)] = 4096
     """The number of connections that a node accepts at the same time."""
     max_value_bytes: Annotated[
-        int,
-        _Rule(
-            least=64 * 1024,
-            most=512 * 1024 * 1024,
-            why="up to 64 KiB travel with a task, and no store takes more than 512 MiB",
-        ),
+        int, _Rule(least=64 * 1024, may_be_zero=True, why="up to 64 KiB travel with a task; 0 means no limit")
     ] = 512 * 1024 * 1024
-    """The size of the largest value that a task passes on, pickled."""
+    """The size of the largest value that a task passes on, pickled. 0: only memory and disks limit it."""
     max_shelf_bytes: int = 0
     """The memory for the large results on a node; further results are on its disk. 0: a quarter of the memory."""
     max_output_bytes: int = 10 * 1024 * 1024
@@ -314,7 +310,7 @@ def _convert(annotation: Any, key: Key, what: Given) -> object:
         quotes = " in plain quotes, not in printed ones" if is_printed else " in quotes" if is_bare else ""
         shown = redact(what.value, key[-1])
         raise ConfigLoadError(f"{what.origin}: {'.'.join(key)!r} is {shown!r}; expected {expected}{quotes}")
-    if isinstance(value, int) and not rule.least <= value <= rule.most:
+    if isinstance(value, int) and not rule.least <= value <= rule.most and (value or not rule.may_be_zero):
         border = f"at least {rule.least}" if value < rule.least else f"at most {rule.most}"
         if rule.why:
             border += f": {rule.why}"

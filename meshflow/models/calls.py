@@ -22,10 +22,11 @@ from typing import Any
 from meshflow.errors import MeshflowError
 from meshflow.models import cells, parcels, payload
 from meshflow.models.awaited import has_futures
-from meshflow.models.parcels import Returned
+from meshflow.models.parcels import Moving, Returned
 from meshflow.models.payload import ValueRefused
 from meshflow.models.program import Brought, brought_by
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
+from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.values.parcel import Parcel
 
 _DIGEST_BYTES = 16
@@ -38,7 +39,7 @@ Result = bytes | Parcel | Returned | _Error
 """The pickled result of a call, or its error."""
 Data = bytes | Parcel | Returned
 """The arguments of a call, pickled."""
-_RETURNED = (bytes, Parcel, Returned)
+_RETURNED = (bytes, Parcel, Returned, parcels.Apart)
 """The types of a result that is not an error."""
 _RAISED = (Exception, SystemExit, KeyboardInterrupt)
 """The exceptions of the user's code that are ignored if there is nobody to tell. Exceptions that end the process are
@@ -163,9 +164,9 @@ def pack_flat(results: Sequence[Result]) -> bytes:
     return parcels.pack(values=results)[0]
 
 
-def unpack_flat(value: bytes) -> list[Any]:
-    """The results that were passed to `pack_flat`, each for `load_results`."""
-    return parcels.unpack(value)[1]
+def unpack_flat(value: bytes | list[Any]) -> list[Any]:
+    """The results that were passed to `pack_flat`, or that `flat_results` has returned, each for `load_results`."""
+    return value if isinstance(value, list) else parcels.unpack(value)[1]
 
 
 def load_results(results: Iterable[Any]) -> Iterator[tuple[bool, Any]]:
@@ -274,20 +275,36 @@ def shown_results(progress: Progress, count: int) -> list[Any]:
     return results
 
 
-def flat_results(function: Callable[..., object], packed: bytes) -> bytes:
-    """The results of calls that were packed by `pack_flat`, packed in the same way. Raises only Terminated."""
-    return pack_flat([_result(function, data) for data in unpack_flat(packed)])
+def flat_results(function: Callable[..., object], packed: bytes) -> bytes | list[Any]:
+    """The results of calls that were packed by `pack_flat`, for `unpack_flat`: packed in the same way, or as a list if
+    they are too large for one blob. Raises Terminated, or OSError if there is no memory for them."""
+    *first, last = unpack_flat(packed)
+    # No further call can change the last result, so it need not be copied here.
+    results: list[Any] = [*(_result(function, data) for data in first), _result(function, last, _dump_last)]
+    if sum(map(len, results)) <= MAX_WHOLE_BYTES:
+        return pack_flat(results)
+    return [parcels.Apart.of(each) if isinstance(each, Parcel) else each for each in results]
 
 
-def _result(function: Callable[..., object], data: Data) -> Result:
+def _dump_last(value: object, data: Data, may_move: bool) -> Any:
+    return parcels.dump_apart(value, MAX_WHOLE_BYTES)
+
+
+def _result(
+    function: Callable[..., object], data: Data, dump: Callable[[object, Data, bool], Result] = parcels.dump_result
+) -> Result:
     try:
         arguments, keywords = parcels.load(data)
         returned = function(*arguments, **keywords) if keywords else function(*arguments)
         try:
-            return parcels.dump_result(returned, data)
+            result = dump(returned, data, True)
         except ValueRefused as refused:
             what = f"the result of the function ({type(returned).__name__})"
             raise ValueRefused(what, refused.reason) from None
+        if type(result) is Moving:
+            del returned, arguments, keywords
+            result.copy.finish()
+        return result
     except Terminated:
         raise
     except BaseException as exc:  # Also SystemExit: a call does not end its process.

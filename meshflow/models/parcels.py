@@ -8,14 +8,19 @@ contains its own structure, so it has the same bytes in a store and on another h
 A value that a call returns unchanged is `Returned`: a separate pickle, and the file in which the data arrived. The same
 is done for arguments whose data is mostly in a file of other calls (`sent.py`).
 
+A huge result is `Moving`: its memory is freed while its file grows, unless something else still refers to it.
+
 Source: PEP 574; memfd_create(2).
 """
 
 import fcntl
 import mmap
 import os
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import accumulate
+from pickle import PickleBuffer
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -27,10 +32,14 @@ from meshflow.models.memory_files import MemoryFiles, reopen
 from meshflow.models.payload import Large
 from meshflow.models.sent import SentFiles
 from meshflow.models.task_data import MultiTaskData, put_together
+from meshflow.system.forked_copy import ForkedCopy
 from meshflow.values.parcel import Parcel, filed
 
 LARGE_BYTES = 64 * 1024
 """Below this size, copying costs less than a file."""
+
+HUGE_BYTES = 256 * 1024 * 1024
+"""From this size, a second copy of a result matters more than the time for a fork."""
 
 _MAX_OPEN = 256
 """The maximum number of parcels that a process has at the same time, and of its mappings. Each of them has a file
@@ -64,6 +73,19 @@ _arrived: "WeakKeyDictionary[Parcel, Arrived]" = WeakKeyDictionary()
 """The objects that were created from each parcel, as long as the parcel exists."""
 
 
+class Moving(Parcel):
+    """A parcel that is complete after `copy.finish()`. Before that call, its maker drops all references to the value.
+
+    Raises:
+        OSError: there is no descriptor or memory for it.
+    """
+
+    def __init__(self, pieces: Sequence[Large]) -> None:
+        file = filed([])
+        super().__init__(file.fileno, sum(map(len, pieces)), whole=file)
+        self.copy = ForkedCopy(self.fileno, pieces)
+
+
 class Returned:
     """A pickle without its large parts, and the places of these parts in a file."""
 
@@ -88,6 +110,48 @@ class Returned:
         return self.file, msgpack.packb((self.pickled, self.spans))
 
 
+class Apart:
+    """A pickle and its large parts, which are not copied when this is pickled as a part of another value."""
+
+    def __init__(self, pickled: Large, *large: Large) -> None:
+        self.pickled = pickled
+        self.large = large
+
+    @classmethod
+    def of(cls, parcel: Parcel) -> "Apart":
+        """The value in a parcel."""
+        content = view_of(parcel)
+        pickled, spans = _table(content)
+        return cls(pickled, *_parts(content, spans))
+
+    def __len__(self) -> int:
+        """The total number of bytes."""
+        return len(self.pickled) + sum(map(len, self.large))
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        pieces = (self.pickled, *self.large)
+        return Apart, tuple(each if isinstance(each, bytes) else PickleBuffer(each) for each in pieces)
+
+
+class Unwritten:
+    """The content that the parcel of a value would have, without a copy. The value must not change meanwhile."""
+
+    def __init__(self, parts: Sequence[bytes], large: Sequence[Large]) -> None:
+        self._pieces = _pieces(parts, large)
+        self._starts = [0, *accumulate(map(len, self._pieces))]
+
+    def __len__(self) -> int:
+        return self._starts[-1]
+
+    def read(self, start: int, size_bytes: int) -> bytes:
+        """Some of the content."""
+        end, found = start + size_bytes, []
+        for place in range(bisect_right(self._starts, start) - 1, bisect_left(self._starts, end)):
+            at = self._starts[place]
+            found.append(memoryview(self._pieces[place])[max(0, start - at) : end - at])
+        return b"".join(found)
+
+
 def beside(file: Parcel, rest: bytes) -> Returned:
     """A value on another host. It consists of a file that it shares with other values there, and the data that is not
     in the file."""
@@ -103,6 +167,14 @@ def dump(value: object) -> bytes | Parcel:
     if are_plain((value,)):
         return payload.dump_simple(value)
     return _packed(*payload.dump_parts(value, LARGE_BYTES), files.fill)
+
+
+def dump_apart(value: object, min_bytes: int) -> bytes | Parcel | Apart:
+    """As `dump`, but a value of more than `min_bytes` is not copied, and so must not change any more."""
+    parts, large = payload.dump_parts(value, LARGE_BYTES)
+    if sum(map(len, (*parts, *large))) > min_bytes:
+        return Apart(b"".join(parts), *large)
+    return _packed(parts, large, files.fill)
 
 
 def dump_shared(value: object) -> bytes | Parcel | Returned:
@@ -151,20 +223,21 @@ def are_plain(values: Sequence[object]) -> bool:
     return True
 
 
-def dump_data(data: MultiTaskData) -> bytes | Parcel:
-    """The result of a task as bytes, or as a parcel if it is large.
+def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
+    """The result of a task as bytes, or as a parcel if it is large. `may_move`: the parcel may be `Moving`.
 
     Raises:
         PickleFailed: as `payload.dump_data`.
     """
     simple = payload.dump_simple_data(data)
     if simple is None:
-        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), filed)
-    return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed)
+        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), filed, may_move)
+    return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed, may_move)
 
 
-def dump_result(value: object, arguments: object) -> bytes | Parcel | Returned:
+def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | Parcel | Returned:
     """The result of a call with these `arguments`, in one of these forms. The receiver may change it in its file.
+    `may_move`: as for `dump_data`.
 
     Raises:
         PickleFailed: as `dump`.
@@ -178,32 +251,38 @@ def dump_result(value: object, arguments: object) -> bytes | Parcel | Returned:
             with suppress(OSError):  # No descriptors are left.
                 file = Parcel(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
                 return Returned(file, b"".join(parts), spans)
-    return _packed(parts, large, files.give)
+    return _packed(parts, large, files.give, may_move)
 
 
 def _packed(
-    parts: Sequence[bytes], large: Sequence[Large], fill: Callable[[Sequence[Large]], Parcel]
+    parts: Sequence[bytes], large: Sequence[Large], fill: Callable[[Sequence[Large]], Parcel], may_move: bool = False
 ) -> bytes | Parcel:
     if len(parts) == 1 and not large and len(parts[0]) <= LARGE_BYTES:
         return parts[0]
     if not large and sum(map(len, parts)) <= LARGE_BYTES:
         return b"".join(parts)
     pieces = _pieces(parts, large)
+    if may_move and sum(map(len, pieces)) >= HUGE_BYTES:
+        return Moving(pieces)
     if Parcel.open_count < _MAX_OPEN:
         with suppress(OSError):  # No descriptors are left.
             return fill(pieces)
     return b"".join(pieces)
 
 
-def load(data: bytes | Parcel | Returned, *, is_own: bool = False) -> Any:
+def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> Any:
     """The value that was passed to `dump`. `is_own`: nobody else gets it, so arrays may be changed in the file of a
-    result. Otherwise, they are copied when they are changed. Raises all exceptions of unpickling."""
+    result. Otherwise, and in a huge result, they are copied when they are changed. Raises all exceptions of
+    unpickling."""
     if type(data) is bytes and data[:1] != _FIRST:  # This is the usual case, so it must be quick.
         return payload.loads(data)
+    if isinstance(data, Apart):
+        return payload.loads(data.pickled, data.large)
     if isinstance(data, Returned):
         return payload.loads(data.pickled, _parts(_content(data.file, mmap.MAP_PRIVATE), data.spans))
     if isinstance(data, Parcel):
-        is_own = is_own and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
+        is_huge = len(data) >= HUGE_BYTES
+        is_own = is_own and not is_huge and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
         content = _content(data, mmap.MAP_SHARED if is_own else mmap.MAP_PRIVATE)
         if content[:1] != _FIRST:
             return payload.loads(content)
@@ -212,6 +291,8 @@ def load(data: bytes | Parcel | Returned, *, is_own: bool = False) -> Any:
         if not is_own:
             mapped = content.obj if isinstance(content.obj, mmap.mmap) else None
             _arrived[data] = Arrived(len(data), mapped, zip(large, spans, strict=True))
+            if is_huge and mapped is not None and not data.offset:
+                sent.add_result(data, mapped)
         return payload.loads(pickled, large)
     pickled, spans = _table(memoryview(data))
     large = _parts(memoryview(data), spans)
@@ -257,8 +338,13 @@ def _unpacked(filenos: Sequence[int], number: int, size_bytes: int, *returned: A
     return Returned(parcel, *returned) if returned else parcel
 
 
+def view_of(parcel: Parcel) -> memoryview:
+    """The bytes of a parcel, without a copy if possible."""
+    return _content(parcel, mmap.MAP_PRIVATE)
+
+
 def _content(parcel: Parcel, flags: int) -> memoryview:
-    if len(_mappings) < _MAX_OPEN:
+    if len(_mappings) < _MAX_OPEN or len(parcel) >= HUGE_BYTES:
         with suppress(OSError):  # No descriptors are left.
             protection = mmap.PROT_READ | mmap.PROT_WRITE
             mapped = mmap.mmap(parcel.fileno, len(parcel), flags=flags, prot=protection, offset=parcel.offset)

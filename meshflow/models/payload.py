@@ -22,12 +22,12 @@ from typing import Any, ClassVar, NewType, ParamSpec, TypeVarTuple
 import cloudpickle
 
 from meshflow.errors import PickleFailed
-from meshflow.models import beside, by_value, managed
+from meshflow.models import beside, buffered, by_value, managed
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData, put_together, taken_apart
 
 MAX_PAYLOAD_BYTES = 512 * 1024 * 1024
-"""The largest pickle of a task or its result, unless the caller sets another limit. A node can hold several of this
-size. Store larger data in files or in the data store."""
+"""The largest pickle that is made in one piece, such as a task or the data for `start_dag`, unless the caller sets
+another limit. A node can hold several of this size. Results are pickled in parts, and have no limit."""
 
 PROTOCOL = 5
 """The protocol of `pickle`."""
@@ -117,7 +117,7 @@ def _parts_of(value: object, whole: object, large_bytes: int) -> tuple[list[byte
 
     try:
         with beside.shipping():
-            _Pickler(_Writer(parts), protocol=PROTOCOL, buffer_callback=keep).dump(value)
+            _PartsPickler(_Writer(parts), protocol=PROTOCOL, buffer_callback=keep).dump(value)
     except Exception as exc:  # A user's __reduce__ may raise anything.
         raise ValueRefused(_what(whole), reason_of(exc)) from None
     # A large buffer that stays in the pickle is written as it is.
@@ -132,8 +132,9 @@ def _without_bytes(
     directly after its opcode and its size. Each of the `buffers` comes with the number of parts that were written
     before it."""
     for number, part in enumerate(parts[1:], 1):
-        if large_bytes <= len(part) < 1 << 32 and type(part) is bytes and not part.startswith(_FRAMES):
-            opcode = pickle.BINBYTES + len(part).to_bytes(4, "little")
+        if large_bytes <= len(part) and type(part) is bytes and not part.startswith(_FRAMES):
+            kind, width = (pickle.BINBYTES, 4) if len(part) < 1 << 32 else (pickle.BINBYTES8, 8)
+            opcode = kind + len(part).to_bytes(width, "little")
             if parts[number - 1].endswith(opcode):
                 buffers.append((number, part))
                 parts[number - 1 : number + 1] = parts[number - 1].removesuffix(opcode) + pickle.NEXT_BUFFER, b""
@@ -193,7 +194,7 @@ def dump_data(data: MultiTaskData, *, max_bytes: int = MAX_PAYLOAD_BYTES) -> byt
 
 
 def dump_data_parts(
-    data: MultiTaskData, large_bytes: int, *, max_bytes: int = MAX_PAYLOAD_BYTES
+    data: MultiTaskData, large_bytes: int, *, max_bytes: int = sys.maxsize
 ) -> tuple[list[bytes], list[Large]]:
     """The result of a task in parts and separate buffers, as from `dump_parts`. Raises the exceptions of
     `dump_data`."""
@@ -215,11 +216,7 @@ def dump_data_parts(
 
 def dump_simple_data(data: MultiTaskData) -> bytes | None:
     """The result of a task as bytes, if it only contains numbers and texts, which every pickler writes in the same way;
-    otherwise None. This is faster than `dump_data`.
-
-    Raises:
-        PickleFailed: the result is too large.
-    """
+    otherwise None. This is faster than `dump_data`."""
     taken = taken_apart(data)
     if type(taken) is not tuple:
         return None
@@ -228,10 +225,7 @@ def dump_simple_data(data: MultiTaskData) -> bytes | None:
         for each in (*content, *content.values(), *history, *aliases):
             if type(each) not in _SIMPLE:
                 return None
-    pickled = pickle.dumps(taken, PROTOCOL)
-    if len(pickled) > MAX_PAYLOAD_BYTES:
-        check_size(_HANDED_ON, len(pickled), MAX_PAYLOAD_BYTES)
-    return pickled
+    return pickle.dumps(taken, PROTOCOL)
 
 
 def load_data(pickled: bytes | memoryview) -> MultiTaskData:
@@ -305,6 +299,13 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if by_value.is_dispatching(obj):
             return by_value.reduce_dispatching(obj)
         return by_value.with_slots(obj, reduced) if isinstance(obj, type) else reduced
+
+
+class _PartsPickler(_Pickler):
+    """Leaves the data of more kinds of arrays out of the pickle."""
+
+    def reducer_override(self, obj: object) -> Any:
+        return buffered.reduced(obj) or super().reducer_override(obj)
 
 
 class _DefinitionPickler(_Pickler):

@@ -2,26 +2,27 @@
 
 Otherwise an array that is given to a thousand calls would be copied a thousand times before the first call starts. So
 before large data is copied, the files of calls that have not ended are searched for it. If it is found, this file is
-sent again, together with a pickle of the rest.
+sent again, together with a pickle of the rest. So is the file of a huge result, whose arrays become arguments.
 
 Invariants:
 1. Only data with exactly the same bytes is shared, because an array may have changed, or a different one may be at its
    address.
-2. No file is kept only for this purpose. It is deleted when its calls have ended.
+2. No file is kept only for this purpose. It is deleted when its calls have ended, or with its result.
 """
 
 import io
 import mmap
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pickle import PickleBuffer, Pickler
-from typing import Any
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from meshflow.models import payload
 from meshflow.models.arrived import Span
+from meshflow.models.buffered import Reduced
 from meshflow.models.payload import Large
-from meshflow.models.written_pages import address_of
+from meshflow.models.written_pages import address_of, is_unwritten
+from meshflow.system.buffers import start_of
 from meshflow.values.parcel import Parcel
 
 _SAMPLE_BYTES = 64
@@ -41,6 +42,11 @@ class SentFiles:
         self._alone: WeakKeyDictionary[Parcel, dict[_Key, None]] = WeakKeyDictionary()
         """For each file, the objects that were sent with only one call, in addition to the shared objects in the
         file."""
+        self._results: WeakKeyDictionary[mmap.mmap, Parcel] = WeakKeyDictionary()
+
+    def add_result(self, file: Parcel, mapped: mmap.mmap) -> None:
+        """Note that the program uses a private mapping of a file that nobody changes."""
+        self._results[mapped] = file
 
     def add(self, file: Parcel, pieces: Sequence[Large]) -> None:
         """Note that a file with these pieces, one after the other, was sent."""
@@ -97,6 +103,10 @@ class SentFiles:
             if start is not None and at is not None and start <= at < start + len(mapped):
                 yield file, at - start
                 near = file
+        for mapped, file in list(self._results.items()):
+            offset = start_of(piece) - start_of(memoryview(mapped))
+            if 0 <= offset <= len(mapped) - len(piece) and is_unwritten(start_of(piece), len(piece)):
+                yield file, offset
         key = _key(piece)
         last = self._files.get(key)
         if last is not None and last is not near:
@@ -118,21 +128,11 @@ def _without(parts: Sequence[bytes], large: Sequence[Large], offsets: dict[int, 
 
     if all(id(piece) in offsets for piece in large) and not any(id(part) in offsets for part in parts):
         return b"".join(parts), [Span(offsets[id(each)], len(each), isinstance(each, bytes)) for each in large]
-    joined = _Made(b"".join, [left(part, is_bytes=False) for part in parts])
-    whole = _Made(payload.loads, joined, [left(each, is_bytes=isinstance(each, bytes)) for each in large])
+    joined = Reduced(b"".join, [left(part, is_bytes=False) for part in parts])
+    whole = Reduced(payload.loads, joined, [left(each, is_bytes=isinstance(each, bytes)) for each in large])
     file = io.BytesIO()
     Pickler(file, payload.PROTOCOL, buffer_callback=lambda _: None).dump(whole)
     return file.getvalue(), spans
-
-
-class _Made:
-    """The result of a function, in a pickle."""
-
-    def __init__(self, function: Callable[..., Any], *arguments: object) -> None:
-        self._reduced = function, arguments
-
-    def __reduce__(self) -> tuple[object, ...]:
-        return self._reduced
 
 
 def _key(piece: Large) -> _Key:

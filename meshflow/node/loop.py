@@ -376,24 +376,25 @@ class NodeLoop:
         """An attempt has ended. Its large result and rows are saved before the end is reported."""
         if self._is_closing and finished.state is State.FAILED:
             return  # The task was killed because this node stops. As after `kill -9`, it runs again on another node.
-        is_sent = is_calls(finished.attempt.run)
+        is_sent = is_calls(finished.attempt.run) and result is None
         size_bytes = len(largest_of(finished) if result is None else result)
         if too_large := why_too_large(size_bytes, self._max_value_bytes, self._max_sent_bytes if is_sent else 0):
             self._fail(finished.attempt, f"its result {too_large}")
             return
-        if result is None and (is_sent or len(finished.value.inline) <= INLINE_BYTES):
+        if is_sent or (result is None and len(finished.value.inline) <= INLINE_BYTES):
             if finished.rows:
                 keep_rows(self._large, finished, INLINE_BYTES, self._tell_finished)
             else:
                 self._tell_finished(finished)
             return
         bare = replace(finished, value=Value())
+        earlier = b"" if result is None else finished.value.inline  # of a batch of calls
 
         def kept(value: Value | Refused) -> None:
             if isinstance(value, Refused):
                 self._fail(bare.attempt, f"its result cannot be kept: {value.reason}")
                 return
-            self._tell_finished(replace(bare, value=value))
+            self._tell_finished(replace(bare, value=replace(value, inline=earlier)))
 
         self._blobs.keep(finished.attempt, result or finished.value.inline, kept, persist=persist)
 

@@ -4,25 +4,28 @@ again.
 If anything fails here, the task runs as if there were no cache.
 """
 
+import os
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Self
+from typing import Self, cast
 
-from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES
+from meshflow.core.caller.caller_settings import MARGIN_BYTES
+from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, parts_name
 from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
 from meshflow.models.cache_keys import attempt_key, content_key, task_key
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.payload import load_data
+from meshflow.models.parcels import load_data, view_of
 from meshflow.models.task import BaseTask
 from meshflow.processes.inputs import input_of
-from meshflow.processes.node_line import TaskClient
-from meshflow.protocol import wire
+from meshflow.processes.node_line import CACHE, TaskClient
+from meshflow.protocol import parts, wire
 from meshflow.protocol.messages import Finished, Job
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, replace
+from meshflow.store.base import perform_steps
 from meshflow.tasks.step import Step
-from meshflow.values.parcel import Parcel
+from meshflow.values.parcel import Parcel, filed
 
 CACHED = "cached"
 """The beginning of the reason of a task that did not run, because its result was in the cache."""
@@ -40,13 +43,15 @@ class Outcome(Struct):
     files: Mapping[str, int] | None = None
     """The sizes of this task's files on this host, by their declared names. None: it has no files."""
     usage: Usage | None = None
+    earlier: bytes = b""
+    """For a batch of calls whose `value` is only the last result: the results before it."""
 
 
 def inline(job: Job, files: Mapping[str, Parcel]) -> Job:
-    """The job with all values inline."""
+    """The job with all values inline, for their digest. Files are mapped, not copied."""
 
     def filled(value: Value) -> Value:
-        return Value(files[value.blob].flatten()) if value.blob else value
+        return Value(cast(bytes, view_of(files[value.blob]))) if value.blob else value
 
     inputs = tuple(replace(item, value=filled(item.value)) for item in job.inputs) if files else job.inputs
     return replace(job, inputs=inputs, initial=None if job.initial is None else filled(job.initial))
@@ -119,20 +124,27 @@ def find(client: TaskClient, key: str) -> Outcome | None:
     try:
         whole = key.complete(client) if isinstance(key, StepKey) else key
         data = client.cached(whole) if whole else None
-        kept = None if data is None else wire.decode(Finished, data)
-        if kept is not None and isinstance(key, StepKey) and not key.step.put_back(load_data(kept.value.inline)):
+        if data is None:
+            return None
+        head = parts.head_in(data)
+        kept = wire.decode(Finished, data if head is None else head.note)
+        value = kept.value.inline if head is None else _read(client, head)
+        if value is None or (isinstance(key, StepKey) and not key.step.put_back(load_data(value))):
             return None
     except (MeshflowError, OSError):
         return None
-    if kept is None:
-        return None
-    return Outcome(kept.state, f"{CACHED}: from run {workflow_of(kept.attempt.run)}", kept.value.inline, kept.limit)
+    return Outcome(kept.state, f"{CACHED}: from run {workflow_of(kept.attempt.run)}", value, kept.limit)
+
+
+def _read(client: TaskClient, head: parts.Head) -> Parcel | None:
+    parcel = filed([])
+    return parcel if perform_steps(client.cache, parts.read(CACHE, head, parcel.append)) else None
 
 
 def keep(client: TaskClient, key: str, job: Job, outcome: Outcome) -> None:
-    """Store the result of an attempt, except in these cases: the result is too large, the task has failed or was
-    stopped, or the result depends on data outside the key."""
-    if outcome.state is not State.COMPLETED or len(outcome.value) > MAX_RESULT_BYTES:
+    """Store the result of an attempt, except in these cases: the task has failed or was stopped, or the result
+    depends on data outside the key."""
+    if outcome.state is not State.COMPLETED:
         return
     if isinstance(key, StepKey):
         if not key.whole or not key.is_right:
@@ -140,7 +152,12 @@ def keep(client: TaskClient, key: str, job: Job, outcome: Outcome) -> None:
         key = key.whole
     elif client.has_heard:
         return
-    value = outcome.value.flatten() if isinstance(outcome.value, Parcel) else outcome.value
-    finished = Finished(job.attempt, outcome.state, Value(value), outcome.limit, "", 0.0, 0.0)
+    value, bare = outcome.value, Finished(job.attempt, outcome.state, Value(), outcome.limit, "", 0.0, 0.0)
     with suppress(MeshflowError, OSError):
-        client.keep(key, wire.encode(finished))
+        if len(value) <= MAX_RESULT_BYTES - MARGIN_BYTES:
+            whole = Value(value.flatten() if isinstance(value, Parcel) else value)
+            client.keep(key, wire.encode(replace(bare, value=whole)))
+        else:
+            parcel = value if isinstance(value, Parcel) else filed([value])
+            head = parts.Head(parts_name(key, os.urandom(8)), len(parcel), wire.encode(bare))
+            perform_steps(client.cache, parts.write(CACHE, key, head, parcel.read))

@@ -62,7 +62,7 @@ _CODE_S = 3600.0
 """The maximum time, in seconds, to wait for code. A missing store may come back, and a task cannot start without its
 code."""
 
-_CACHE = RunId("")
+CACHE = RunId("")
 """This run id in a request means the current generation of the cache, which the node knows."""
 
 _REFUSAL_KINDS = {"start_dag": "DagNameUnknown"}
@@ -326,6 +326,25 @@ def _parcels(frame: RunTask, filenos: Sequence[int]) -> dict[str, Parcel]:
     return {blob: files[place].part(at, sizes[blob]) for blob, (place, at) in places.items()}
 
 
+class CacheStore:
+    """The cache of results, for the task with this number. An answer is None if it does not arrive in time."""
+
+    def __init__(self, link: NodeLink, number: int) -> None:
+        self._link = link
+        self._number = number
+
+    def perform(self, requests: Sequence[StoreRequest]) -> list[Answer]:
+        """Read or write blobs of the run `CACHE`.
+
+        Raises:
+            RequestFailed: the task has ended, or the node is gone.
+        """
+        return [self._link.ask_for_cached(self._number, request, ANSWER_S) for request in requests]
+
+    def close(self) -> None:
+        """Do nothing: the connection belongs to the process."""
+
+
 class TaskClient:
     """The connection of a task's signal and store to its run."""
 
@@ -365,8 +384,13 @@ class TaskClient:
         Raises:
             RequestFailed: the task has ended, or the node is gone.
         """
-        answer = self._link.ask_for_cached(self._number, GetBlob(_CACHE, key), ANSWER_S)
+        answer = self._link.ask_for_cached(self._number, GetBlob(CACHE, key), ANSWER_S)
         return answer if isinstance(answer, bytes) else None
+
+    @property
+    def cache(self) -> "CacheStore":
+        """The cache as a store, for results in parts."""
+        return CacheStore(self._link, self._number)
 
     def keep(self, key: str, data: bytes) -> None:
         """Store a result in the cache, if that is possible now.
@@ -374,7 +398,7 @@ class TaskClient:
         Raises:
             RequestFailed: the task has ended, the process was forked by the task, or the node is gone.
         """
-        self._link.tell(self._number, PutBlob(_CACHE, key, data))
+        self._link.tell(self._number, PutBlob(CACHE, key, data))
 
     def perform(self, request: StoreRequest) -> Answer:
         """Send one request to the store, and return the answer.

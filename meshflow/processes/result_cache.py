@@ -15,6 +15,7 @@ import time
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, keep, look_up
 from meshflow.processes.task_runner import TaskRunner
+from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob
 from meshflow.store.store_thread import Storage
@@ -30,8 +31,15 @@ class ResultCache:
         """The size of the results that were sent to the store, without an answer yet."""
 
     def perform(self, attempt: Attempt, call: int, request: GetBlob | PutBlob) -> None:
-        """Perform the request of a task process. Only a search for a result gets an answer: its bytes, or None."""
-        if isinstance(request, PutBlob):
+        """Perform the request of a task process. A search for a result gets an answer: its bytes, or None. So does
+        each blob of a result in parts, whose process waits for the store."""
+        if isinstance(request, PutBlob) and (parts.bytes_from(request.key) or parts.head_in(request.data)):
+            self._storage.ask(
+                keep(request.key, request.data, time.time()),
+                lambda answers: self._executor.answer(attempt, call, answers[-1]),
+                refuse=lambda _: self._executor.answer(attempt, call, None),
+            )
+        elif isinstance(request, PutBlob):
             self._keep(request.key, request.data)
         elif request.key == FILES:
             self._fetch(attempt, call, request)

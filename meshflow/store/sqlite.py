@@ -16,7 +16,7 @@ from typing import Any, assert_never
 
 from meshflow.errors import PeerError, StoreError, StoreRefusal, StoreUnavailable
 from meshflow.ids import NodeId, RunId, workflow_of
-from meshflow.protocol import wire
+from meshflow.protocol import parts, wire
 from meshflow.protocol.records import Batch, RunRecord, State, Stop
 from meshflow.protocol.requests import (
     Answer,
@@ -70,6 +70,9 @@ from meshflow.store.values import Refusal, check_blob
 
 BUSY_S = 10.0
 """The time that a batch waits for its turn to write, in seconds. A turn takes milliseconds, unless the disk hangs."""
+
+_SPARE_BYTES = 256 * 1024 * 1024
+"""The room on the disk that values in parts must leave, so that the logs of runs can still be written."""
 
 _READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
 
@@ -372,6 +375,8 @@ class _Session:
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)
+        if data:
+            self._check_room(key)
         return self._change(
             "INSERT INTO blobs VALUES (?, ?, ?) ON CONFLICT (run, key) DO UPDATE SET data = excluded.data",
             run,
@@ -379,7 +384,22 @@ class _Session:
             data,
         )
 
+    def _check_room(self, key: str) -> None:
+        """Raises Refusal if this is the key of a part, and the disk has no room for the rest of its value."""
+        if not (needed_bytes := parts.bytes_from(key)):
+            return
+        path = self._select("PRAGMA database_list")[0][2]
+        disk = os.statvfs(path)
+        unused_bytes = self._select("PRAGMA freelist_count")[0][0] * self._select("PRAGMA page_size")[0][0]
+        room_bytes = max(0, disk.f_bavail * disk.f_frsize + unused_bytes - _SPARE_BYTES)
+        if needed_bytes > room_bytes:
+            raise Refusal(
+                f"it needs {needed_bytes} bytes in the store {path}, whose disk has room for {room_bytes}; make room, "
+                "for example with meshflow gc"
+            )
+
     def _copy_blob(self, request: CopyBlob) -> bool:
+        self._check_room(request.key)
         return self._change(
             "INSERT INTO blobs SELECT ?, key, data FROM blobs WHERE run = ? AND key = ?"
             " ON CONFLICT (run, key) DO UPDATE SET data = excluded.data",

@@ -144,6 +144,8 @@ def _prepare(
         connection.execute("PRAGMA auto_vacuum = INCREMENTAL")
     _use_write_ahead_log(connection, path, time.monotonic() + busy_s)
     connection.execute("PRAGMA synchronous = FULL")
+    # Some builds overwrite all freed pages. Other writers would wait for this as long as it took to write them.
+    connection.execute("PRAGMA secure_delete = FAST")
     connection.execute(f"PRAGMA journal_size_limit = {_WAL_KEPT_BYTES}")
     if version < len(migrations):
         _migrate(connection, path, migrations)

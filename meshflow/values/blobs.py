@@ -20,6 +20,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.network.address import BadAddress, parse_address
 from meshflow.network.transport import Transport
+from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.keys import value_key
@@ -31,7 +32,7 @@ from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import Storage
 from meshflow.values.exchange import Exchange
 from meshflow.values.far_store import FarStore
-from meshflow.values.large_values import LargeValues
+from meshflow.values.large_values import LargeValues, Then, is_in_parts
 from meshflow.values.parcel import Parcel, filed
 from meshflow.values.shelf import Shelf
 from meshflow.values.ticket_port import AT_ONCE
@@ -83,6 +84,8 @@ class Blobs:
         self._far_store = FarStore(node, self.exchange, transport.max_message_bytes - MARGIN_BYTES, loop)
         self._fetches: dict[str, _Fetch] = {}
         self._waiting: deque[_Fetch] = deque()
+        self._storing: dict[str, list[Then]] = {}
+        """The blobs that are being saved in parts, and who waits for each. Owners repeat their requests meanwhile."""
         self._running_count = self._running_bytes = 0
 
     def get(self, job: Job, then: Callable[[Mapping[str, Parcel] | Lacking], None]) -> None:
@@ -181,10 +184,19 @@ class Blobs:
         parcel = self._shelf.find(key)
         if parcel is None:
             then(Refused("it is not here"))
+        elif key in self._storing:
+            self._storing[key].append(then)
+        elif is_in_parts(run, len(parcel)):
+            self._storing[key] = [then]
+            self._large.put_parts(run, key, parcel, partial(self._stored, key))
         elif self._far_store.is_way_for(len(parcel)):
             self._far_store.put(run, key, parcel, then)
         else:
             self._large.put(run, key, parcel.flatten(), then)
+
+    def _stored(self, key: str, kept: Value | Refused) -> None:
+        for then in self._storing.pop(key):
+            then(kept)
 
     def host_of(self, node: NodeId) -> str:
         """The host of this node; empty: the node is gone."""
@@ -230,7 +242,8 @@ class Blobs:
             self._came(fetch, found)
 
     def _ask_store(self, fetch: _Fetch) -> None:
-        if self._far_store.is_way_for(fetch.value.size_bytes):
+        size_bytes = fetch.value.size_bytes
+        if self._far_store.is_way_for(size_bytes) and not is_in_parts(fetch.run, size_bytes):
             self._far_store.get(fetch.run, fetch.value.blob, partial(self._came, fetch))
             return
 
@@ -240,6 +253,10 @@ class Blobs:
                 self._came(fetch, answer if isinstance(answer, Refused) else None)
                 return
             try:
+                if head := parts.head_in(answer):
+                    self._shelf.make_room(head.size_bytes)
+                    self._large.get_parts(fetch.run, head, self.new_file(head.size_bytes), partial(self._came, fetch))
+                    return
                 parcel = self.new_file(len(answer))
                 parcel.append(answer)
                 self._came(fetch, parcel)

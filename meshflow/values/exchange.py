@@ -1,8 +1,7 @@
 """Transfers large values between nodes: a node asks the holder of a value, and gets it in the fastest possible way.
 
-On the same host, the holder sends the file descriptor over a Unix socket, so nothing is copied. From another host, the
-value is fetched over a separate TCP connection (`ticket_port.py`). If that port cannot be reached, the holder saves the
-value in the store.
+On the same host, the holder sends the file itself (`handover.py`). From another host, the value is fetched over a
+separate TCP connection (`ticket_port.py`). If that port cannot be reached, the holder saves the value in the store.
 
 Invariants:
 1. Every request gets an answer: it is repeated as long as the holder exists, and then the value is searched elsewhere.
@@ -11,29 +10,23 @@ Invariants:
 
 import asyncio
 import socket
-import struct
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId
-from meshflow.processes import job_queue
-from meshflow.processes.job_queue import is_own
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.structs import Struct
-from meshflow.values import transfer
+from meshflow.values import handover, transfer
 from meshflow.values.parcel import Parcel
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
 
 _AGAIN_S = 1.0
 """The pause, in seconds, before a holder that has not answered is asked again."""
-_BACKLOG = 256
-_PLACE = struct.Struct("=QQ")
-"""The position of a value in a file: offset and size."""
 
 Then = Callable[[Parcel | None], None]
 
@@ -122,7 +115,8 @@ class Exchange:
         """Get a blob from its holder. None: the holder does not have it, but it may be in the store."""
         if self._door is None:
             with suppress(OSError):  # Without the socket, blobs arrive as from other hosts.
-                self._open_door()
+                self._door = handover.open_door(self._me)
+                self._loop.add_reader(self._door, self._welcome, self._door)
         self._begin(_Asked(holder, run, key, then))
 
     def give(self, run: RunId, key: str, keeper: NodeId, then: Callable[[bool], None]) -> None:
@@ -151,35 +145,15 @@ class Exchange:
             asked.end()
             asked.then(found)
 
-    def _open_door(self) -> None:
-        with ExitStack() as opened:
-            door = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK))
-            door.bind(_door_of(self._me))
-            door.listen(_BACKLOG)
-            self._loop.add_reader(door, self._welcome, door)
-            self._door = door
-            opened.pop_all()
-
     def _welcome(self, door: socket.socket) -> None:
         """A holder on this host has connected."""
-        with suppress(OSError):
-            peer, _ = door.accept()
-            peer.setblocking(False)
-            if is_own(peer):
-                self._loop.add_reader(peer, self._take, peer)
-            else:
-                peer.close()
+        if (peer := handover.accept(door)) is not None:
+            self._loop.add_reader(peer, self._take, peer)
 
     def _take(self, peer: socket.socket) -> None:
         self._loop.remove_reader(peer)
-        with peer:
-            try:
-                number, place, filenos = job_queue.take_packet(peer, socket.MSG_DONTWAIT) or (0, b"", [])
-                files = [Parcel(fileno, 0) for fileno in filenos]
-                found = files[0].part(*_PLACE.unpack(place))
-            except (OSError, struct.error, IndexError):  # The sender was not a holder, or no descriptor is left.
-                return
-        self._came(number, found)
+        if (taken := handover.take(peer)) is not None:
+            self._came(*taken)
 
     def _answered(self, sender: NodeId, answer: BlobAt) -> None:
         """The holder on another host has sent the place of the blob."""
@@ -244,7 +218,7 @@ class Exchange:
     def _give(self, sender: NodeId, ask: AskBlob, parcel: Parcel) -> None:
         if ask.is_for_store:
             self._put_into_store(sender, ask)
-        elif not self._hand_over(sender, ask.number, parcel):
+        elif not handover.give(sender, ask.number, parcel):
             self._offer(sender, ask, parcel)
 
     def _put_into_store(self, sender: NodeId, ask: AskBlob) -> None:
@@ -255,18 +229,6 @@ class Exchange:
         self._busy[sender, ask.number] = None
         self._around.put_into_store(ask.run, ask.key, stored)
 
-    def _hand_over(self, sender: NodeId, number: int, parcel: Parcel) -> bool:
-        """Send the file itself to a node of the same host and user."""
-        with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as peer:
-            try:
-                peer.connect(_door_of(sender))
-                if not is_own(peer):
-                    return False
-                job_queue.send(peer, number, _PLACE.pack(parcel.offset, len(parcel)), (parcel.fileno,))
-            except (OSError, struct.error):  # The number comes from the other node, and may be invalid.
-                return False
-        return True
-
     def _offer(self, sender: NodeId, ask: AskBlob, parcel: Parcel) -> None:
         """Let a node on another host fetch the blob."""
         try:
@@ -276,9 +238,3 @@ class Exchange:
             self._put_into_store(sender, ask)
             return
         self._around.tell(sender, BlobAt(ask.number, len(parcel), port, ticket, key))
-
-
-def _door_of(node: NodeId) -> str:
-    """The socket on which a node accepts files from other nodes on its host. Its name is in the abstract namespace, so
-    no file remains."""
-    return f"\0meshflow-blobs-{node}"

@@ -7,19 +7,25 @@ Invariants:
 1. Values are saved in the order of their arrival, each once. `Storage` decides how often a request to the store is
    repeated.
 2. In addition to what `Backlog` allows, at most `_AT_ONCE_BYTES` of them, or a single value, are in memory.
+3. A value in parts (`protocol/parts.py`) stays in its file and waits for no other value. One part of it is in memory.
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.worker.backlog import Backlog
-from meshflow.ids import RunId, workflow_of
+from meshflow.errors import MeshflowError
+from meshflow.ids import RunId, is_calls, workflow_of
+from meshflow.protocol import parts
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
 from meshflow.protocol.structs import Struct
 from meshflow.store.store_thread import Storage
+from meshflow.values.parcel import Parcel
 
 INLINE_BYTES = 64 * 1024
 """Values up to this size are sent with the job and stored in the log. Larger ones are stored as blobs."""
@@ -29,6 +35,7 @@ _AT_ONCE_BYTES = 8 * 1024 * 1024
 KB to share commits."""
 
 Then = Callable[[Value | Refused], object]
+T = TypeVar("T")
 
 
 class _Waiting(Struct):
@@ -59,6 +66,36 @@ class LargeValues:
         else:
             self._waiting.append(_Waiting(run, key, self._kept.put_value(data), len(data), then))
 
+    def put_parts(self, run: RunId, key: str, parcel: Parcel, then: Then) -> None:
+        """Save a value in parts. `then` is that of `put`."""
+        steps = parts.write(workflow_of(run), key, parts.Head(key, len(parcel)), parcel.read)
+        value = Value(b"", key, len(parcel))
+        self._perform(steps, lambda refused: then(refused or value))
+
+    def get_parts(
+        self, run: RunId, head: parts.Head, into: Parcel, then: Callable[[Parcel | Refused | None], object]
+    ) -> None:
+        """Read a value in parts into an empty file. `then` gets the file; None if the value is not complete."""
+        steps = parts.read(workflow_of(run), head, into.append)
+        self._perform(steps, lambda end: then(end if isinstance(end, Refused) else into if end else None))
+
+    def _perform(self, steps: parts.Steps[T], then: Callable[[T | Refused], object]) -> None:
+        """Send the requests of `steps` to the store. The steps run in a thread, because their file may be on a disk."""
+
+        def step(answers: list[Answer] | None) -> Callable[[], object]:
+            try:
+                requests = next(steps) if answers is None else steps.send(answers)
+            except StopIteration as end:
+                return partial(then, end.value)
+            except (OSError, MeshflowError) as problem:
+                return partial(then, Refused(f"its file on the node cannot be used: {problem}"))
+            return partial(self._storage.ask, requests, go_on)
+
+        def go_on(answers: list[Answer] | None) -> None:
+            self._loop.run_in_executor(None, step, answers).add_done_callback(lambda done: done.result()())
+
+        go_on(None)
+
     def _has_room(self, size_bytes: int) -> bool:
         return not self._asked_bytes or self._asked_bytes + size_bytes <= _AT_ONCE_BYTES
 
@@ -85,15 +122,21 @@ class LargeValues:
                 self._ask(waiting.run, waiting.key, data, waiting.then)
 
 
+def is_in_parts(run: RunId, size_bytes: int) -> bool:
+    """Whether a value of this run is stored in parts. Results of calls always are, so that a client can read them in
+    messages."""
+    return size_bytes > parts.MAX_WHOLE_BYTES or is_calls(run)
+
+
 def why_too_large(size_bytes: int, max_bytes: int, max_sent_bytes: int = 0) -> str:
     """The error message if the result of a task is too large. `max_sent_bytes`: the limit for a value that must be sent
-    in a message; 0: there is no such limit."""
+    in a message. For both limits, 0 means that there is none."""
     if max_sent_bytes and size_bytes > max_sent_bytes:
         return (
             f"has {size_bytes} bytes, more than {max_sent_bytes} (limits.max_message_bytes is {MARGIN_BYTES} more); "
             "write it to a file and return the path, or raise the limit on all nodes and clients"
         )
-    if size_bytes <= max_bytes:
+    if not max_bytes or size_bytes <= max_bytes:
         return ""
     return (
         f"has {size_bytes} bytes, more than {max_bytes} (limits.max_value_bytes); write it to a file and return the "

@@ -65,6 +65,10 @@ class Parcel:
             there_bytes += len(pieces[-1])
         return b"".join(pieces)
 
+    def read(self, start: int, size_bytes: int) -> bytes:
+        """Some of the content. Raises OSError as `flatten` does."""
+        return self.part(self.offset + start, size_bytes).flatten()
+
     def part(self, offset: int, size_bytes: int) -> "Parcel":
         """The part of the file at this position."""
         return Parcel(self.fileno, size_bytes, offset, self)

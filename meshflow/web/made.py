@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.cli.output import Document, document, listing
 from meshflow.client.references import NotFound
-from meshflow.client.results import all_results, find_result, want_from
+from meshflow.client.results import Pickle, all_results, find_result, want_from
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.models.datastore import decode
@@ -157,7 +157,7 @@ class _Reader:
         self._room -= length
         return parts
 
-    def _result(self, dag: "DagView", task: "TaskView", pickles: dict[str, bytes]) -> list[Part]:
+    def _result(self, dag: "DagView", task: "TaskView", pickles: dict[str, Pickle]) -> list[Part]:
         loaded = [self._load(dag, name, pickles) for name in _sources(dag, task)]
         if task.instances is None:
             value = _plain(loaded[0])
@@ -168,11 +168,11 @@ class _Reader:
         is_cut = len(loaded) < len(task.instances)
         return parts_of(_plain(items), f"the first {len(loaded)} of {len(task.instances)}" if is_cut else "")
 
-    def _load(self, dag: "DagView", name: str, pickles: dict[str, bytes]) -> MultiTaskData:
-        found: bytes | list[bytes] | None = pickles.get(name)  # It is empty if the task has passed on nothing.
+    def _load(self, dag: "DagView", name: str, pickles: dict[str, Pickle]) -> MultiTaskData:
+        found: Pickle | list[Pickle] | None = pickles.get(name)  # It is empty if the task has passed on nothing.
         if found is None:
             found = find_result(self._client.ask, self._view, name, dag.name, want=want_from(self._client.mesh))
-        assert isinstance(found, bytes)
+        assert not isinstance(found, list)
         data = load_data(found)
         for file in {each.key: each for each in (*made_by(data, name), *_returned_files(data))}.values():
             is_shown = len(self.files) < _MOST_SHOWN_FILES and file.size <= MOST_BYTES

@@ -123,13 +123,27 @@ def test_what_is_kept_is_what_was_returned_before_anybody_could_change_it(callin
     assert calling.submit(MAGNITUDE, -1).result() == [1]
 
 
-def test_what_is_too_large_or_cannot_be_pickled_is_not_kept(calling: Calling, maker: Maker) -> None:
-    for result in (bytes(MAX_BYTES + 1), threading.Lock()):
-        maker.function = lambda _, result=result: result
-        for _ in range(2):
-            future = calling.submit(MAGNITUDE, -1)
-            assert len(future.result()) == 1
-            assert not future.is_cached
+def test_what_cannot_be_pickled_is_not_kept(calling: Calling, maker: Maker) -> None:
+    maker.function = lambda _: threading.Lock()
+    for _ in range(2):
+        future = calling.submit(MAGNITUDE, -1)
+        assert len(future.result()) == 1
+        assert not future.is_cached
+
+
+def test_what_is_too_large_for_a_message_is_kept_in_parts(calling: Calling, maker: Maker) -> None:
+    maker.function = lambda _: b"x" * (MAX_BYTES + 1)
+    for is_cached in (False, True):
+        future = calling.submit(MAGNITUDE, -1)
+        assert (future.result(), future.is_cached) == ([b"x" * (MAX_BYTES + 1)], is_cached)
+
+
+def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(calling: Calling, maker: Maker) -> None:
+    maker.function = lambda _: bytes(MAX_BYTES + 1)
+    maker.refuse = lambda ask: "away" if isinstance(ask.requests[0], PutBlob) else ""
+    for _ in range(2):
+        future = calling.submit(MAGNITUDE, -1)
+        assert (future.result(), future.is_cached) == ([bytes(MAX_BYTES + 1)], False)
 
 
 def test_what_cannot_be_named_is_called(calling: Calling) -> None:

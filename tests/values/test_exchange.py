@@ -12,7 +12,7 @@ import pytest
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.values import exchange as module
-from meshflow.values import transfer
+from meshflow.values import handover, transfer
 from meshflow.values.exchange import Exchange
 from meshflow.values.parcel import Parcel, filed
 from tests.patience import PATIENCE_S
@@ -91,7 +91,7 @@ def play(story: Callable[[Node, Node], Awaitable[None]]) -> None:
 @pytest.fixture
 def _far_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     """As if each node were on a host of its own."""
-    monkeypatch.setattr(module, "is_own", lambda peer: False)
+    monkeypatch.setattr(handover, "is_own", lambda peer: False)
 
 
 def test_on_one_host_the_file_itself_is_handed_over() -> None:
@@ -197,7 +197,7 @@ def test_an_offer_that_makes_no_sense_is_none(answer: BlobAt) -> None:
 def test_a_node_with_the_store_fetches_what_another_cannot_put_there(
     monkeypatch: pytest.MonkeyPatch, is_far: bool
 ) -> None:
-    monkeypatch.setattr(module, "is_own", lambda peer: not is_far)
+    monkeypatch.setattr(handover, "is_own", lambda peer: not is_far)
 
     async def story(holder: Node, other: Node) -> None:
         for key, is_there in (("a", True), ("b", False)):
@@ -243,7 +243,7 @@ def test_a_number_that_is_none_harms_nobody() -> None:
 def test_without_a_door_for_files_it_comes_as_from_another_host() -> None:
     async def story(holder: Node, other: Node) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as squatter:
-            squatter.bind(module._door_of(other.id))
+            squatter.bind(handover._door_of(other.id))
             assert await other.fetched_from(holder, "a") == DATA
         assert isinstance(holder.told[0], BlobAt)
 

@@ -43,6 +43,7 @@ from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
 from meshflow.protocol.keys import run_of, stays, task_of
+from meshflow.protocol.parts import MAX_WHOLE_BYTES, Head
 from meshflow.protocol.records import (
     Batch,
     DagEnded,
@@ -468,8 +469,18 @@ class Retry:
                 if size_bytes >= _COPIED_BYTES:
                     break
             answers = yield from self._ask(*requests)
-            were_there += [answer is True for answer in answers]
+            for value, answer in zip(rest, answers, strict=False):
+                were_there.append(answer is True and (yield from self._copy_parts(value)))
         return were_there
+
+    def _copy_parts(self, value: Value) -> Steps[bool]:
+        """Copy the parts of a value, if it has any. Returns whether all existed."""
+        if value.size_bytes > MAX_WHOLE_BYTES:
+            for part, _, _ in Head(value.blob, value.size_bytes).parts():
+                (was_there,) = yield from self._ask(CopyBlob(self._new, self._old.run, part))
+                if not was_there:
+                    return False
+        return True
 
     def _copy_values(self, needed: dict[str, dict[str, tuple[int, Value]]]) -> Steps[None]:
         """Copy the values that open tasks need. A task whose value no longer exists runs again, and may need further

@@ -21,7 +21,7 @@ PERIOD_S = 15 * 86400.0
 """The time during which one generation gets new results. Results that were not used for 15 to 30 days are removed."""
 
 MAX_RESULT_BYTES = 64 * 1024 * 1024
-"""Larger results are not kept, because reading them takes about as long as running many a task."""
+"""Larger results are kept in parts (`protocol/parts.py`), because they do not fit into a message."""
 
 ANSWER_S = 10.0
 """If there is no answer within this time, the task or call runs without it. The time is longer than a busy host needs,
@@ -54,6 +54,11 @@ def keep(key: str, data: bytes, wall_at: float) -> tuple[CreateRun, PutBlob]:
     run = generation(wall_at)
     ended = RunRecord(run, "cache", "", "", GENERATIONS, State.COMPLETED, created_at=wall_at, ended_at=wall_at)
     return CreateRun(ended, {}), PutBlob(run, key, data)
+
+
+def parts_name(key: str, chance: bytes) -> str:
+    """The name for the parts of a result. Two processes may save different results under one key at the same time."""
+    return f"{key}/{chance.hex()}"
 
 
 def outdated(records: Sequence[object], wall_at: float, *, is_all: bool) -> list[RunId]:

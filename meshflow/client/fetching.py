@@ -1,0 +1,107 @@
+"""Gets a large value from the mesh into a program, in the way in which nodes get it (`values/exchange.py`).
+
+A node on this host sends the file itself, so the value is in memory once. From another host it comes over a connection
+of its own. If this fails, it is read from the store in messages.
+"""
+
+import socket
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, closing, suppress
+from typing import TYPE_CHECKING
+
+from meshflow.errors import PeerError
+from meshflow.ids import RunId, workflow_of
+from meshflow.network.address import parse_address
+from meshflow.network.problems import Unreachable
+from meshflow.protocol import parts
+from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.client_messages import AskStatus
+from meshflow.protocol.member import Member
+from meshflow.protocol.records import Value
+from meshflow.protocol.requests import GetBlob
+from meshflow.store.base import Store, perform_steps
+from meshflow.values import handover
+from meshflow.values.parcel import Parcel, filed
+from meshflow.values.transfer import Way
+
+if TYPE_CHECKING:
+    from meshflow.client.mesh import Dial
+
+_LOOK_S = 0.005
+"""The pause between two looks at the socket for files."""
+
+_AGAIN_S = 1.0
+_SILENT_S = 10.0
+"""A node that sends nothing for this time is given up. As long as it answers, it may take any time."""
+
+
+class Fetcher:
+    """Fetches values from the living `members`, or from the `store`."""
+
+    def __init__(self, dial: "Dial", members: Sequence[Member], store: Store) -> None:
+        self._dial = dial
+        self._members = members
+        self._store = store
+
+    def fetch(self, run: RunId, value: Value, maker: str = "") -> bytes | Parcel | None:
+        """A value of this run; None: it no longer exists. `maker` is the name of the node that has made it, and may
+        still have it in memory.
+
+        Raises:
+            MemoryError: there is no room for it.
+            StoreError, NoMesh: the store does not answer.
+        """
+        members, host = self._members, socket.gethostname()
+        first = [each for each in members if each.id == value.holder or (each.name, each.host) == (maker, host)]
+        keepers = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
+        for member in dict.fromkeys(first + keepers[:1]):
+            answer = self._ask(member, AskBlob(1, run, value.blob, is_for_store=False))
+            found = _receive(member, answer) if isinstance(answer, BlobAt) else answer
+            # A node of an earlier build sends the head of a value in parts.
+            if found is not None and len(found) == value.size_bytes:
+                return found
+            if member.id == value.holder and answer is not None:
+                self._ask(member, AskBlob(1, run, value.blob, is_for_store=True))
+        return self._read(workflow_of(run), value.blob)
+
+    def _read(self, run: RunId, key: str) -> bytes | Parcel | None:
+        (answer,) = self._store.perform([GetBlob(run, key)])
+        if (head := parts.head_in(answer)) is None:
+            return answer if isinstance(answer, bytes) else None
+        try:
+            parcel = filed([])
+            return parcel if perform_steps(self._store, parts.read(run, head, parcel.append)) else None
+        except OSError as problem:
+            raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
+
+    def _ask(self, member: Member, ask: AskBlob) -> Parcel | BlobAt | None:
+        """The file or the answer of a node; None: the node is gone."""
+        with ExitStack() as opened, suppress(Unreachable, PeerError):
+            link, door = opened.enter_context(closing(self._dial(member.address))), None
+            with suppress(OSError):  # Without the socket, the value arrives as from another host.
+                door = opened.enter_context(handover.open_door(link.me))
+            heard_at = ask_at = time.monotonic()
+            while (now := time.monotonic()) - heard_at < _SILENT_S:
+                if now >= ask_at:
+                    link.send(ask)
+                    link.send(AskStatus(0))
+                    ask_at = now + _AGAIN_S
+                message = link.receive(_LOOK_S)
+                if isinstance(message, BlobAt):
+                    return message
+                heard_at = heard_at if message is None else now
+                if door is not None and (peer := handover.accept(door)) is not None:
+                    peer.setblocking(True)
+                    if (taken := handover.take(peer)) is not None:
+                        return taken[1]
+        return None
+
+
+def _receive(member: Member, answer: BlobAt) -> Parcel | None:
+    with suppress(OSError, ValueError, OverflowError):
+        if answer.size_bytes:
+            parcel, host = filed([]), parse_address(member.address).host
+            Way().receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, parcel)
+            return parcel
+    return None

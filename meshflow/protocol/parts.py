@@ -1,0 +1,100 @@
+"""A value that is too large for one blob is stored as many: its *parts*, and a small *head* under its own key.
+
+Parts are ordinary blobs, so every store keeps them, each fits into a message, and other writers get their turn between
+two of them. The functions here are generators, which yield requests and are sent the answers.
+
+Invariants:
+1. The head is written last. A value whose head or any part is missing does not exist.
+2. The key of a part says how many bytes the value has from there on. So a store can refuse the first part if it has no
+   room for all.
+"""
+
+from collections.abc import Callable, Generator, Sequence
+from typing import TypeVar
+
+from meshflow.ids import RunId
+from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused, Request
+from meshflow.protocol.structs import Struct
+
+MAX_WHOLE_BYTES = 512 * 1024 * 1024
+"""The largest value that is stored as one blob. All builds can read such values."""
+
+PART_BYTES = 8 * 1024 * 1024
+"""The size of each part but the last. It belongs to the format of stores."""
+
+SUFFIX = ".part"
+"""The end of the keys of parts, and of no other keys."""
+
+_FIRST = b"\x01parts"
+"""The beginning of a head. No pickle, parcel or message begins like this. After it come the size of the value and the
+size of the name, in `_SIZE_BYTES` each; the name; and the note."""
+_SIZE_BYTES = 8
+
+T = TypeVar("T")
+Steps = Generator[Sequence[Request], Sequence[Answer], T]
+
+
+class Head(Struct):
+    """The description of a value in parts."""
+
+    name: str
+    """The beginning of the keys of the parts. Values with different content never have the same name."""
+    size_bytes: int
+    note: bytes = b""
+    """Whatever the writer wants to keep with the value."""
+
+    def encode(self) -> bytes:
+        """The blob."""
+        name = self.name.encode()
+        sizes = (size.to_bytes(_SIZE_BYTES, "big") for size in (self.size_bytes, len(name)))
+        return b"".join((_FIRST, *sizes, name, self.note))
+
+    def parts(self) -> Generator[tuple[str, int, int], None, None]:
+        """The key, start and size of each part."""
+        for start in range(0, self.size_bytes, PART_BYTES):
+            left_bytes = self.size_bytes - start
+            yield f"{self.name}/{left_bytes}{SUFFIX}", start, min(left_bytes, PART_BYTES)
+
+
+def head_in(answer: Answer) -> Head | None:
+    """The head in an answer to GetBlob; None: it is a whole value, or none."""
+    if not isinstance(answer, bytes) or not answer.startswith(_FIRST):
+        return None
+    middle, start = len(_FIRST) + _SIZE_BYTES, len(_FIRST) + 2 * _SIZE_BYTES
+    end = start + int.from_bytes(answer[middle:start], "big")
+    size_bytes = int.from_bytes(answer[len(_FIRST) : middle], "big")
+    return Head(answer[start:end].decode(errors="replace"), size_bytes, answer[end:])
+
+
+def bytes_from(key: str) -> int:
+    """The size of the part with this key and of all later parts; 0: it is not the key of a part."""
+    count = key.removesuffix(SUFFIX).rpartition("/")[2] if key.endswith(SUFFIX) else ""
+    return int(count) if count.isdecimal() else 0
+
+
+def write(run: RunId, key: str, head: Head, piece: Callable[[int, int], bytes]) -> Steps[Refused | None]:
+    """Save a value; `piece(start, size)` returns a part of it. Returns the reason if this is not possible. If the store
+    refuses a part, the earlier ones are emptied."""
+    for place, (part, start, size_bytes) in enumerate(head.parts()):
+        (answer,) = yield (PutBlob(run, part, piece(start, size_bytes)),)
+        if isinstance(answer, Refused):
+            for (written, _, _), _ in zip(head.parts(), range(place), strict=False):
+                yield (PutBlob(run, written, b""),)
+        if answer is not True:
+            return _refusal(answer)
+    (answer,) = yield (PutBlob(run, key, head.encode()),)
+    return None if answer is True else _refusal(answer)
+
+
+def read(run: RunId, head: Head, take: Callable[[bytes], object]) -> Steps[bool]:
+    """Pass the parts of a value to `take`, in order. Returns whether all were there."""
+    for part, _, size_bytes in head.parts():
+        (answer,) = yield (GetBlob(run, part),)
+        if not isinstance(answer, bytes) or len(answer) != size_bytes:
+            return False
+        take(answer)
+    return True
+
+
+def _refusal(answer: Answer) -> Refused:
+    return answer if isinstance(answer, Refused) else Refused("the store does not answer")

@@ -1,0 +1,71 @@
+"""Passes the file of a large value to a node or a client on the same host, over a Unix socket. Nothing is copied.
+
+Both sides verify that the other one belongs to the same user.
+"""
+
+import socket
+import struct
+from contextlib import ExitStack, suppress
+
+from meshflow.ids import NodeId
+from meshflow.processes import job_queue
+from meshflow.processes.job_queue import is_own
+from meshflow.values.parcel import Parcel
+
+_BACKLOG = 256
+_PLACE = struct.Struct("=QQ")
+"""The position of a value in a file: offset and size."""
+
+
+def open_door(me: NodeId) -> socket.socket:
+    """The socket on which `me` accepts files. It does not block.
+
+    Raises:
+        OSError: it cannot be opened.
+    """
+    with ExitStack() as opened:
+        door = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK))
+        door.bind(_door_of(me))
+        door.listen(_BACKLOG)
+        opened.pop_all()
+    return door
+
+
+def accept(door: socket.socket) -> socket.socket | None:
+    """The connection of a holder, for `take`; None: there is none. It does not block."""
+    with suppress(OSError):
+        peer, _ = door.accept()
+        peer.setblocking(False)
+        if is_own(peer):
+            return peer
+        peer.close()
+    return None
+
+
+def take(peer: socket.socket) -> tuple[int, Parcel] | None:
+    """The number of the request and the value that has arrived. The connection is closed."""
+    with peer:
+        try:
+            number, place, filenos = job_queue.take_packet(peer) or (0, b"", [])
+            files = [Parcel(fileno, 0) for fileno in filenos]
+            return number, files[0].part(*_PLACE.unpack(place))
+        except (OSError, struct.error, IndexError):  # The sender was not a holder, or no descriptor is left.
+            return None
+
+
+def give(to: NodeId, number: int, parcel: Parcel) -> bool:
+    """Send a value in answer to the request with this number. False: the receiver is not on this host."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as peer:
+        try:
+            peer.connect(_door_of(to))
+            if not is_own(peer):
+                return False
+            job_queue.send(peer, number, _PLACE.pack(parcel.offset, len(parcel)), (parcel.fileno,))
+        except (OSError, struct.error):  # The number comes from the other side, and may be invalid.
+            return False
+    return True
+
+
+def _door_of(node: NodeId) -> str:
+    """The name is in the abstract namespace, so no file remains."""
+    return f"\0meshflow-blobs-{node}"

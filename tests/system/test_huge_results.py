@@ -1,0 +1,123 @@
+"""Results that are larger than a message, or than a blob, on real meshes."""
+
+import zlib
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from meshflow.client.client import Client
+from meshflow.protocol.parts import MAX_WHOLE_BYTES
+from meshflow.protocol.records import State
+from tests.sim.playing import LONG
+from tests.system.real_mesh import RealMesh, finish
+
+pytestmark = pytest.mark.system
+
+BEYOND_MESSAGE = 70_000_000
+BEYOND_BLOB = MAX_WHOLE_BYTES + 8_000
+
+FLOW = """
+import os, zlib
+from pathlib import Path
+import numpy as np
+from meshflow import task, workflow
+
+FOLDER = Path({folder!r})
+
+@task({options})
+def make():
+    with (FOLDER / "ran").open("a") as ran:
+        ran.write("made ")
+    return np.arange({size} // 8)
+
+@task(queue={queue!r})
+def check(values):
+    assert not (FOLDER / "broken").exists()
+    return zlib.crc32(values)
+
+@workflow
+def flow():
+    return {result}
+"""
+
+
+def maker() -> Callable[[int], Any]:
+    def make(size_bytes: int) -> Any:
+        import numpy as np
+
+        return np.arange(size_bytes // 8)
+
+    return make
+
+
+def checksum(size_bytes: int) -> int:
+    return zlib.crc32(maker()(size_bytes))
+
+
+def flow(mesh: RealMesh, size: int, options: str = "", result: str = "check(make())", queue: str = "task") -> Any:
+    text = FLOW.format(folder=str(mesh.work), size=size, options=options, result=result, queue=queue)
+    return mesh.write("flow.py", text)
+
+
+def made_count(mesh: RealMesh) -> int:
+    return len((mesh.work / "ran").read_text().split())
+
+
+def started(mesh: RealMesh) -> RealMesh:
+    mesh.start("a")
+    mesh.await_ready()
+    return mesh
+
+
+def test_a_program_gets_the_result_of_a_run_that_is_larger_than_a_message(calm: RealMesh) -> None:
+    result = calm.submit(flow(calm, BEYOND_MESSAGE, result="make()")).result()
+    assert zlib.crc32(result) == checksum(BEYOND_MESSAGE)
+
+
+def test_a_task_result_that_is_larger_than_a_message_is_cached(calm: RealMesh) -> None:
+    path = flow(calm, BEYOND_MESSAGE, "cache=True")
+    (calm.work / "ran").write_text("")
+    assert [calm.submit(path).result() for _ in range(2)] == [checksum(BEYOND_MESSAGE)] * 2
+    assert made_count(calm) == 1
+
+
+def test_a_call_result_in_parts_is_cached(client: Client) -> None:
+    calling, make = client.options(cache=True), maker()
+    calling.submit(make, 20_000_000).result()[:] = 0
+    second = calling.submit(make, 20_000_000)
+    assert zlib.crc32(second.result()) == checksum(20_000_000)
+    assert second.is_cached
+
+
+@LONG
+def test_a_result_in_parts_outlives_its_node(mesh: RealMesh) -> None:
+    run = started(mesh).submit(flow(mesh, BEYOND_BLOB, result="make()"))
+    assert finish(run) is State.COMPLETED
+    mesh.kill("a")
+    with started(mesh).connect() as client:
+        assert zlib.crc32(client.run(run.id).result()) == checksum(BEYOND_BLOB)
+
+
+@LONG
+def test_a_retry_keeps_a_result_in_parts(mesh: RealMesh) -> None:
+    broken = mesh.write("broken", "")
+    run = started(mesh).submit(flow(mesh, BEYOND_BLOB))
+    assert finish(run) is State.FAILED
+    broken.unlink()
+    assert run.retry().result() == checksum(BEYOND_BLOB)
+    assert made_count(mesh) == 1
+
+
+@LONG
+@pytest.mark.parametrize("calls_per_task", [1, 2])
+def test_durable_calls_return_results_in_parts(client: Client, calls_per_task: int) -> None:
+    sizes = [BEYOND_BLOB, 800]
+    results = client.map_durable(maker(), sizes, calls_per_task=calls_per_task).results()
+    assert [zlib.crc32(each) for each in results] == [checksum(each) for each in sizes]
+
+
+@LONG
+def test_bytes_beyond_four_gibibytes_reach_a_program(client: Client) -> None:
+    result = client.submit(lambda: b"abcdefgh" * (2**29 + 1)).result()
+    assert (type(result), result.count(b"abcdefgh")) == (bytes, 2**29 + 1)
