@@ -26,6 +26,7 @@ LONG_QUESTIONS = (
     "membership_sizes",
     "million",
     "page",
+    "real_work",
     "scheduling_sizes",
     "short_tasks",
 )

@@ -5,6 +5,7 @@
 A document says where a table belongs by two comments, `<!-- measured: calls -->` and `<!-- end -->`; what stands
 between them is replaced by the table of `results/calls.json`. It has a row for each system and a column for each thing
 that was measured, for figures are named `<thing>, <system>`. A test fails while a document says something else.
+`<!-- measured: real_work time -->` selects the figures whose names begin with `time: `.
 """
 
 import json
@@ -15,7 +16,7 @@ from benchmarks.measure import RESULTS, ROOT, shown
 
 DOCUMENTS = (ROOT / "README.md", ROOT / "benchmarks" / "README.md")
 
-_PLACE = re.compile(r"(<!-- measured: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_PLACE = re.compile(r"(<!-- measured: (\w+)(?: (\w+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
 def main() -> None:
@@ -30,7 +31,14 @@ def main() -> None:
 
 def filled(text: str) -> str:
     """A document with its tables as they should be."""
-    return _PLACE.sub(lambda place: place[1] + table(_result(place[2])) + place[3], text)
+    return _PLACE.sub(lambda place: place[1] + table(selected(_result(place[2]), place[3])) + place[4], text)
+
+
+def selected(result: dict[str, Any], kind: str | None) -> dict[str, Any]:
+    """The result with only the figures of one kind, which is removed from their names. None: with all figures."""
+    start = f"{kind}: " if kind else ""
+    found = [figure for figure in result["figures"] if figure["name"].startswith(start)]
+    return {**result, "figures": [{**figure, "name": figure["name"].removeprefix(start)} for figure in found]}
 
 
 def table(result: dict[str, Any]) -> str:

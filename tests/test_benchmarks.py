@@ -12,12 +12,14 @@ from xml.etree import ElementTree
 
 import pytest
 
+from benchmarks import real_work
 from benchmarks.measure import Figure, percentile
 from benchmarks.peer import calling
 from benchmarks.plot import Bars, Panel, draw, draw_bars
+from benchmarks.real.usage import memory_bytes
 from benchmarks.redis import ONE, REDIS, THREE, WORK, figures
 from benchmarks.systems import NotAvailable, in_rounds, run
-from benchmarks.tables import DOCUMENTS, filled, table
+from benchmarks.tables import DOCUMENTS, filled, selected, table
 from benchmarks.trace_run import WATCHED
 from benchmarks.watched import DIED, JOINED, SUSPECTED, told_in
 from meshflow.event_log import log_event
@@ -182,6 +184,62 @@ def test_a_system_that_returns_something_else_is_not_given_a_figure(
     found = json.loads(capsys.readouterr().out)
     assert calling.NO_OPS not in found["values"]
     assert calling.NO_OPS in found["problems"]
+
+
+def test_a_table_may_show_one_kind_of_figures() -> None:
+    result = {"figures": [{"name": "time: Ray, real run"}, {"name": "memory: Ray, real run"}], "commit": "abc"}
+    assert selected(result, "time") == {"figures": [{"name": "Ray, real run"}], "commit": "abc"}
+
+
+SHARING = """
+import mmap, os, sys
+from meshflow.system.linux import memfd_create
+
+print(flush=True), input()
+for name in ("mapped", "not mapped"):
+    os.write(file := memfd_create(name), bytes(40_000_000))
+    if name == "mapped":
+        pages = mmap.mmap(file, 0)
+is_child = not os.fork()
+pages[::4096]
+os.write(1, b"\\n"), sys.stdin.read(), is_child or os.wait()
+"""
+
+
+def test_files_in_memory_count_once_however_many_processes_have_them() -> None:
+    with subprocess.Popen([sys.executable, "-c", SHARING], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        before = memory_bytes(process.pid)
+        process.stdin.write(b"\n")
+        process.stdin.flush()
+        assert process.stdout.read(2) == b"\n\n"
+        assert memory_bytes(process.pid) - before == pytest.approx(80e6, abs=10e6)
+
+
+def test_real_work_has_figures_only_of_systems_that_are_there_and_right(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    program = tmp_path / "system.py"
+    program.write_text(
+        f"""
+import contextlib, sys, types
+sys.path.insert(0, {str(real_work.FOLDER)!r})
+from harness import report
+burst = lambda numbers: [number + int(sys.argv[2]) for number in numbers]
+report(contextlib.nullcontext(types.SimpleNamespace(version="1", pair=int, burst=burst)))
+"""
+    )
+    systems = (
+        real_work.System("Right", str(program), arguments=("0",)),
+        real_work.System("Wrong", str(program), arguments=("1",)),
+        real_work.System("Missing", str(program), module="no_such_module"),
+    )
+    monkeypatch.setitem(real_work.SYSTEMS, "tried", systems)
+    report = real_work.measure(["empty"], ["tried"], rounds=1)
+    assert {figure.subject for figure in report.figures} == {"time: Right", "cpu: Right", "memory: Right"}
+    assert report.skipped[0] == "Missing, all work: no_such_module is not installed"
+    assert report.skipped[1].startswith("Wrong, empty: ")
+    assert "wrong result: [1, 2, 3" in report.skipped[1]
 
 
 def is_running(pid: int) -> bool:

@@ -1,0 +1,135 @@
+"""How do real programs run on MeshFlow, Ray, Dask, DBOS and Temporal?
+
+    python -m benchmarks.real_work [--work NAME ...] [--system NAME ...] [--rounds N]
+
+The programs are in `real/`. Each kind of work starts each system anew, in this Python and with a temporary home. With
+`--work` or `--system`, the figures are printed but not saved.
+"""
+
+import argparse
+import json
+import shutil
+import signal
+import site
+import sys
+import tempfile
+from collections.abc import Collection
+from dataclasses import dataclass
+from functools import partial
+from importlib.util import find_spec
+
+from benchmarks.measure import ROOT, Figure, Report, answer, show
+from benchmarks.systems import OURS, NotAvailable, in_rounds, run
+
+FOLDER = ROOT / "benchmarks" / "real"
+_MEASURE_S = 240.0
+_UNITS = {"time": "ms", "cpu": "ms", "memory": "MB"}
+
+ROUNDS = {
+    **{"real": 2, "empty": 1, "script": 3, "model": 1},
+    **{"frames": 1, "frames_loop": 1, "frames_calls": 1, "to_task": 1, "to_program": 1},
+}
+"""The kinds of work, which are functions of `real/harness.py`, and how often each system does them."""
+
+_COMMON = ("real", "empty", "model", "frames", "to_task", "to_program")
+
+
+@dataclass(frozen=True, slots=True)
+class System:
+    """A system, with the file in `real/` that measures it, and the work that it does."""
+
+    name: str
+    file: str
+    work: tuple[str, ...] = _COMMON
+    arguments: tuple[str, ...] = ()
+    module: str = "meshflow"
+    program: str = sys.executable
+    """The module and the program that it needs."""
+
+
+_RUN = ("-m", "meshflow", "run", str(FOLDER / "real_flow.py"), "--slots", "2")
+SYSTEMS = {
+    "meshflow": (
+        System(OURS, "on_meshflow.py", (*_COMMON, "frames_loop", "frames_calls")),
+        System(OURS, "as_command.py", ("script",), _RUN),
+    ),
+    "warm": (System(f"{OURS} warm", "on_meshflow.py", (*_COMMON, "frames_loop"), ("warm",)),),
+    "ray": (System("Ray", "on_ray.py", module="ray"),),
+    "dask": (System("Dask", "on_dask.py", module="distributed"),),
+    "dbos": (System("DBOS on SQLite", "on_dbos.py", module="dbos"),),
+    "temporal": (System("Temporal", "on_temporal.py", module="temporalio", program="temporal"),),
+    "python": (System("plain Python", "as_command.py", ("script",), (str(FOLDER / "science.py"),)),),
+}
+
+
+def measure(work: Collection[str] = ROUNDS, keys: Collection[str] = SYSTEMS, rounds: int = 0) -> Report:
+    """These kinds of work on these systems. `rounds`: how often; 0: as in `ROUNDS`."""
+    values: dict[tuple[str, str, str], list[float]] = {}
+    versions: dict[str, str] = {}
+    skipped: list[str] = []
+    systems = []
+    for system in (system for key in keys for system in SYSTEMS[key]):
+        if find_spec(system.module) and shutil.which(system.program):
+            systems.append(system)
+        else:
+            lacking = f"the program {system.program}" if find_spec(system.module) else system.module
+            skipped.append(f"{system.name}, all work: {lacking} is not installed")
+
+    def add(kind: str, doing: dict[str, System], name: str) -> None:
+        print(f"measuring {name}", flush=True)
+        found = _measured(system := doing[name], kind)
+        if "script" not in system.work and not system.arguments:
+            versions[system.name] = found["version"]
+        for row, figures in found["figures"].items():
+            for metric, numbers in figures.items():
+                values.setdefault((metric, row, system.name), []).extend(numbers)
+
+    for kind in work:
+        doing = {f"{system.name}, {kind}": system for system in systems if kind in system.work}
+        skipped += in_rounds(list(doing), rounds or ROUNDS[kind], lambda _: None, partial(add, kind, doing))
+    rows = list(dict.fromkeys(row for _, row, _ in values))
+    figures = [
+        Figure(f"{metric}: {system.name}, {row}", unit, tuple(values.pop((metric, row, system.name))))
+        for metric, unit in _UNITS.items()
+        for row in rows
+        for system in systems
+        if (metric, row, system.name) in values
+    ]
+    question = "How do real programs run on MeshFlow, Ray, Dask, DBOS and Temporal?"
+    return Report(question, tuple(figures), versions, tuple(skipped))
+
+
+def _measured(system: System, kind: str) -> dict:
+    """What `real/harness.py` prints.
+
+    Raises:
+        NotAvailable: the work has failed, or has a wrong result.
+    """
+    # With a short name, because the path of a socket in it has at most 107 characters.
+    with tempfile.TemporaryDirectory(prefix="", ignore_cleanup_errors=True) as folder:
+        own = ("HOME", "TMPDIR", "XDG_CONFIG_HOME", "MESHFLOW_STATE_DIR", "MESHFLOW_RUNTIME_DIR")
+        environ = {**dict.fromkeys(own, folder), "PYTHONUSERBASE": site.getuserbase(), "PYTHONPATH": str(ROOT)}
+        output = run([sys.executable, str(FOLDER / system.file), kind, *system.arguments], _MEASURE_S, environ)
+    for line in reversed(output.splitlines()):
+        if line.startswith('{"version"'):
+            return json.loads(line)
+    raise NotAvailable("it has printed no figures")
+
+
+def main() -> None:
+    """Measure what the arguments name."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.real_work", description=__doc__.partition("\n")[0])
+    parser.add_argument("--work", nargs="+", choices=ROUNDS, default=ROUNDS)
+    parser.add_argument("--system", nargs="+", choices=SYSTEMS, default=SYSTEMS)
+    parser.add_argument("--rounds", type=int, default=0, help="how often each system does each kind of work")
+    asked = parser.parse_args()
+    measuring = partial(measure, asked.work, asked.system, asked.rounds)
+    if asked.work is ROUNDS and asked.system is SYSTEMS:
+        answer("real_work", measuring)
+    else:
+        signal.signal(signal.SIGTERM, signal.default_int_handler)
+        show(measuring())
+
+
+if __name__ == "__main__":
+    main()
