@@ -13,12 +13,12 @@ MAKEFLAGS += --no-print-directory
 export PYTHONDONTWRITEBYTECODE :=
 
 # Commands are tried, not only looked for: a launcher of a version manager may stand in the path without that version.
-find_python = for each in $(or $(PYTHON),python3.13 python3.12 python3.11 python3); do \
+find_python = for each in $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); do \
 	if $$each -c 'import sys, venv, ensurepip; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then echo $$each; break; fi; \
 	done
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test system sim chaos bench build clean
+.PHONY: help setup run check test quick libraries system sim chaos bench build clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -37,6 +37,21 @@ check: $(VENV)/.test ## Format, lint, types and house rules, without changing an
 
 test: check ## Check, then run all tests; each run tells what was skipped, and why
 	@$(BIN)/python -m pytest $(PARALLEL) --ignore tests/test_tidy.py
+
+# Simulations and replacements of servers take half of the time, and use nothing that differs between Pythons.
+NOT_QUICK := tests/test_tidy.py tests/sim tests/containers tests/store/test_mongo_faults.py
+# Of the tests with real processes: the examples, and those that send code to them.
+QUICK_SYSTEM := $(addprefix tests/system/test_,examples.py code_of_runs.py odd_modules.py)
+
+quick: $(VENV)/.test ## Run the quick tests and the examples, for example on another Python (VENV=... PYTHON=...)
+	@$(BIN)/python -m pytest $(PARALLEL) -m "not system and not slow" $(addprefix --ignore ,$(NOT_QUICK))
+	@$(BIN)/python -m pytest $(PARALLEL) $(QUICK_SYSTEM)
+
+LIBRARIES := astropy h5py jax matplotlib numba polars pyarrow torch xarray
+
+libraries: $(VENV)/.test ## Install torch, jax and seven other large libraries into .venv, and run a workflow with each
+	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(LIBRARIES)
+	@MESHFLOW_LIBRARIES=1 $(BIN)/python -m pytest tests/libraries
 
 system: $(VENV)/.test ## Run only the tests that start real processes
 	@$(BIN)/python -m pytest $(PARALLEL) -m system
@@ -62,7 +77,7 @@ $(VENV)/bin/python:
 	@python=$$($(find_python)); \
 	if [ -z "$$python" ]; then \
 		echo "no usable Python found: MeshFlow needs Python 3.11 or later with venv (on Debian: apt install python3-venv);" >&2; \
-		echo "tried: $(or $(PYTHON),python3.13 python3.12 python3.11 python3); name yours with: make setup PYTHON=/path/to/python3" >&2; \
+		echo "tried: $(or $(PYTHON),python3.14 python3.13 python3.12 python3.11 python3); name yours with: make setup PYTHON=/path/to/python3" >&2; \
 		exit 1; \
 	fi; \
 	echo "making $(VENV) with $$($$python --version); then pip fetches what is needed, which takes a minute"; \

@@ -32,7 +32,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeVar
 
-from meshflow.models import by_value, byte_code, shared_libraries
+from meshflow.models import annotations, by_value, byte_code, shared_libraries
 from meshflow.models.loaded_modules import file_of, places_of
 from meshflow.models.payload import PROTOCOL, CodePickler
 from meshflow.models.store_use import Keys
@@ -280,6 +280,8 @@ def _parts(value: object) -> object:
 def _class_parts(cls: type) -> object:
     own = (GetSetDescriptorType, MemberDescriptorType)
     content = [(name, each) for name, each in sorted(vars(cls).items()) if name not in _OF_A_CLASS]
+    if annotations.ARE_LAZY and "__annotations__" not in vars(cls):
+        content.append(("__annotations__", annotations.own(cls)))
     # A library with its own kind of classes may use their docstrings, for example as a prompt.
     doc = None if type(cls).__module__ in sys.stdlib_module_names else cls.__doc__
     told = [each for each in content if not isinstance(each[1], own)]

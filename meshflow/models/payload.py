@@ -11,6 +11,7 @@ import inspect
 import io
 import pickle
 import sys
+import typing
 from collections import ChainMap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -22,7 +23,7 @@ from typing import Any, ClassVar, NewType, ParamSpec, TypeVarTuple
 import cloudpickle
 
 from meshflow.errors import PickleFailed
-from meshflow.models import beside, buffered, by_value, managed
+from meshflow.models import annotations, beside, buffered, by_value, library_variables, managed
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData, put_together, taken_apart
 
 MAX_PAYLOAD_BYTES = 512 * 1024 * 1024
@@ -271,6 +272,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             functools._lru_cache_wrapper: by_value.reduce_cached,
             functools.cached_property: by_value.reduce_cached_property,
             **dict.fromkeys((NewType, ParamSpec, TypeVarTuple), by_value.reduce_typing),
+            **({typing.ForwardRef: by_value.reduce_reference} if annotations.ARE_LAZY else {}),
         },
         *cloudpickle.Pickler.dispatch_table.maps,
     )
@@ -288,16 +290,23 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return beside.reduced(obj, _definition)
         if managed.is_managed(obj):
             return managed.reduced(obj)
+        if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := by_value.reduce_module(obj)):
+            return found
         if isinstance(obj, ModuleType) and sys.modules.get(obj.__name__) is not obj:
             content = {name: value for name, value in vars(obj).items() if name not in _NOT_SHIPPED}
             return (ModuleType, (obj.__name__,), content)
-        reduced = super().reducer_override(obj)
+        if annotations.ARE_LAZY and isinstance(obj, type | FunctionType):
+            reduced = by_value.reduce_annotated(obj, super().reducer_override)
+        else:
+            reduced = super().reducer_override(obj)
         if not isinstance(reduced, tuple):
             if isinstance(obj, (type, FunctionType)) and isinstance(obj.__module__, str):
                 named.add(obj.__module__)
             return reduced
         if by_value.is_dispatching(obj):
             return by_value.reduce_dispatching(obj)
+        if isinstance(obj, FunctionType):
+            return library_variables.by_reference(obj, reduced)
         return by_value.with_slots(obj, reduced) if isinstance(obj, type) else reduced
 
 

@@ -7,8 +7,10 @@ constant text. In case of doubt a function may use any key.
 
 import dis
 import functools
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterator
 from types import CodeType, FunctionType, MethodType
+from typing import Any, NamedTuple
 
 _READING = "get"
 _CHANGING = ("set", "push", "extend")
@@ -47,7 +49,7 @@ def _keys_of(code: CodeType, parameter: str | int) -> Keys:
     if parameter not in names or parameter in code.co_cellvars:
         return None
     keys: dict[str, None] = {}
-    instructions = [each for each in dis.get_instructions(code) if each.opname not in ("EXTENDED_ARG", "CACHE", "NOP")]
+    instructions = list(_instructions(code))
     for place, instruction in enumerate(instructions):
         is_used = parameter in instruction.argval if isinstance(instruction.argval, tuple) else False
         if not is_used and (instruction.argval != parameter or not instruction.opname.startswith(_LOCALS)):
@@ -65,5 +67,20 @@ def _keys_of(code: CodeType, parameter: str | int) -> Keys:
     return tuple(keys)
 
 
+class _Instruction(NamedTuple):
+    opname: str
+    argval: Any
+
+
+def _instructions(code: CodeType) -> Iterator[_Instruction]:
+    """The instructions that do something. From Python 3.13 on, two that use local variables may be joined into one."""
+    for each in dis.get_instructions(code):
+        if isinstance(each.argval, tuple) and len(joined := _JOINED.findall(each.opname)) == 2:
+            yield from map(_Instruction, joined, each.argval)
+        elif each.opname not in ("EXTENDED_ARG", "CACHE", "NOP"):
+            yield _Instruction(each.opname, each.argval)
+
+
+_JOINED = re.compile("(?:LOAD|STORE)_FAST")
 _LOCALS = ("LOAD_FAST", "STORE_FAST", "DELETE_FAST")
 _LOADS = ("LOAD_FAST", "LOAD_FAST_BORROW", "LOAD_FAST_CHECK")

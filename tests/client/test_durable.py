@@ -56,7 +56,7 @@ def test_results_are_in_the_order_of_the_calls_whatever_ended_first() -> None:
 
 def test_the_first_error_is_raised_or_stands_in_its_place() -> None:
     log = Log(ended(0, [1.0, -1.0, 4.0]))
-    with pytest.raises(ValueError, match="math domain error"):
+    with pytest.raises(ValueError, match=r"math domain error|expected a nonnegative input"):
         results_of(log.ask, view(_0_2=State.COMPLETED))
     one, error, two = results_of(log.ask, view(_0_2=State.COMPLETED), return_exceptions=True)
     assert (one, type(error), two) == (1.0, ValueError, 2.0)

@@ -122,7 +122,7 @@ def test_all_else_is_copied(make: Any) -> None:
     back = dump_result(value, came)
     assert isinstance(back, Parcel)
     loaded = load(back, is_own=True)
-    assert pickle.dumps(loaded) == pickle.dumps(value)
+    assert pickle.dumps(loaded, 4) == pickle.dumps(value, 4)
     if isinstance(loaded, list):
         loaded[0][0] = 9
         assert loaded[1][0] != 9

@@ -101,7 +101,8 @@ def test_executor(environment: dict[str, str], tmp_path: Path) -> None:
     lines = output([str(PROGRAMS / "executor.py")], environment, tmp_path)
     found = [line.rpartition(" ")[2] for line in lines[:5]]
     assert found == ["True", "True", "True", "True", "False"]
-    assert sorted(lines[5:]) == ["No root: math domain error", "Root: 3.0", "Root: 4.0"]
+    reason = "expected a nonnegative input, got -1.0" if sys.version_info >= (3, 14) else "math domain error"
+    assert sorted(lines[5:]) == [f"No root: {reason}", "Root: 3.0", "Root: 4.0"]
 
 
 def test_async_client(environment: dict[str, str], tmp_path: Path) -> None:

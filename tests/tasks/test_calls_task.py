@@ -50,7 +50,7 @@ def test_a_call_that_raises_is_a_result_like_any_other() -> None:
     (_, two), (is_returned, error), (_, three) = made(task)
     assert (two, is_returned, three) == (2.0, False, 3.0)
     assert isinstance(error, ValueError)
-    assert "math domain error" in str(error.__cause__)
+    assert f"ValueError: {error}\n" in str(error.__cause__)
 
 
 def test_options_are_those_of_a_task() -> None:

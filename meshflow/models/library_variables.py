@@ -1,0 +1,36 @@
+"""Keeps the state of an installed library out of the pickles of the functions that its decorators make.
+
+Such a function has the name of the user's function, so it is sent by value, with the globals that it mentions. But
+these belong to the library: locks, registries, thread-local state. The receiver has its own, and must use them.
+"""
+
+import sys
+from types import FunctionType, ModuleType
+from typing import Any
+
+from meshflow.models.loaded_modules import file_of
+from meshflow.models.snapshot import is_installed
+
+_SENT_AS_USUAL = (FunctionType, type, ModuleType, str, bytes, int, float, type(None))
+
+
+class _Variable:
+    """Is unpickled as a variable of a module."""
+
+    def __init__(self, module: ModuleType, name: str) -> None:
+        self._place = module, name
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, self._place
+
+
+def by_reference(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The instructions of cloudpickle to create the function again, with names in place of a library's objects."""
+    name = function.__globals__.get("__name__")
+    module = sys.modules.get(name) if isinstance(name, str) and name != "__main__" else None
+    if type(module) is ModuleType and vars(module) is function.__globals__ and is_installed(file_of(module)):
+        mentioned = reduced[2][1]["__globals__"]
+        for each, value in mentioned.items():
+            if not isinstance(value, _SENT_AS_USUAL):
+                mentioned[each] = _Variable(module, each)
+    return reduced

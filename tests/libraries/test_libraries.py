@@ -1,0 +1,44 @@
+"""One workflow for each large library, written as its users write: `make libraries`."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.real_mesh import RealMesh
+
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.skipif(not os.environ.get("MESHFLOW_LIBRARIES"), reason="needs large libraries: make libraries"),
+]
+
+SCRIPTS = sorted(Path(__file__).with_name("workflows").glob("with_*.py"))
+IMPORTING_S = 180.0
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
+    """One node for all libraries, as a group of users has."""
+    folder = tmp_path_factory.mktemp("all")
+    mesh = RealMesh(folder / "mesh", environment={"TMPDIR": str(folder), "JAX_PLATFORMS": "cpu"})
+    try:
+        mesh.start("a")
+        mesh.await_ready()
+        yield mesh
+    finally:
+        mesh.close()
+        print(mesh.logs())
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.stem.removeprefix("with_"))
+def test_a_script_is_submitted_by_the_command_and_then_by_itself(mesh: RealMesh, script: Path) -> None:
+    submitted = mesh.cli("submit", str(script), "--follow", timeout=IMPORTING_S)
+    assert (submitted.returncode, "checked" in submitted.stdout) == (0, True), submitted.stdout + submitted.stderr
+
+    program = subprocess.run(
+        [sys.executable, script], env=mesh.environment, capture_output=True, text=True, timeout=IMPORTING_S
+    )
+    assert program.stdout == "run is right\ncalls are right\n", program.stderr
