@@ -272,6 +272,23 @@ def test_nothing_that_a_node_runs_leads_to_the_payload_module() -> None:
 # --- style ---
 
 
+OF_SOME_BUILDS = (
+    *("os.memfd_create", "os.MFD_", "os.pidfd_open", "os.P_PIDFD", "os.copy_file_range", "os.RWF_", "mmap.MADV_FREE"),
+    *("fcntl.F_SEAL_", "fcntl.F_ADD_SEALS", "fcntl.F_GET_SEALS", "signal.pidfd_send_signal", "select.EPOLLEXCLUSIVE"),
+)
+"""Python has these names only if it was built with recent headers, which that of conda-forge was not."""
+
+
+def test_names_that_some_builds_of_python_lack_are_used_in_one_place() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node in module.nodes if module.inside != "system/linux.py" else ():
+            is_named = isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name)
+            if is_named and (name := f"{node.value.id}.{node.attr}").startswith(OF_SOME_BUILDS):
+                yield f"{module.at(node)}: take {name} from meshflow/system/linux.py"
+
+    check(rule)
+
+
 def test_no_bare_except() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node in module.nodes:

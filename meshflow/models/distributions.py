@@ -33,7 +33,7 @@ class Distribution(NamedTuple):
 
     def contains(self, path: str) -> bool:
         """Whether a file or folder is among its sources."""
-        return bool(self.project) and f"{os.path.realpath(path)}/".startswith(self.project)
+        return bool(self.project) and _real(path).startswith(self.project)
 
     def files(self) -> list[str]:
         """The paths of the files that `importlib.metadata` reads, which need not all exist."""
@@ -73,8 +73,13 @@ def _in_folder(folder: str, _changed_ns: int) -> list[Distribution]:
             is_among_sources = suffix == ".egg-info" and not folder.endswith("-packages")
             project = folder if is_among_sources else _project_of(path)
             name = stem.partition("-")[0].replace(".", "_").lower()
-            found.append(Distribution(path, name, project and os.path.join(os.path.realpath(project), "")))
+            found.append(Distribution(path, name, project and _real(project)))
     return found
+
+
+@lru_cache(maxsize=4096)
+def _real(path: str) -> str:
+    return os.path.join(os.path.realpath(path), "")
 
 
 def _project_of(folder: str) -> str:
