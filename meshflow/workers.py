@@ -158,7 +158,10 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             max_connections=limits.max_connections,
         ),
         "executor": ExecutorSettings(
-            max_value_bytes=limits.max_value_bytes, max_output_bytes=limits.max_output_bytes, preload=node.preload
+            max_value_bytes=limits.max_value_bytes,
+            max_output_bytes=limits.max_output_bytes,
+            preload=node.preload,
+            templates=node.templates,
         ),
         "max_shelf_bytes": limits.max_shelf_bytes,
         "on_ready": None,

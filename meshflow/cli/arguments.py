@@ -63,7 +63,7 @@ def load_submission(
 
 
 def find_submission(
-    config: "Config", workflow: str, pairs: Iterable[str], *, queue: str, keep_data: bool = False
+    config: "Config", workflow: str, pairs: Iterable[str], *, queue: str, keep_data: bool = False, warm: bool = False
 ) -> "Submission":
     """As `load_submission`; if there is no such script, use the flow that is registered in the mesh as `name` or
     `name@version`.
@@ -76,25 +76,30 @@ def find_submission(
 
     arguments = parse_pairs(pairs)
     try:
-        return _prepare(config, workflow, arguments, queue, keep_data)
+        return _prepare(config, workflow, arguments, queue, keep_data, warm)
     except WorkflowNotFound as problem:
         missing = problem
+    from meshflow.client.resolver import check_not_warm
     from meshflow.flows.named import pack_registered
 
     try:
         with open_client(config) as client:
-            return pack_registered(client, missing, workflow, arguments, queue)
+            registered = pack_registered(client, missing, workflow, arguments, queue)
     except NoMesh as problem:
         raise WorkflowNotFound(f"{missing}; whether one is registered cannot be asked: {problem}") from None
+    check_not_warm(workflow, warm)
+    return registered
 
 
-def _prepare(config: "Config", workflow: str, arguments: dict[str, str], queue: str, keep_data: bool) -> "Submission":
+def _prepare(
+    config: "Config", workflow: str, arguments: dict[str, str], queue: str, keep_data: bool, warm: bool = False
+) -> "Submission":
     from meshflow.client.resolver import prepare
 
     for name in _NEEDED_NEXT:
         import_module(name)
     rarely_collected.settle()
-    return prepare(config, workflow, arguments, queue=queue, keep_data=keep_data, look=_note_undeclared)
+    return prepare(config, workflow, arguments, queue=queue, keep_data=keep_data, look=_note_undeclared, warm=warm)
 
 
 def _note_undeclared(workflow: "Workflow") -> None:

@@ -13,6 +13,7 @@ from .receipt import show_accepted, waiting_options
 @workflow_arguments
 @waiting_options
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the data store after the run has completed.")
+@click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
 @click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
 @click.option("--at", "moment", metavar="MOMENT", help="Start at this time: 2026-12-24T18:00 (local), or with +01:00.")
 @output_option
@@ -26,6 +27,7 @@ def submit(
     wait: bool,
     timeout: float | None,
     keep_data: bool,
+    warm: bool,
     delay: str | None,
     moment: str | None,
     output: str,
@@ -49,7 +51,7 @@ def submit(
     if delay is not None:
         at = datetime.now(UTC) + read_delay(delay)
     config = load_config()
-    submission = find_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data)
+    submission = find_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
     with open_client(config) as client:
         run = client.submit_packed(submission, at=at)
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"

@@ -139,6 +139,7 @@ class AsyncClient:
         queue: str = "workflow",
         keep_data: bool = False,
         at: datetime | None = None,
+        warm: bool = False,
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload

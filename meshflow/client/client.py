@@ -247,6 +247,7 @@ class Client(Session):
         queue: str = "workflow",
         keep_data: bool = False,
         at: datetime | None = None,
+        warm: bool = False,
     ) -> RunHandle: ...
 
     @overload
@@ -269,7 +270,8 @@ class Client(Session):
         mapping, may follow. `queue` and `keep_data` cannot be used with a loaded workflow, which has its own. If there
         is no script with a name, the newest registered version is used; `fit@2` is version 2. After this has returned,
         the run finishes or reports why it could not, whichever node dies. It starts at once, or at the time `at`
-        (without a time zone: local time). If no node is up then, it starts with the next node.
+        (without a time zone: local time). If no node is up then, it starts with the next node. With `warm`, it uses the
+        processes of earlier warm runs of the same code.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -296,6 +298,7 @@ class Client(Session):
         queue: str = "workflow",
         keep_data: bool = False,
         at: datetime | None = None,
+        warm: bool = False,
         **misplaced: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
@@ -303,7 +306,8 @@ class Client(Session):
         if misplaced or not isinstance(arguments, Mapping | None):
             given = misplaced or {"NAME": arguments}
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
-        return self.submit_packed(find_and_pack(self, workflow, arguments, queue=queue, keep_data=keep_data), at=at)
+        submission = find_and_pack(self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm)
+        return self.submit_packed(submission, at=at)
 
     def retry(
         self,

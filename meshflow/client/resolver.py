@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import path_of
-from meshflow.errors import WorkflowError, WorkflowNotFound
+from meshflow.errors import UsageError, WorkflowError, WorkflowNotFound
 from meshflow.models.importing import check_own, looking
 from meshflow.models.script import list_scripts
 from meshflow.models.submission import Submission, pack
@@ -55,6 +55,7 @@ def prepare(
     queue: str = "workflow",
     keep_data: bool = False,
     look: Callable[[Workflow], None] | None = None,
+    warm: bool = False,
 ) -> Submission:
     """A packed workflow, ready to be sent. `workflow` is a name, a file, a decorated function or a loaded workflow. A
     loaded workflow has its own `queue` and `keep_data`. A YAML file becomes a workflow with a flow of flows, which
@@ -66,16 +67,25 @@ def prepare(
         if path_of(str(workflow)) is not None:
             from meshflow.flows.named import pack_file
 
+            check_not_warm(workflow, warm)
             return pack_file(config, workflow, arguments, queue)
         loaded = load_workflow(config, workflow, arguments, queue=queue, keep_data=keep_data)
         if look is not None:
             look(loaded)
-        return pack(loaded)
+        return pack(loaded, warm=warm)
     if isinstance(workflow, WorkflowFunction):
         check_own(workflow.function.__code__.co_filename)
         workflow.check_known(arguments or {})
         workflow = Workflow.from_function(workflow, queue=queue, clear_data_store=not keep_data)
-    return pack(workflow, arguments)
+    return pack(workflow, arguments, warm=warm)
+
+
+def check_not_warm(name: str | Path, warm: bool) -> None:
+    """Raises:
+    UsageError: a warm run is asked of a YAML file or a registered flow.
+    """
+    if warm:
+        raise UsageError(f"only the run of a Python script or function can be warm, and {str(name)!r} is neither")
 
 
 def find_and_pack(
@@ -85,19 +95,22 @@ def find_and_pack(
     *,
     queue: str = "workflow",
     keep_data: bool = False,
+    warm: bool = False,
 ) -> Submission:
     """The same; if there is no script with this name, use the workflow that is registered under it in the mesh.
 
     Raises: as `prepare` and `flows.named.pack_registered`.
     """
     try:
-        return prepare(client.config, workflow, arguments, queue=queue, keep_data=keep_data)
+        return prepare(client.config, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm)
     except WorkflowNotFound as missing:
         if not isinstance(workflow, str):
             raise
         from meshflow.flows.named import pack_registered
 
-        return pack_registered(client, missing, workflow, arguments, queue)
+        registered = pack_registered(client, missing, workflow, arguments, queue)
+        check_not_warm(workflow, warm)
+        return registered
 
 
 def queues_of(submission: Submission) -> tuple[str, ...]:

@@ -12,7 +12,8 @@ node:
   queues: [workflow, dag, task]
   slots: 0                  # number of tasks at the same time; 0: one for each processor core
   name: ''                  # empty: host name and process id
-  preload: []               # installed packages that are imported once, not by each run: [numpy, pandas]
+  preload: []               # installed packages that are imported at the start, for all runs: [numpy, pandas]
+  templates: 6              # kinds of runs whose imports are kept for later runs; 0: each run imports again
 
 mesh:
   name: default             # nodes on one host find each other by this name

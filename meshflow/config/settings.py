@@ -53,7 +53,9 @@ class NodeSettings(Struct):
     name: str = ""
     """The name of the node; empty: made from the host name."""
     preload: tuple[str, ...] = ()
-    """Installed packages that are imported once, and not by each run."""
+    """Installed packages that all runs get, imported at the start of the node."""
+    templates: int = 6
+    """The number of kinds of runs whose imports are kept for later runs; 0: each run imports its packages itself."""
 
 
 class MeshSettings(Struct):

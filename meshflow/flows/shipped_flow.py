@@ -14,13 +14,14 @@ from meshflow.flows.outline import Outline
 from meshflow.models.bundles import Bundle, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
+from meshflow.models.lasting import Reduced
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.submission import MAX_TASK_BYTES, Submission, pack_dag
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.protocol import wire
-from meshflow.protocol.graph import DagDefinition, TaskSpec, WorkflowSpec
+from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 
 _USUAL_QUEUE = "task"
 
@@ -75,7 +76,8 @@ class ShippedFlow:
             if isinstance(dag, WorkflowFunction):
                 yield dag
                 continue
-            yield replace(dag.spec, tasks=tuple(task._replace(payload="") for task in dag.spec.tasks))
+            spec, tasks = dag.spec, tuple(task._replace(payload="") for task in dag.spec.tasks)
+            yield Reduced((DagSpec, (spec.name, spec.autostart, spec.queue, tasks, spec.edges, spec.result)))
             for task in _opened(dag):
                 yield type(task), vars(task)
 

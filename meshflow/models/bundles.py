@@ -29,16 +29,15 @@ from meshflow.models.alike import NAME, series
 from meshflow.models.entering import Entered, Origin, enter
 from meshflow.models.payload import (
     MAX_PAYLOAD_BYTES,
-    CodePickler,
     TaskPickler,
     TaskUnpickler,
     check_size,
     dump_simple,
-    dump_with,
     loads,
     reason_of,
     refusal_of,
 )
+from meshflow.models.profiling import References
 from meshflow.models.remaking import is_simple, moulded, remaker
 
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
@@ -66,9 +65,11 @@ def pack_tasks(
     max_bytes: int = MAX_PAYLOAD_BYTES,
     origin: Origin | None = None,
     environment: Mapping[str, str] | None = None,
+    references: References | None = None,
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code.
+    What the code refers to is added to `references`.
 
     The names of the tasks must be unique.
 
@@ -79,7 +80,7 @@ def pack_tasks(
     bundles: dict[str, bytes] = {}
     names = [task.name for task in tasks]
     for code, first, group in _by_code(tasks, names):
-        shared = _dump_code(code, first)
+        shared = _dump_code(code, first, references or References())
         for members in _chunks(group, names, len(shared), max_bytes):
             content: dict[Any, object] = {}
             for places, packed in members:
@@ -203,9 +204,9 @@ def _by_code(tasks: Sequence[Named], names: Sequence[str]) -> list[tuple[list[ob
     return list(groups.values())
 
 
-def _dump_code(code: list[object], user: Named) -> bytes:
+def _dump_code(code: list[object], user: Named, references: References) -> bytes:
     try:
-        return dump_with(CodePickler, code)
+        return references.dump(code)
     except Exception as exc:  # The code mentions values of the user, with whatever they do when pickled.
         raise _blame(user, exc) from exc
 

@@ -16,8 +16,7 @@ from meshflow.models.loaded_modules import variable
 
 
 def reduce_cached(function: Any) -> str | tuple[Any, ...]:
-    """Pickles a function that remembers results (`functools.cache`, `lru_cache`). The copy begins without any
-    results."""
+    """Pickles a function that remembers results (`functools.cache`, `lru_cache`), without these results."""
     module = sys.modules.get(function.__module__ or "")
     name: str = function.__qualname__
     try:
@@ -29,6 +28,32 @@ def reduce_cached(function: Any) -> str | tuple[Any, ...]:
 
 def _remembering(function: Callable[..., Any], parameters: Mapping[str, Any]) -> Any:
     return functools.lru_cache(**parameters)(function)
+
+
+def lasting(key: str, made: Any) -> Any:
+    """The function that a task gets in place of the one that was just unpickled: the first one of this process with
+    this key (`lasting.py`). A key begins with a name, of which only the latest version is kept."""
+    name = key.rpartition(" ")[0]
+    is_cached = type(made) is functools._lru_cache_wrapper
+    if name not in _lasting or _lasting[name][0] != key:
+        _lasting[name] = key, _forwarding(made) if is_cached else made
+    kept = _lasting[name][1]
+    if is_cached:
+        kept.__wrapped__ = made.__wrapped__  # What is not remembered is computed with the globals of this task.
+    return kept
+
+
+_lasting: dict[str, tuple[str, Any]] = {}
+
+
+def _forwarding(made: Any) -> Any:
+    """A cache like `made`, of whichever function is its `__wrapped__`."""
+
+    def call(*arguments: object, **keywords: object) -> object:
+        return cached.__wrapped__(*arguments, **keywords)
+
+    cached = functools.update_wrapper(functools.lru_cache(**made.cache_parameters())(call), made.__wrapped__)
+    return cached
 
 
 def reduce_cached_property(value: "functools.cached_property[Any]") -> tuple[Any, ...]:

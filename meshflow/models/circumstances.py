@@ -8,7 +8,10 @@ import os
 import sys
 import time
 from functools import cache
+from types import FrameType
 from typing import NamedTuple
+
+from meshflow.models.snapshot import is_installed
 
 Variables = dict[bytes, bytes | None]
 """Environment variables; None: the variable was removed."""
@@ -16,6 +19,10 @@ Variables = dict[bytes, bytes | None]
 _OTHERS = (b"MESHFLOW_", b"PYTEST_CURRENT_TEST", b"MPLBACKEND=module:")
 """Variables that begin with one of these are not passed to calls: the variables by which task processes recognize each
 other, the one that pytest sets for each test, and the one that lets a notebook draw in its own process."""
+
+
+of_packages: dict[bytes, bytes] = {}
+"""The variables that installed packages have set when they were imported, since `watch_packages`."""
 
 
 class Circumstances(NamedTuple):
@@ -55,6 +62,30 @@ def changed() -> Variables:
 def set_by_program() -> dict[str, str]:
     """The variables that the program has set, for example from a file `.env`."""
     return {os.fsdecode(name): os.fsdecode(text) for name, text in sorted(changed().items()) if text is not None}
+
+
+@cache
+def watch_packages() -> None:
+    """From now on, fill `of_packages`."""
+    put = os.putenv
+
+    def putenv(name: str | bytes, text: str | bytes, /) -> None:
+        put(name, text)
+        if is_package_importing():
+            of_packages[os.fsencode(name)] = os.fsencode(text)
+
+    os.putenv = putenv  # type: ignore[assignment]
+
+
+def is_package_importing() -> bool:
+    """Whether the innermost module that this thread is importing is an installed one."""
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    if frame is None or frame.f_globals.get("__name__") == "__main__":
+        return False
+    file = frame.f_globals.get("__file__")
+    return isinstance(file, str) and is_installed(file)
 
 
 @cache

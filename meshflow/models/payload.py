@@ -434,6 +434,32 @@ def shipped_class(module: str, name: str) -> Any:
     return None
 
 
+def lacks_id(kind: type) -> bool:
+    """Whether a class is sent by value, and has not been sent yet. Classes with one id are one class in a receiver."""
+    inside = cloudpickle.cloudpickle
+    is_of_python = bool(kind.__flags__ & 1 << 9)  # Py_TPFLAGS_HEAPTYPE
+    is_new = kind not in inside._DYNAMIC_CLASS_TRACKER_BY_CLASS
+    return is_of_python and is_new and not inside._should_pickle_by_reference(kind)
+
+
+def give_id(kind: type, name: str) -> None:
+    """Give a class this id in place of a random one."""
+    cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS[kind] = name
+    cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID[name] = kind
+
+
+@contextmanager
+def forgetting_ids() -> Iterator[None]:
+    """Classes that are pickled for the first time in this block have no id afterwards."""
+    ids = cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS
+    known = set(ids)
+    try:
+        yield
+    finally:
+        for each in set(ids) - known:
+            del ids[each]
+
+
 def dump_with(pickler: type[_Pickler], value: object) -> bytes:
     """The bytes that a pickler of this class writes for `value`."""
     file = io.BytesIO()

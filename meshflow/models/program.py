@@ -18,7 +18,7 @@ from types import BuiltinFunctionType, FunctionType, MappingProxyType, MethodTyp
 from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
-from meshflow.models import payload
+from meshflow.models import payload, profiling
 from meshflow.models.circumstances import Circumstances, changed, environment
 from meshflow.models.entering import Entered, Origin, enter
 from meshflow.models.loaded_modules import file_of, spec_of
@@ -76,6 +76,11 @@ def _snapshot(
         return None, Origin("", (), (), MAIN)
     place = "" if script is None else found.place_of(script)
     return found, Origin(found.name, found.roots, found.packages, MAIN, place, b"", found.left_out, found.installed)
+
+
+def name() -> str:
+    """A name for this program that is the same when it is started again."""
+    return os.path.abspath(_script() or sys.executable)
 
 
 def _is_launched() -> bool:
@@ -181,6 +186,7 @@ class ProgramCode:
         self._kept, self._kept_until = "", 0.0
         """The snapshot that the mesh has, and the time at which the mesh must be told again that it is needed."""
         self._trailer = b""
+        self._profile: bytes | None = None
         self._variables = b""
         """The trailer for installed functions."""
         self._environment: dict[bytes, bytes] = {}
@@ -188,6 +194,21 @@ class ProgramCode:
         self._until, self._loaded_count = 0.0, 0
         """The files are checked again after this time, or when the number of imported modules has changed."""
         self._lock = threading.Lock()
+
+    def profile(self, function: object) -> bytes:
+        """The profile of the program's calls. It follows from the first function, because a process stays with the
+        program. Nodes learn only from a script, whose later functions are known too."""
+        if self._profile is None:
+            references = profiling.References()
+            with suppress(Exception):  # The call will report it.
+                references.dump(function)
+            script = "" if _is_launched() else _script()
+            references.names.setdefault(script or __file__, {})
+            found = None
+            if script:
+                found, _ = _snapshot([_module_of(function)], is_whole=False, held=_modules.as_loaded())
+            self._profile = profiling.profile(references, name() if script else "", changed(), snapshot=found).encoded()
+        return self._profile
 
     def known_trailer(self, function: object) -> bytes | None:
         """The result of `trailer` if it is known without a check of the files; otherwise None."""

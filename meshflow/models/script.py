@@ -109,6 +109,7 @@ class Script:
         self.working_folder = ""
         """The folder to which the script has changed, and in which its tasks start; empty: it has not changed the
         folder."""
+        circumstances.watch_packages()
         with self.at_home():
             before = circumstances.environment().copy()
             self.module = self._imported()

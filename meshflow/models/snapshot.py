@@ -241,12 +241,14 @@ def hidden(name: str, path: str) -> str:
     return f"{path} is not imported, because Python has another module {name!r}; rename it"
 
 
-def set_aside(script: str, folders: Iterable[str], others: Collection[str] = ()) -> dict[str, ModuleType]:
+def set_aside(
+    script: str, folders: Iterable[str], others: Collection[str] = (), names: Iterable[str] = ()
+) -> dict[str, ModuleType]:
     """Remove installed modules from `sys.modules` if the script imports other modules with their names, which are in
     the folders. For example, the command line has loaded `click`. `others` are names of the standard library that are
-    treated in the same way."""
+    treated in the same way. `names` count as imports of the script."""
     found: dict[str, ModuleType] = {}
-    for name in dict.fromkeys(map(_top_of, imports_of(script))):
+    for name in dict.fromkeys(map(_top_of, (*imports_of(script), *names))):
         file = file_of(sys.modules.get(name))
         is_there = name in _EVERYWHERE and name not in others
         if is_there or not file or not is_installed(file):

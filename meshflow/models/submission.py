@@ -4,21 +4,22 @@ After `pack`, the code and objects of the user are no longer needed, and all err
 duplicate names, dags without a schema, objects that cannot be pickled, and missing or wrong arguments.
 """
 
+import os
 from collections.abc import Callable, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
-from meshflow.models import payload, program
+from meshflow.models import circumstances, payload, profiling, program
 from meshflow.models.bundles import FOLDER, PYTHON, pack_tasks
-from meshflow.models.circumstances import set_by_program
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
 from meshflow.models.entering import Origin
 from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
+from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
 
 MAX_TASK_BYTES = 32 * 1024 * 1024
@@ -45,13 +46,29 @@ class Submission:
     """The script from which the workflow was loaded; empty: there is none."""
 
 
+class _Code(NamedTuple):
+    """Where the code of tasks comes from."""
+
+    snapshot: Snapshot | None
+    origin: Origin | None
+    environment: Mapping[str, str]
+    """The variables that its script or program has set, and the folder to which the script has changed."""
+    script: str = ""
+    """The file from which the workflow was loaded; empty: a program has made it."""
+    is_warm: bool = False
+
+
 @rarely_collected
 def pack(
-    workflow: Workflow, arguments: Mapping[str, Any] | None = None, *, max_bytes: int = MAX_TASK_BYTES
+    workflow: Workflow,
+    arguments: Mapping[str, Any] | None = None,
+    *,
+    max_bytes: int = MAX_TASK_BYTES,
+    warm: bool = False,
 ) -> Submission:
     """Prepare `workflow` for a run with `arguments` (None: the arguments with which it was loaded).
 
-    `max_bytes` limits the payload of each task.
+    `max_bytes` limits the payload of each task. `warm`: the run is warm even if the workflow does not say so.
 
     Raises:
         WorkflowArgumentError: an argument is missing, cannot be converted, or is none of those that functions take.
@@ -74,13 +91,13 @@ def pack(
     with nullcontext() if script is None else script.at_home():
         made = workflow.make_dags(given)
         functions = [] if script is not None else workflow.functions
-        environment = set_by_program() if script is None else script.environment
+        environment = circumstances.set_by_program() if script is None else script.environment
         if script is not None and script.working_folder:
             environment = {**environment, FOLDER: script.working_folder}
         snapshot, origin = program.snapshot(functions) if script is None else script.snapshot()
-        dags = {
-            name: _definition(workflow.name, dag, max_bytes, persist, origin, environment) for name, dag in made.items()
-        }
+        source = "" if script is None else str(script.path)
+        code = _Code(snapshot, origin, environment, source, warm or workflow.is_warm)
+        dags = {name: _definition(workflow.name, dag, max_bytes, persist, code) for name, dag in made.items()}
     submitted = workflow.submitted_as(given)
     if submitted is not None:
         installed = () if snapshot is None else snapshot.installed
@@ -94,7 +111,7 @@ def pack(
         clear_data_store=workflow.clear_data_store,
         submitted=submitted,
     )
-    return Submission(spec, dags, native, snapshot=snapshot, source="" if script is None else str(script.path))
+    return Submission(spec, dags, native, snapshot=snapshot, source=source)
 
 
 @rarely_collected
@@ -113,23 +130,32 @@ def pack_dag(
     """
     spec = WorkflowSpec(name, queue, (dag.name,), (dag.name,), (dag.queue,), clear_data_store=False)
     snapshot, origin = (None, None) if function is None else program.snapshot([function], payload.named)
-    environment = {} if function is None else set_by_program()
-    return Submission(
-        spec, {dag.name: _definition(name, dag, max_bytes, True, origin, environment)}, {}, snapshot=snapshot
-    )
+    code = _Code(snapshot, origin, {} if function is None else circumstances.set_by_program())
+    return Submission(spec, {dag.name: _definition(name, dag, max_bytes, True, code)}, {}, snapshot=snapshot)
 
 
-def _definition(
-    workflow_name: str,
-    dag: Dag,
-    max_bytes: int,
-    persist: bool,
-    origin: Origin | None = None,
-    environment: Mapping[str, str] | None = None,
-) -> DagDefinition:
+def _definition(workflow_name: str, dag: Dag, max_bytes: int, persist: bool, code: _Code) -> DagDefinition:
     try:
         dag.check()
     except InvalidGraph as exc:
         raise WorkflowDefinitionError(workflow_name, exc.graph_name, exc.reason) from exc
-    digests, payloads = pack_tasks(dag.tasks, max_bytes=max_bytes, origin=origin, environment=environment)
-    return DagDefinition(dag.spec(digests, persist=persist), payloads)
+    references = profiling.References(is_warm=code.is_warm)
+    digests, payloads = pack_tasks(
+        dag.tasks, max_bytes=max_bytes, origin=code.origin, environment=code.environment, references=references
+    )
+    spec = dag.spec(digests, persist=persist)
+    return DagDefinition(replace(spec, profile=_profile(workflow_name, references, code)), payloads)
+
+
+def _profile(workflow_name: str, references: profiling.References, code: _Code) -> bytes:
+    variables = {os.fsencode(name): os.fsencode(text) for name, text in code.environment.items()}
+    folder = variables.pop(FOLDER.encode(), b"")
+    # A package sets its variables only at its first import, which the next submission of this program does not see.
+    own = {name: text for name, text in variables.items() if circumstances.of_packages.get(name) != text}
+    name = f"{code.script or program.name()} {workflow_name}"
+    found = profiling.profile(references, name, own, snapshot=code.snapshot, script=code.script)
+    warm = ""
+    if code.is_warm:
+        has_file = code.origin is not None and code.origin.file
+        warm = profiling.digest(code.origin, own, folder, () if has_file else references.pickles)
+    return replace(found, folder=folder, warm=warm).encoded()

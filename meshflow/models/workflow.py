@@ -172,6 +172,11 @@ class Workflow:
         return [dag.function for dag in self._dags.values() if isinstance(dag, WorkflowFunction)]
 
     @property
+    def is_warm(self) -> bool:
+        """Whether one of its decorated functions asks for warm runs."""
+        return any(isinstance(dag, WorkflowFunction) and dag.warm for dag in self._dags.values())
+
+    @property
     def name(self) -> str:
         """The name of the script, or of the decorated function; empty before `load`."""
         return self._name

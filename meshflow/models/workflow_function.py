@@ -31,18 +31,26 @@ class WorkflowFunction(Generic[P]):
     """A function with the decorator `@workflow`. Calling it returns the dag; submitting it creates the dag and starts a
     run."""
 
-    def __init__(self, function: Callable[P, object], name: str | None = None, queue: str = "dag") -> None:
+    warm = False
+
+    def __init__(
+        self, function: Callable[P, object], name: str | None = None, queue: str = "dag", warm: bool = False
+    ) -> None:
         """`name` is the name of the dag, and of the workflow if it is not in a file; None: the name of the function.
-        Only nodes that serve `queue` manage runs of the dag.
+        Only nodes that serve `queue` manage runs of the dag. `warm`: runs of the same code use each other's processes.
 
         Raises:
             UsageError: it is not a plain function, or a parameter is not possible for a workflow.
         """
         if not isinstance(function, FunctionType) or inspect.iscoroutinefunction(function):
             raise UsageError(f"@workflow is for functions made by `def`, without `async`, not for {function!r:.80}")
+        if not isinstance(warm, bool):
+            raise UsageError(f"warm must be True or False, not {warm!r:.80}")
         update_wrapper(self, function)  # First, because it copies all attributes of the function.
         self.name = function.__name__ if name is None else name
         self.queue = queue
+        if warm:  # Otherwise the content key of a registered flow stays as it is.
+            self.warm = True
         self.function = function
         self.docstring = inspect.getdoc(function)
         self.parameters = Parameters(
@@ -95,11 +103,11 @@ def workflow(function: Callable[P, object], /) -> WorkflowFunction[P]: ...
 
 @overload
 def workflow(
-    *, name: str | None = None, queue: str = "dag"
+    *, name: str | None = None, queue: str = "dag", warm: bool = False
 ) -> Callable[[Callable[P, object]], WorkflowFunction[P]]: ...
 
 
-def workflow(function: Any = None, /, *, name: str | None = None, queue: str = "dag") -> Any:
+def workflow(function: Any = None, /, *, name: str | None = None, queue: str = "dag", warm: bool = False) -> Any:
     """Make a workflow from a function that calls tasks: `@workflow`, or `@workflow(name="survey")`. The options are
     those of `WorkflowFunction`.
 
@@ -107,8 +115,8 @@ def workflow(function: Any = None, /, *, name: str | None = None, queue: str = "
         UsageError: it is not a plain function, or a parameter cannot be a parameter of a workflow.
     """
     if function is not None:
-        return WorkflowFunction(function, name, queue)
-    return lambda decorated: WorkflowFunction(decorated, name, queue)
+        return WorkflowFunction(function, name, queue, warm)
+    return lambda decorated: WorkflowFunction(decorated, name, queue, warm)
 
 
 def _option(workflow_name: str, parameter: inspect.Parameter, docstring: str, names: dict[str, Any]) -> Option:

@@ -9,7 +9,6 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from meshflow.ids import RunId, workflow_of
 from meshflow.processes.assignment import Assigned
 from meshflow.processes.fleet import Fleet
 from meshflow.processes.shortage import Want
@@ -91,7 +90,7 @@ class Allocator:
         while self.waiting:
             assigned, process = self.waiting[0], None
             try:
-                process = self._next_process(workflow_of(assigned.job.attempt.run))
+                process = self._next_process(assigned)
                 if process is None:
                     return
                 self.busy[process.number] = process
@@ -105,16 +104,17 @@ class Allocator:
                 self._refuse(assigned, f"the task process could not be {lacking}: {problem}")
             self.waiting.popleft()
 
-    def _next_process(self, run: RunId) -> TaskProcess | None:
-        """The process for the next job, which belongs to `run`: an idle one, a new one, or the one of this run with the
-        fewest jobs. None: this job and all behind it wait. Otherwise, a run with many jobs would keep other runs from
-        starting.
+    def _next_process(self, assigned: Assigned) -> TaskProcess | None:
+        """The process for the next job: an idle one, a new one, or the one of its tenant with the fewest jobs. None:
+        this job and all behind it wait. Otherwise, a run with many jobs would keep other runs from starting.
 
         Raises:
             OSError: a new process cannot be created.
         """
+        run = assigned.tenant
         if len(self.busy) < self._slots:
-            return self._fleet.take(run) if not self.want.is_felt or self._fleet.has_idle(run) else None
+            is_possible = not self.want.is_felt or self._fleet.has_idle(run)
+            return self._fleet.take(run, assigned.profile) if is_possible else None
         if len(self.busy) > self._slots:
             return None
         next_process, count = None, _MAX_QUEUED + 1

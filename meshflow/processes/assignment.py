@@ -3,10 +3,15 @@
 import asyncio
 from collections.abc import Mapping
 
+from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
+from meshflow.protocol.profile import Profile, profile_of
 from meshflow.protocol.structs import Struct, field
 from meshflow.values.parcel import Parcel
+
+WARM = "warm:"
+"""The beginning of a tenant that warm runs share."""
 
 
 class Assigned(Struct, frozen=False, eq=False):
@@ -44,6 +49,16 @@ class Assigned(Struct, frozen=False, eq=False):
     def __post_init__(self) -> None:
         self.attempts = self.job.attempts
         self.may_repeat = bool(self.job.more)
+
+    @property
+    def profile(self) -> Profile:
+        """What the job needs of its process."""
+        return profile_of(self.job.profile)
+
+    @property
+    def tenant(self) -> RunId:
+        """Jobs share a process only if this is the same: their workflow run, their client, or the code of warm runs."""
+        return RunId(f"{WARM}{warm}") if (warm := self.profile.warm) else workflow_of(self.job.attempt.run)
 
     @property
     def attempt(self) -> Attempt:

@@ -44,6 +44,7 @@ from meshflow.processes import cache_client, exit, lease, process_tree
 from meshflow.processes.cache_client import KeptResults, Outcome
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
+from meshflow.processes.import_log import ImportLog
 from meshflow.processes.inputs import content_of, input_of
 from meshflow.processes.meter import BUSY_S, Meter
 from meshflow.processes.node_line import NodeLink, TaskClient
@@ -148,6 +149,7 @@ class TaskRunner:
         self._results = KeptResults()
         self._surroundings = Surroundings()
         self._traces = Traces()
+        self._import_log = ImportLog()
         self._meter = Meter()
         self._has_signalled = False
         """Whether the last task has sent a request to its run."""
@@ -187,6 +189,7 @@ class TaskRunner:
                 self._link.refuse(frame.number)
                 continue
             job, self._meter = frame.job, Meter()
+            self._import_log.profile = job.profile
             if job.more:
                 is_last = self._run_pack(frame.number, job)
             else:
@@ -275,6 +278,8 @@ class TaskRunner:
             sys.exit()  # A process that the task has forked may also come here. It must not report for this process.
         if ended_at - started_at > BUSY_S and not (job.calls or job.door):
             outcome = replace(outcome, usage=self._meter.take(ended_at - started_at))
+        if self._import_log.imports and (imported := self._import_log.take()):
+            self._link.tell_imported(imported)
         self._surroundings.flush()
         is_last = (may_have_forked and process_tree.has_children()) or not self._surroundings.is_heard()
         # Calls may use the state that other calls of their program have left, as in a pool of processes.

@@ -1,11 +1,11 @@
 """The task processes of a node: their number, which of them are idle, and their ends.
 
-A task process is forked from a template (`template.py`, used through `launcher.py`) and runs one task at a time. Some
-unused processes are kept ready. A used process is reused only for the same run. It ends after it was idle for some
+A task process is forked from a template that suits its first job (`templates.py`), and runs one task at a time. Some
+unused processes are kept ready. A used process is reused only for the same *tenant*. It ends after it was idle for some
 time, or earlier if others need its slot.
 
 Invariants:
-1. A process serves only one workflow run, or only one client.
+1. A process serves only one tenant: a workflow run, a client, or the warm runs of the same code.
 2. A process that ended normally may have left other processes running, which continue until the node ends. If a process
    was killed or has died, everything that it has started is dead when its end is reported.
 3. Every process that must end does: it is killed with SIGKILL after its time limit, and if the kernel cannot end it, it
@@ -15,13 +15,18 @@ Invariants:
 import asyncio
 import os
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
 
 from meshflow.ids import RunId, is_calls
+from meshflow.processes import out_of_memory
+from meshflow.processes.assignment import WARM
 from meshflow.processes.capture import Capture
-from meshflow.processes.launcher import Launcher
+from meshflow.processes.launcher import Launcher, TemplateLink
 from meshflow.processes.task_process import TaskProcess, TaskProcessEvents
+from meshflow.processes.templates import Templates
+from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 
 _RETIRE_S = 5.0
@@ -39,6 +44,10 @@ needs descriptors and memory."""
 _READY_PAUSE_S = 0.01
 """The pause, in seconds, between the start or end of a task and the fork of a process for the next run. The current
 work goes first."""
+_READY_OF_OTHERS = 2
+"""The number of ready processes that a template keeps while runs of another kind arrive."""
+_LOOK_S = 1.0
+"""The pause, in seconds, between two looks at the age of templates and at the free memory."""
 
 
 class ExecutorSettings(Struct):
@@ -65,7 +74,11 @@ class ExecutorSettings(Struct):
     umask: int = -1
     """The file mode mask at the start of tasks; -1: that of the node."""
     preload: tuple[str, ...] = ()
-    """Installed modules that the template imports."""
+    """Installed modules that all task processes have."""
+    templates: int = 6
+    """The number of kinds of runs for which a template with their packages is kept; 0: each process imports them."""
+    keep_s: float = 600.0
+    """A template, and a process of warm runs, ends when nothing has needed it for this time."""
 
 
 class FleetEvents(TaskProcessEvents, Protocol):
@@ -86,7 +99,14 @@ class Fleet:
         self._settings = settings
         self._loop = loop
         self._events = events
-        self._launcher = Launcher(node_name, loop, self, settings.umask, settings.preload)
+        self._launcher = Launcher(node_name, loop, self, settings.umask)
+        self._templates = Templates(self._launcher, settings.preload, settings.templates, loop, self, self._cool)
+        self._links: dict[int, TemplateLink] = {}
+        """The template of each process."""
+        self._expected = NO_PROFILE
+        """The profile of the last run. The next one will probably be similar."""
+        self._outdated_number = 0
+        """Processes up to this number may have imported a package that has changed since."""
         self._warm_count = 0
         self._last_number = 0
         self._processes: dict[int, TaskProcess] = {}
@@ -99,16 +119,18 @@ class Fleet:
         """The output of processes that have ended, but whose tasks have left programs running."""
         self._shrink_timer: asyncio.TimerHandle | None = None
         self._ready_timer: asyncio.TimerHandle | None = None
+        self._look_timer: asyncio.TimerHandle | None = None
+        self._is_memory_short = False
         self._are_gone = asyncio.Event()
 
     @property
     def process_ids(self) -> tuple[int, ...]:
         """The task processes that exist now."""
-        return self._launcher.process_ids
+        return tuple(pid for link in (self._launcher, *self._templates) for pid in link.process_ids)
 
     def process_id(self, process: TaskProcess) -> int:
         """The process id of the system; 0: the process is not known to exist."""
-        return self._launcher.process_id(process.number)
+        return self._link_of(process).process_id(process.number)
 
     @property
     def processes(self) -> list[TaskProcess]:
@@ -127,22 +149,32 @@ class Fleet:
         self._launcher.thread_count = max(1, cores // max(1, count))
         self._make_ready()
 
-    def take(self, run: RunId) -> TaskProcess:
-        """A process for a task of a workflow run, or for calls of a client. The caller must return it with `put_back`.
+    def learn(self, profile: Profile, modules: Sequence[str], is_spoiled: bool) -> None:
+        """A job with this profile has imported further modules; see `Templates.learn`."""
+        self._templates.learn(profile.kind, modules, is_spoiled)
+
+    def take(self, run: RunId, profile: Profile = NO_PROFILE) -> TaskProcess:
+        """A process for a job of the tenant `run`. The caller must return it with `put_back`.
 
         Raises:
             OSError: there is no process, and a new one cannot be created.
         """
-        for process in reversed(self._idle):
-            if process.run == run:
-                self._idle.remove(process)
-                return process
         try:
-            process = self._ready.pop() if self._ready else self._spawn()
+            if profile.warm:
+                self._templates.check(profile)
+            for process in reversed(self._idle):
+                if process.run == run:
+                    self._idle.remove(process)
+                    return process
+            template, self._expected = self._templates.of(profile), profile
+            ready = self._ready_of(template)
+            process = ready[-1] if ready else self._spawn(template)
         except OSError:
             for process in list(self._idle):  # These processes use the missing descriptors or memory.
                 self._retire(process, _RETIRE_S)
             raise
+        if ready:
+            self._ready.remove(process)
         process.run = run
         self._crowd_out()
         self._make_ready_soon()
@@ -151,7 +183,8 @@ class Fleet:
     def put_back(self, process: TaskProcess) -> None:
         """The process has no tasks now. It is kept for its run, or replaced if it has reached its maximum number of
         tasks."""
-        if self.is_worn(process):
+        is_warm = process.run.startswith(WARM)
+        if self.is_worn(process) or (is_warm and process.number <= self._outdated_number):
             self.replace(process)
             return
         if not process.task_count and len(self._ready) < self._warm_count:  # All its jobs were taken back.
@@ -160,10 +193,10 @@ class Fleet:
             return
         idle_s = self._settings.idle_client_s if is_calls(process.run) else self._settings.idle_s
         process.idle_since = self._loop.time()
-        process.idle_until = process.idle_since + idle_s
+        process.idle_until = process.idle_since + (self._settings.keep_s if is_warm else idle_s)
         self._idle.append(process)
-        if self._shrink_timer is None:
-            self._shrink_timer = self._loop.call_at(process.idle_until, self._shrink)
+        if self._shrink_timer is None or process.idle_until < self._shrink_timer.when():
+            self._shrink_at(process.idle_until)
         self._make_ready_soon()
 
     def is_worn(self, process: TaskProcess) -> bool:
@@ -186,7 +219,7 @@ class Fleet:
     def terminate(self, process: TaskProcess, grace_s: float) -> None:
         """Send SIGTERM to the process and all its child processes, and SIGKILL after `grace_s`."""
         self.withdraw(process)
-        self._launcher.terminate(process.number)
+        self._link_of(process).terminate(process.number)
         self._kill_later(process, grace_s)
 
     def kill(self, process: TaskProcess) -> None:
@@ -207,10 +240,10 @@ class Fleet:
         if self._processes:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._are_gone.wait(), grace_s + _ABANDON_S)
-        for timer in (self._shrink_timer, self._ready_timer):
+        for timer in (self._shrink_timer, self._ready_timer, self._look_timer):
             if timer is not None:
                 timer.cancel()
-        self._launcher.close()
+        self._templates.close()
         for number in list(self._processes):
             self.exited(number, "was killed with its node")
         for capture in self._strays:
@@ -218,7 +251,13 @@ class Fleet:
 
     # --- inside ---
 
-    def _spawn(self) -> TaskProcess:
+    def _link_of(self, process: TaskProcess) -> TemplateLink:
+        return self._links.get(process.number, self._launcher)
+
+    def _ready_of(self, template: TemplateLink) -> list[TaskProcess]:
+        return [process for process in self._ready if self._links[process.number] is template]
+
+    def _spawn(self, template: TemplateLink) -> TaskProcess:
         self._last_number += 1
         process = TaskProcess(
             self._last_number,
@@ -228,12 +267,15 @@ class Fleet:
             max_code_bytes=self._settings.max_code_bytes,
         )
         self._processes[process.number] = process
-        self._launcher.spawn(process.number, process.endpoints)
+        self._links[process.number] = template
+        template.spawn(process.number, process.endpoints)
         return process
 
     def _make_ready_soon(self) -> None:
-        if self._ready_timer is None and len(self._ready) < self._warm_count:
+        if self._ready_timer is None and self._warm_count:
             self._ready_timer = self._loop.call_later(_READY_PAUSE_S, self._make_ready)
+        if self._look_timer is None:
+            self._look_timer = self._loop.call_later(min(_LOOK_S, self._settings.keep_s), self._look)
 
     def _make_ready(self) -> None:
         """Fork the missing processes for further runs. While tasks use all slots, no other runs can start, and forks
@@ -242,8 +284,41 @@ class Fleet:
         if self._used_count - len(self._idle) >= self._warm_count:
             return
         with suppress(OSError):  # No descriptors are left. If this lasts, `take` will report it.
-            while len(self._ready) < self._warm_count:
-                self._ready.append(self._spawn())
+            template = self._templates.of(NO_PROFILE if self._is_memory_short else self._expected)
+            self._ready += (self._spawn(template) for _ in range(self._warm_count - len(self._ready_of(template))))
+            for other in {self._links[process.number] for process in self._ready} - {template}:
+                for process in self._ready_of(other)[_READY_OF_OTHERS:]:
+                    self._retire(process, _RETIRE_S)
+
+    def _look(self) -> None:
+        """Give up what is only kept for later runs, if it is old or memory is short."""
+        self._look_timer = None
+        if not any(self._templates) and not any(each.run.startswith(WARM) for each in self._processes.values()):
+            self._is_memory_short = False
+            return
+        self._is_memory_short = out_of_memory.is_short()
+        if self._is_memory_short:
+            self._cool()
+        self._shrink_templates(0.0 if self._is_memory_short else self._settings.keep_s)
+        self._look_timer = self._loop.call_later(min(_LOOK_S, self._settings.keep_s), self._look)
+
+    def _shrink_templates(self, keep_s: float) -> None:
+        """Give up the templates that nothing has needed for this time, or that are too many."""
+        busy = [self._links[each.number] for each in self._processes.values() if each.assigned]
+        self._templates.shrink(busy, self._loop.time() - keep_s)
+        ending = [template for template in self._templates if template.is_ending]
+        for process in (*self._ready, *(each for each in self._idle if each.run.startswith(WARM))):
+            if self._links[process.number] in ending:
+                self._retire(process, _RETIRE_S)
+        if ending:
+            self._expected = NO_PROFILE
+        self._templates.tidy()
+
+    def _cool(self) -> None:
+        """Let no later run use the processes that warm runs have now."""
+        self._outdated_number = max([0, *(each.number for each in self._processes.values() if each.run)])
+        for process in [each for each in self._idle if each.run.startswith(WARM)]:
+            self._retire(process, _RETIRE_S)
 
     @property
     def _used_count(self) -> int:
@@ -254,35 +329,40 @@ class Fleet:
         """Another run now has a process. If there are more processes than slots, end those that have waited for tasks
         of their runs for the longest time."""
         while len(self._idle) > max(self._warm_count, _MOST_IDLE):
-            self._retire(self._idle[0], _RETIRE_S)
-        surplus = self._used_count - max(self._warm_count, 1)
-        if surplus <= 0 or not self._idle:
+            self._retire(min(self._idle, key=lambda each: each.run.startswith(WARM)), _RETIRE_S)
+        if len(self._templates) > self._settings.templates:
+            self._shrink_templates(self._settings.keep_s)
+        cold = [process for process in self._idle if not process.run.startswith(WARM)]
+        surplus = self._used_count - len(self._idle) + len(cold) - max(self._warm_count, 1)
+        if surplus <= 0 or not cold:
             return
-        for process in self._idle[:surplus]:
+        for process in cold[:surplus]:
             process.idle_until = min(process.idle_until, process.idle_since + _CROWDED_S)
-        if self._shrink_timer is not None:
-            self._shrink_timer.cancel()
         self._shrink()
 
     def _shrink(self) -> None:
         """End the processes that have been idle for long enough, and schedule the next check."""
-        self._shrink_timer = None
+        self._shrink_at(None)
         now = self._loop.time()
         for process in [process for process in self._idle if process.idle_until <= now]:
             self._retire(process, _RETIRE_S)
         if self._idle:
-            next_at = min(process.idle_until for process in self._idle)
-            self._shrink_timer = self._loop.call_at(next_at, self._shrink)
+            self._shrink_at(min(process.idle_until for process in self._idle))
+
+    def _shrink_at(self, at: float | None) -> None:
+        if self._shrink_timer is not None:
+            self._shrink_timer.cancel()
+        self._shrink_timer = None if at is None else self._loop.call_at(at, self._shrink)
 
     def _retire(self, process: TaskProcess, grace_s: float) -> None:
         self.withdraw(process)
-        self._launcher.retire(process.number)
+        self._link_of(process).retire(process.number)
         process.hang_up()
         self._kill_later(process, grace_s)
 
     def _kill_later(self, process: TaskProcess, grace_s: float) -> None:
         process.timers += [
-            self._loop.call_later(grace_s, self._launcher.kill, process.number),
+            self._loop.call_later(grace_s, self._link_of(process).kill, process.number),
             self._loop.call_later(grace_s + _ABANDON_S, self.exited, process.number, "cannot be killed"),
         ]
 
@@ -292,6 +372,7 @@ class Fleet:
         process = self._processes.pop(number, None)
         if process is None:
             return
+        del self._links[number]
         for timer in process.timers:
             timer.cancel()
         was_retired = process.is_ending and process.head is None

@@ -1,17 +1,18 @@
-"""The node's side of its template: starts task processes, sends signals to them, and receives their ends.
+"""The node's side of a template: starts task processes, sends signals to them, and receives their ends.
 
-A template needs as much time to start as the rest of a node. So the process of a node can start it first
+The first template needs as much time as the rest of a node. So the process of a node can start it first
 (`started_early`). It gets the settings of the node when the first task process is forked.
 
 Invariants:
 1. Nothing here blocks the node: requests wait in a queue while the template is starting or busy.
 2. For every requested process there is exactly one further report: that it has ended, could not be started, or was
    lost.
-3. A template that has died is replaced when the next process is requested, not earlier. So a template that cannot start
-   does not keep the node busy.
+3. If the first template has died, it is replaced when the next process is requested, not earlier. So one that cannot
+   start does not keep the node busy.
 """
 
 import array
+import errno
 import json
 import os
 import resource
@@ -24,7 +25,7 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Protocol
 
 from meshflow.processes import out_of_memory, process_tree
-from meshflow.processes.orders import ORDER, REPORT, Order, Report
+from meshflow.processes.orders import FIRST_TEMPLATE, ORDER, REPORT, Order, Report
 
 if TYPE_CHECKING:
     import asyncio
@@ -51,6 +52,8 @@ would release and request them again and again, and new pages take several times
 _THREADS = "OMP_NUM_THREADS"
 """The number of threads for OpenBLAS, MKL, NumExpr and all libraries with OpenMP. Some of them have their own variable,
 which takes precedence. By default, they use as many threads as there are cores, in each process."""
+
+_READ_BYTES = 64 * 1024
 
 _CLOSE_S = 10.0
 """The time, in seconds, that the node waits for its template at the end. The template itself stops waiting earlier."""
@@ -144,29 +147,15 @@ def raise_descriptor_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-class Launcher:
-    """Starts task processes. It owns the template."""
+class TemplateLink:
+    """The connection to one template."""
 
-    def __init__(
-        self,
-        node_name: str,
-        loop: "asyncio.AbstractEventLoop",
-        events: LauncherEvents,
-        umask: int = -1,
-        preload: Sequence[str] = (),
-    ) -> None:
-        """`umask` is the file mode mask of the task processes; -1: that of this process. The template imports the
-        modules in `preload`."""
-        self._preload = preload
-        self._node_name = node_name
+    def __init__(self, loop: "asyncio.AbstractEventLoop", events: LauncherEvents) -> None:
         self._loop = loop
         self._events = events
-        self._umask = umask
-        self.thread_count = 0
-        """The number of threads that a library may use in each task process, unless the user has set another one; 0: no
-        limit."""
-        self._template: StartedTemplate | None = None
         self._control: socket.socket | None = None
+        self._is_ready = False
+        """Whether the template accepts orders."""
         self._orders: deque[tuple[bytes, tuple[int, ...]]] = deque()
         self._partial = b""
         self._pids: dict[int, int | None] = {}
@@ -175,7 +164,12 @@ class Launcher:
     @property
     def process_ids(self) -> tuple[int, ...]:
         """The process ids of the existing task processes."""
-        return tuple(pid for pid in self._pids.values() if pid is not None)
+        return tuple(pid for number, pid in self._pids.items() if pid is not None and number < FIRST_TEMPLATE)
+
+    @property
+    def has_processes(self) -> bool:
+        """Whether it has task processes, or was asked for some."""
+        return any(number < FIRST_TEMPLATE for number in self._pids)
 
     def process_id(self, number: int) -> int:
         """The process id of one task process; 0: it is not known to exist."""
@@ -183,14 +177,21 @@ class Launcher:
 
     def spawn(self, number: int, filenos: Sequence[int]) -> None:
         """Fork process `number` with these descriptors. The launcher closes them."""
-        self._pids[number] = None
-        if self._control is None:
-            try:
-                self._launch()
-            except OSError as problem:
-                self._loop.call_soon(self._refuse, number, filenos, problem)
-                return
-        self._order(Order.SPAWN, number, tuple(filenos))
+        self._spawn(Order.SPAWN, number, tuple(filenos))
+
+    def fork_template(self, number: int, filenos: Sequence[int]) -> None:
+        """Fork another template, with copies of these descriptors.
+
+        Raises:
+            OSError: no descriptors are left.
+        """
+        copies: list[int] = []
+        try:
+            copies += map(os.dup, filenos)
+        except OSError:
+            _close(copies)
+            raise
+        self._spawn(Order.FORK_TEMPLATE, number, tuple(copies))
 
     def terminate(self, number: int) -> None:
         """Send SIGTERM to the process and all its child processes."""
@@ -204,34 +205,59 @@ class Launcher:
         """The process will end normally. Programs that its tasks left running may continue."""
         self._order(Order.RETIRE, number)
 
-    def close(self) -> None:
-        """End the template, and at once all processes that were ever started below it."""
-        if self._control is not None:
-            with suppress(OSError):  # The template has died, or takes too long.
-                self._control.shutdown(socket.SHUT_WR)
-                self._control.settimeout(_CLOSE_S)
-                while self._control.recv(REPORT.size * 256):
-                    pass
-            self._drop_control()
-        self._reap_template()
+    def dismiss(self) -> None:
+        """Let a template without processes end. Programs that its tasks left running continue."""
+        self._order(Order.LEAVE, 0)
+
+    def drop(self) -> None:
+        """Close the connection. A template that is still running then kills all processes below it, and ends."""
+        self._disconnect()
+        for _, filenos in self._orders:
+            _close(filenos)
+        self._orders.clear()
 
     def _launch(self) -> None:
-        self._reap_template()
-        if _early and _early[-1].process.poll() is None:
-            self._template = _early.pop()
-        else:
-            self._template = StartedTemplate(self._umask)
-        self._template.tell(self._node_name, self.thread_count, self._preload)
-        self._control = self._template.control
-        self._control.setblocking(False)
-        self._partial = b""
-        self._loop.add_reader(self._control, self._hear)
+        """Replace the template, which has died. Raises OSError if this is not possible."""
+        raise ProcessLookupError(errno.ESRCH, "its template has ended")
+
+    def _connect(self, control: socket.socket, *, is_ready: bool) -> None:
+        self._disconnect()
+        self._control, self._is_ready, self._partial = control, is_ready, b""
+        control.setblocking(False)
+        self._loop.add_reader(control, self._hear)
+
+    def _disconnect(self) -> None:
+        if self._control is not None:
+            self._loop.remove_reader(self._control)
+            self._loop.remove_writer(self._control)
+            self._control.close()
+            self._control = None
+
+    def _become_ready(self) -> None:
+        self._is_ready = True
+        self._send_orders()
+
+    def _spawn(self, order: Order, number: int, filenos: tuple[int, ...]) -> None:
+        self._pids[number] = None
+        if self._control is None:
+            try:
+                self._launch()
+            except OSError as problem:
+                self._loop.call_soon(self._refuse, number, filenos, problem)
+                return
+        self._order(order, number, filenos)
 
     def _order(self, order: Order, number: int, filenos: tuple[int, ...] = ()) -> None:
         if self._control is None:
             return  # The template died and took the process with it.
+        if not self._is_ready and not filenos:  # A process that must end does not wait for the imports.
+            for waiting in [each for each in self._orders if ORDER.unpack(each[0])[1] == number]:
+                self._orders.remove(waiting)
+                _close(waiting[1])
+                self._loop.call_soon(self._end, number, "was ended before it had started")
+            return
         self._orders.append((ORDER.pack(order, number), filenos))
-        if len(self._orders) == 1:
+        if len(self._orders) == 1 and self._is_ready:
             self._send_orders()
 
     def _send_orders(self) -> None:
@@ -253,14 +279,17 @@ class Launcher:
     def _hear(self) -> None:
         assert self._control is not None
         try:
-            data = self._control.recv(REPORT.size * 256)
+            data = self._control.recv(_READ_BYTES)
         except BlockingIOError:
             return
         except OSError:
             data = b""
-        if not data:
+        if data:
+            self._take(data)
+        else:
             self._lose_template()
-            return
+
+    def _take(self, data: bytes) -> None:
         data = self._partial + data
         complete = len(data) - len(data) % REPORT.size
         self._partial = data[complete:]
@@ -288,21 +317,58 @@ class Launcher:
             self._events.exited(number, end, refused)
 
     def _lose_template(self) -> None:
-        self._drop_control()
-        process_tree.kill_trees(self.process_ids)
+        self.drop()
+        process_tree.kill_trees(pid for pid in self._pids.values() if pid is not None)
         end = f"was lost with the process that starts them, which {self._reap_template()}"
         for number in list(self._pids):
             self._end(number, end)
 
-    def _drop_control(self) -> None:
-        assert self._control is not None
-        self._loop.remove_reader(self._control)
-        self._loop.remove_writer(self._control)
-        self._control.close()
-        self._control = None
-        for _, filenos in self._orders:
-            _close(filenos)
-        self._orders.clear()
+    def _reap_template(self) -> str:
+        """Wait for the template. Returns the reason of its end."""
+        return "has ended"
+
+
+class Launcher(TemplateLink):
+    """The connection to the first template. It owns this process."""
+
+    def __init__(
+        self,
+        node_name: str,
+        loop: "asyncio.AbstractEventLoop",
+        events: LauncherEvents,
+        umask: int = -1,
+        preload: Sequence[str] = (),
+    ) -> None:
+        """`umask` is the file mode mask of the task processes; -1: that of this process. The template imports the
+        modules in `preload`."""
+        super().__init__(loop, events)
+        self._preload = preload
+        self._node_name = node_name
+        self._umask = umask
+        self.thread_count = 0
+        """The number of threads that a library may use in each task process, unless the user has set another one; 0: no
+        limit."""
+        self._template: StartedTemplate | None = None
+
+    def close(self) -> None:
+        """End the template, and at once all processes that were ever started below it."""
+        if self._control is not None:
+            with suppress(OSError):  # The template has died, or takes too long.
+                self._control.shutdown(socket.SHUT_WR)
+                self._control.settimeout(_CLOSE_S)
+                while self._control.recv(_READ_BYTES):
+                    pass
+            self.drop()
+        self._reap_template()
+
+    def _launch(self) -> None:
+        self._reap_template()
+        if _early and _early[-1].process.poll() is None:
+            self._template = _early.pop()
+        else:
+            self._template = StartedTemplate(self._umask)
+        self._template.tell(self._node_name, self.thread_count, self._preload)
+        self._connect(self._template.control, is_ready=True)
 
     def _reap_template(self) -> str:
         """Wait for the template. Returns the reason of its end."""

@@ -34,6 +34,7 @@ from meshflow.processes.pipes import (
     Answered,
     Frame,
     FrameReader,
+    Imported,
     NotBegun,
     RunTask,
     Signalled,
@@ -127,6 +128,11 @@ class NodeLink:
         """Send the notes that the node has not received."""
         with self._lock:
             self._say()
+
+    def tell_imported(self, imported: Imported) -> None:
+        """Tell the node of the imports of the running job."""
+        with self._lock:
+            self._say(imported)
 
     def end(self, ended: TaskEnded, value: Parcel | None = None) -> None:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""

@@ -28,6 +28,22 @@ class Birth(NamedTuple):
     """The mark of the programs that the process starts."""
 
 
+class Imports(NamedTuple):
+    """What a new template must import."""
+
+    modules: tuple[str, ...]
+    variables: dict[bytes, bytes | None]
+    """The changes of the environment during the imports; None: the variable is removed."""
+    folder: bytes
+    """The current folder during the imports; empty: that of the node."""
+    is_setting: bool = False
+    """Whether these are the modules of `node.preload`."""
+
+
+FIRST_TEMPLATE = 1 << 31
+"""Templates have numbers from here on, task processes have lower ones."""
+
+
 class Order(IntEnum):
     """A message from the node to its template."""
 
@@ -39,6 +55,11 @@ class Order(IntEnum):
     """Send SIGKILL to the process. Its child processes are killed after its death."""
     RETIRE = 3
     """The process will end normally. Programs that its tasks have left running may continue."""
+    FORK_TEMPLATE = 4
+    """Fork another template; comes with its control socket, and a file with its `Imports`. For all other orders and
+    reports, it is a process like those of tasks."""
+    LEAVE = 5
+    """End this template, which has no processes. The number means nothing."""
 
 
 class Report(IntEnum):

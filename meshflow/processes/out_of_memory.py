@@ -1,33 +1,51 @@
-"""Tells whether the kernel has killed a process for lack of memory, and what the limit was.
+"""Tells whether memory is short, whether the kernel has killed a process for lack of it, and what the limit was.
 
 The exit status of such a process is that of any other SIGKILL. But the kernel counts its victims for each control
 group. So a SIGKILL is taken for one of them if the count has grown. This is wrong only if a program of the same group
 was the victim, and a task process is killed by hand later.
-
-Invariant: after the start, files are read only if a process has died of SIGKILL.
 """
 
+import mmap
 import os
 from collections.abc import Iterator
 from contextlib import suppress
 
 _MIB = 1024 * 1024
 
+_SHORT = 0.1
+"""Memory is short if less than this part of it is available."""
+
 
 class Victims:
     """The processes that the kernel has killed in the control group of this process since this object was made. `root`
-    is the folder with `proc` and `sys`."""
+    is the folder with `proc` and `sys`. Forked processes share the count, so only one of them takes a victim."""
 
     def __init__(self, root: str = "/") -> None:
         self._root = root
-        self._taken = _count(root)
+        self._taken = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("q")
+        self._taken[0] = _count(root)
 
     def take(self) -> bool:
         """Whether there is a victim that no earlier call has taken."""
-        if _count(self._root) <= self._taken:
+        if _count(self._root) <= self._taken[0]:
             return False
-        self._taken += 1
+        self._taken[0] += 1
         return True
+
+
+def is_short(root: str = "/") -> bool:
+    """Whether the host, or a control group of this process, has little memory left. Cached files count as free."""
+    host = _numbers(root, "proc/meminfo")
+    if host.get("MemAvailable:", 1) < _SHORT * host.get("MemTotal:", 0):
+        return True
+    for folder in _groups(root):
+        limit = _read(folder, "memory.max") or _read(folder, "memory.limit_in_bytes")
+        if limit.isdigit():
+            used = _numbers(folder, "memory.stat")
+            used_bytes = sum(used.get(name, 0) for name in ("anon", "total_rss"))
+            if used_bytes + used.get("total_shmem", used.get("shmem", 0)) > (1 - _SHORT) * int(limit):
+                return True
+    return False
 
 
 def describe(peak_mib: int, root: str = "/") -> str:
@@ -43,11 +61,15 @@ def _count(root: str) -> int:
     """The victims of the nearest group that counts them, or else of the host; 0 if nothing can be read."""
     places = [(folder, name) for folder in _groups(root) for name in ("memory.events", "memory.oom_control")]
     for place in (*places, (root, "proc/vmstat")):
-        for line in _read(*place).splitlines():
-            name, _, count = line.partition(" ")
-            if name == "oom_kill" and count.isdigit():
-                return int(count)
+        if (count := _numbers(*place).get("oom_kill")) is not None:
+            return count
     return 0
+
+
+def _numbers(folder: str, name: str) -> dict[str, int]:
+    """The lines of a file that begin with a name and a number."""
+    lines = map(str.split, _read(folder, name).splitlines())
+    return {words[0]: int(words[1]) for words in lines if len(words) > 1 and words[1].isdigit()}
 
 
 def _groups(root: str) -> Iterator[str]:

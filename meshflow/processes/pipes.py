@@ -13,6 +13,7 @@ does not have fields of the right types, this raises a PeerError, and the proces
 """
 
 from collections.abc import Iterator, Mapping
+from typing import get_args
 
 import msgpack
 
@@ -119,9 +120,17 @@ class StoreAsked(Struct):
     """An encoded `Request`."""
 
 
-Frame = RunTask | Answered | StopAsked | TaskEnded | Signalled | StoreAsked | TasksCompleted | NotBegun
+class Imported(Struct):
+    """The running job has imported these installed modules (`import_log.py`)."""
 
-_KINDS: tuple[type, ...] = (RunTask, Answered, StopAsked, TaskEnded, Signalled, StoreAsked, TasksCompleted, NotBegun)
+    modules: tuple[str, ...]
+    is_spoiled: bool
+    """Whether it had changed its environment before."""
+
+
+Frame = RunTask | Answered | StopAsked | TaskEnded | Signalled | StoreAsked | TasksCompleted | NotBegun | Imported
+
+_KINDS: tuple[type, ...] = get_args(Frame)
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
 
 

@@ -1,37 +1,275 @@
-"""Packages that the template imports for all task processes (`node.preload`).
+"""In a new template: imports installed modules for all task processes that will be forked from it.
 
-Each run has new processes, which would import them again: NumPy takes several times as long as a small run.
+A fork copies neither threads nor child processes, and shares open files with its siblings. So a module whose import
+leaves any of these is *refused*, and so is one that fails, or that imports code which the user may edit. An import
+cannot be undone: the template then ends, and its node makes another one without this module.
+
+Invariant: after `renew`, a forked process draws other random numbers than its siblings.
 """
 
+import atexit
+import builtins
+import gc
+import importlib
+import io
+import os
+import random
+import signal
 import sys
-from collections.abc import Sequence
-from importlib import import_module
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from importlib.util import find_spec
+from typing import Any, NoReturn
 
+from meshflow.models.loaded_modules import spec_of
 from meshflow.models.snapshot import is_installed
+from meshflow.processes import process_tree
+from meshflow.processes.stamps import Stamp, stamp
+
+_HARMLESS_THREADS = ("jemalloc_bg_thd", "polars-ooc-clea")
+"""Threads that only tidy up, by the names that the kernel shows. pyarrow and polars start them."""
+_HARMLESS_FILES = ("/dev/null", "/dev/urandom", "/dev/random")
+_NO_SETTINGS = ("/proc/", "/sys/", "/dev/")
+
+_THREAD_END_S, _THREAD_POLL_S = 0.2, 0.002
+"""The kernel still shows a thread for a moment after it was joined."""
+
+_EXIT_S = 2
+
+_CHOSEN_SEEDS = 1 << 96
+"""NumPy takes 128 bits from the system for a generator without a seed. People choose smaller numbers."""
+
+_generators: list[Any] = []
+"""The random generators that modules have created without a seed."""
+
+
+class Refused(Exception):
+    """This process cannot be a template, because of the last import."""
+
+
+class Preloading:
+    """The imports of one template."""
+
+    def __init__(self) -> None:
+        self._began_ns = time.time_ns()
+        self._known = dict(sys.modules)
+        self._checked = set(self._known)
+        self._open_files = _open_files()
+        self._read: dict[str, None] = {}
+        """The files that imports have read or looked for, such as `matplotlibrc`."""
+        self._folders: list[str] = []
+        """The temporary folders that they have made."""
+        importlib.invalidate_caches()
+
+    def add(self, name: str) -> str:
+        """Import a module. Returns why it is left out; empty: it was imported.
+
+        Raises:
+            Refused: the import has made this process unfit.
+        """
+        try:
+            spec = find_spec(top := name.partition(".")[0])
+        except (ImportError, ValueError) as problem:
+            return str(problem)
+        if spec is None:
+            return f"No module named {top!r}"
+        if not _is_installed(spec):
+            return "it is not an installed package, and runs bring their own version of such code"
+        try:
+            with self._watched():
+                importlib.import_module(name)
+        except BaseException as problem:  # An import may raise anything.
+            if not (isinstance(problem, ModuleNotFoundError) and problem.name == name):
+                raise Refused(f"{type(problem).__name__}: {problem}") from None
+            self._check()
+            return str(problem)
+        self._check()
+        return ""
+
+    def finish(self) -> tuple[list[Stamp], list[Stamp]]:
+        """The state of the files from which the modules came: of those that any upgrade changes, and of all others."""
+        files = {name: file for name, module in self._new().items() if (file := _file_of(module))}
+        settings = [path for path in self._read if not path.startswith(_NO_SETTINGS) and not is_installed(path)]
+        if files and (bit_generator := getattr(sys.modules.get("numpy.random"), "BitGenerator", None)):
+            made = [each for each in gc.get_objects() if issubclass(type(each), bit_generator)]
+            seeds = [getattr(getattr(each, "seed_seq", None), "entropy", None) for each in made]
+            _generators.extend(each for each, seed in zip(made, seeds, strict=True) if _is_by_chance(seed))
+        folders = [stamp(entry) for entry in sys.path if is_installed(os.path.join(entry, ""))]
+        tops = [stamp(file, self._began_ns) for name, file in files.items() if "." not in name]
+        others = [stamp(file, self._began_ns) for name, file in files.items() if "." in name]
+        return [*folders, *tops, *map(stamp, settings)], others
+
+    def _new(self) -> dict[str, Any]:
+        return {name: module for name, module in sys.modules.copy().items() if name not in self._known}
+
+    def _check(self) -> None:
+        names = sys.modules.keys() - self._checked
+        if not names:
+            return
+        self._checked |= names
+        for name in names:
+            if (file := _file_of(sys.modules.get(name))) and not is_installed(file):
+                raise Refused(f"it imports {file}, which is not installed")
+        if threads := _lasting_threads():
+            raise Refused(f"it starts a thread ({threads[0]}), which a forked process would lack")
+        if process_tree.has_children():
+            raise Refused("it starts another process")
+        for _, file in _open_files().items() - self._open_files.items():
+            if file not in _HARMLESS_FILES:
+                raise Refused(f"it keeps {file} open, which all runs would share")
+        for folder in filter(os.path.exists, self._folders):
+            raise Refused(f"it makes the folder {folder}, which all runs would share")
+
+    @contextmanager
+    def _watched(self) -> Iterator[None]:
+        """Note what an import does besides importing."""
+
+        def opened(file: object = None, mode: str = "r", *_: object, **__: object) -> None:
+            if isinstance(file, str | os.PathLike) and "r" in mode:
+                self._read[os.path.abspath(os.fsdecode(file))] = None
+
+        def seeded(generator: random.Random, a: object = None, *_: object, **__: object) -> None:
+            if a is None and type(generator) is random.Random:
+                _generators.append(generator)
+
+        with ExitStack() as watches:
+            for holder, name in ((builtins, "open"), (io, "open"), (os.path, "exists"), (os.path, "isfile")):
+                watches.enter_context(_watching(holder, name, before=opened))
+            watches.enter_context(_watching(random.Random, "seed", before=seeded))
+            watches.enter_context(_watching(tempfile, "mkdtemp", after=self._folders.append))
+            yield
+
+
+@contextmanager
+def _watching(
+    holder: object, name: str, before: Callable[..., None] | None = None, after: Callable[[Any], None] | None = None
+) -> Iterator[None]:
+    """In this block, `before` gets the arguments of each call of a function, and `after` its result."""
+    plain = getattr(holder, name)
+
+    def call(*arguments: object, **keywords: object) -> object:
+        if before is not None and getattr(holder, name) is watched:  # A module may keep this function.
+            before(*arguments, **keywords)
+        result = plain(*arguments, **keywords)
+        if after is not None:
+            after(result)
+        return result
+
+    # A function of C does not become a method if a class keeps it, and neither does a static method.
+    watched = call if hasattr(plain, "__get__") else staticmethod(call)
+    setattr(holder, name, watched)
+    try:
+        yield
+    finally:
+        if getattr(holder, name) is watched:
+            setattr(holder, name, plain)
+
+
+@contextmanager
+def as_in_run(variables: Mapping[bytes, bytes | None], folder: bytes) -> Iterator[None]:
+    """In this block, the process has the variables and the folder of a run, and its output is dropped. The variables
+    that imports set stay."""
+    before = {name: os.environb.get(name) for name in variables}
+    with ExitStack() as undo:
+        _set(variables.items())
+        with suppress(OSError):  # The folder may be on another host.
+            undo.callback(os.chdir, os.getcwd())
+            os.chdir(folder)
+        with open(os.devnull, "wb") as nothing:
+            for fileno in (1, 2):
+                undo.callback(os.close, kept := os.dup(fileno))
+                undo.callback(os.dup2, kept, fileno)
+                os.dup2(nothing.fileno(), fileno)
+        for stream in (sys.stdout, sys.stderr):
+            undo.callback(stream.flush)
+        yield
+        _set([(name, text) for name, text in before.items() if os.environb.get(name) == variables[name]])
+
+
+def _set(variables: Iterable[tuple[bytes, bytes | None]]) -> None:
+    for name, text in variables:
+        if text is None:
+            os.environb.pop(name, None)
+        else:
+            os.environb[name] = text
+    time.tzset()
 
 
 def import_all(names: Sequence[str]) -> None:
-    """Import these modules. If one cannot be used, the node's output says why, and tasks import it themselves."""
+    """Import these modules into this process. If one cannot be used, its output says why."""
+    preloading = Preloading()
     for name in names:
         try:
-            if _may_be_edited(name.partition(".")[0]):
-                raise ImportError("it is not an installed package, and runs bring their own version of such code")
-            import_module(name)
-        except (Exception, SystemExit) as problem:  # An import may raise anything.
-            print(f"node.preload: {name!r} is left out: {problem}", file=sys.stderr, flush=True)
+            reason = preloading.add(name)
+        except Refused as refusal:
+            reason = str(refusal)
+        if reason:
+            print(f"node.preload: {name!r} is left out: {reason}", file=sys.stderr, flush=True)
 
 
-def _may_be_edited(top: str) -> bool:
-    """Whether a package has files that were not installed."""
-    spec = find_spec(top)
-    if spec is None:
-        return False
-    places = [spec.origin] if spec.has_location else spec.submodule_search_locations or []
-    return not all(is_installed(f"{place}/") for place in places)
+def give_up() -> NoReturn:
+    """End a template that was refused. Exit handlers remove what the imports have made."""
+    signal.alarm(_EXIT_S)
+    atexit._run_exitfuncs()
+    os._exit(1)
 
 
 def renew() -> None:
     """In a new task process: it must not draw the same random numbers as the others. `random` sees to that itself."""
-    if (numpy_random := sys.modules.get("numpy.random")) is not None:
-        numpy_random.seed()
+    for generator in _generators:
+        if isinstance(generator, random.Random):
+            generator.seed()
+        else:
+            generator.state = type(generator)().state
+    if (torch_generator := getattr(sys.modules.get("torch"), "default_generator", None)) is not None:
+        torch_generator.seed()
+
+
+def _is_by_chance(seed: object) -> bool:
+    return isinstance(seed, int) and seed >= _CHOSEN_SEEDS
+
+
+def _is_installed(spec: Any) -> bool:
+    places = [spec.origin] if spec.has_location else spec.submodule_search_locations or []
+    return all(is_installed(f"{place}/") for place in places)
+
+
+def _file_of(module: object) -> str:
+    """The file from which a module was loaded; empty: there is none."""
+    spec = spec_of(module)
+    return spec.origin or "" if spec is not None and spec.has_location else ""
+
+
+def _open_files() -> dict[str, str]:
+    """What each descriptor refers to."""
+    found = {}
+    for fileno in os.listdir("/proc/self/fd"):
+        with suppress(OSError):  # the descriptor of the folder itself
+            found[fileno] = os.readlink(f"/proc/self/fd/{fileno}")
+    return found
+
+
+def _lasting_threads() -> list[str]:
+    """The names of other threads that matter, and that do not end for a fork, as those of OpenBLAS do."""
+    if others := [each.name for each in threading.enumerate() if each is not threading.main_thread()]:
+        return others
+    if not _native_threads():
+        return []
+    if not (trial := os.fork()):
+        os._exit(0)
+    os.waitpid(trial, 0)
+    give_up_at = time.monotonic() + _THREAD_END_S
+    while (others := _native_threads()) and time.monotonic() < give_up_at:
+        time.sleep(_THREAD_POLL_S)
+    return others
+
+
+def _native_threads() -> list[str]:
+    names = []
+    for thread in set(os.listdir("/proc/self/task")) - {str(os.getpid())}:
+        with suppress(OSError), open(f"/proc/self/task/{thread}/comm", errors="replace") as file:
+            names.append(file.read().strip())
+    return [name for name in names if name not in _HARMLESS_THREADS]

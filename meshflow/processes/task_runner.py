@@ -26,7 +26,7 @@ from meshflow.processes import notes, split
 from meshflow.processes.allocation import Allocator
 from meshflow.processes.assignment import Assigned
 from meshflow.processes.fleet import ExecutorSettings, Fleet
-from meshflow.processes.pipes import Frame, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
+from meshflow.processes.pipes import Frame, Imported, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
 from meshflow.processes.task_process import TaskProcess
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
@@ -326,6 +326,8 @@ class TaskRunner:
                 self._tasks_completed(process, frame)
             case NotBegun(number=number):
                 self._not_begun(process, number)
+            case Imported(modules, is_spoiled) if head is not None:
+                self._fleet.learn(head.profile, modules, is_spoiled)
             case Signalled(number, call, action, encoded, data):
                 arguments = wire.decode_value(encoded)
                 if not isinstance(arguments, dict):

@@ -5,6 +5,9 @@ to a page. Python does this even when it only reads an object, and this is the m
 work as possible is done here, before the fork. The node itself must not be forked, because it has threads, sockets and
 keys. The template has one thread, and only a socket to its node.
 
+A template can also fork another template, which imports more modules (`templates.py`). To its parent, this is a process
+like any other.
+
 Invariants:
 1. Processes of tasks never outlive the node. The template sees the end of its node as the end of this socket, kills all
    processes below it, and ends. If the template is killed, the node kills the task processes and everything below them
@@ -36,17 +39,19 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
+from typing import NamedTuple
 
 from meshflow.ids import RunId
-from meshflow.models import bundles
+from meshflow.models import bundles, circumstances
 from meshflow.processes import child, code_folder, out_of_memory, preload, process_tree, segments, traces
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.exit import ALONE
 from meshflow.processes.node_line import NodeLink
-from meshflow.processes.orders import ORDER, REPORT, Birth, Endpoints, Order, Report
+from meshflow.processes.orders import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
 from meshflow.processes.pipes import RunTask, pack
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
+from meshflow.protocol.structs import msgspec
 from meshflow.tasks.afterwards import SPARED
 from meshflow.tasks.python_task import PythonTask
 
@@ -63,6 +68,14 @@ _REHEARSALS = 20
 """Python adapts code that has run about ten times."""
 
 
+class NewTemplate(NamedTuple):
+    """The data that a forked template gets from its parent."""
+
+    control: int
+    imports: int
+    """A file with its `Imports`."""
+
+
 def main(control_fileno: int) -> None:
     """Serve the node at the other end of the control socket, until the node is gone. In a forked process, run its
     tasks."""
@@ -73,18 +86,51 @@ def main(control_fileno: int) -> None:
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
     traces.watch()
     segments.watch()
+    circumstances.watch_packages()
     node_name = _hear_of_node()
     if node_name is None:
         os._exit(0)
     code_folder.remember()
-    runner, packet = rehearse(node_name)
-    # The existing objects are never garbage. Collecting them in each fork would only copy their memory.
     gc.collect()
-    gc.freeze()
-    birth = Template(socket.socket(fileno=control_fileno)).serve()
-    if birth is None:
-        os._exit(0)  # Everything is cleaned up. Python would remove every module first, while the node waits.
-    child.main(birth, runner, packet)
+    control, victims = socket.socket(fileno=control_fileno), out_of_memory.Victims()
+    while True:
+        runner, packet = rehearse(node_name)
+        # The existing objects are never garbage. Collecting them in each fork would only copy their memory.
+        gc.freeze()
+        match Template(control, victims).serve():
+            case None:
+                os._exit(0)  # Everything is cleaned up. Python would remove every module first, while the node waits.
+            case NewTemplate() as new:
+                control = socket.socket(fileno=new.control)
+                _import(new.imports, control)
+            case Birth() as birth:
+                return child.main(birth, runner, packet)
+
+
+def _import(fileno: int, control: socket.socket) -> None:
+    """Make the imports in this file, and tell the node of each. If one is refused, this process ends."""
+
+    def say(*words: object) -> None:
+        control.sendall(json.dumps(words).encode() + b"\n")
+
+    with open(fileno, "rb") as file:
+        file.seek(0)
+        imports = msgspec.msgpack.decode(file.read(), type=Imports)
+    gc.disable()
+    try:
+        with preload.as_in_run(imports.variables, imports.folder):
+            preloading = preload.Preloading()
+            for name in imports.modules:
+                say("importing", name)
+                if reason := preloading.add(name):
+                    say("left out", reason)
+            stamps = preloading.finish()
+        say("ready", *stamps)
+    except (preload.Refused, OSError, ValueError) as problem:
+        with suppress(OSError):  # The node is gone.
+            say("left out", str(problem))
+        preload.give_up()
+    gc.enable()
 
 
 def _hear_of_node() -> str | None:
@@ -110,7 +156,7 @@ def _hear_of_node() -> str | None:
 class Template:
     """The state of the template process."""
 
-    def __init__(self, control: socket.socket) -> None:
+    def __init__(self, control: socket.socket, victims: out_of_memory.Victims | None = None) -> None:
         self._control = control
         self._me = os.getpid()
         self._pids: dict[int, int] = {}
@@ -120,12 +166,12 @@ class Template:
         self._retiring: dict[int, None] = {}
         self._ended: list[tuple[Report, int, int]] = []
         """The reports of reaped processes that were not sent yet."""
-        self._victims = out_of_memory.Victims()
+        self._victims = victims or out_of_memory.Victims()
         self._left_alone: dict[int, None] = {}
         """The process ids of strays that may continue."""
         self._wake_reader, self._wake_writer = os.pipe()
 
-    def serve(self) -> Birth | None:
+    def serve(self) -> Birth | NewTemplate | None:
         """Follow the orders of the node. Returns None when the node is gone and all processes have ended. In a forked
         process, this returns its initial data."""
         process_tree.adopt_orphans()
@@ -151,7 +197,7 @@ class Template:
             self._end_all()
         return None
 
-    def _obey(self) -> Birth | None:
+    def _obey(self) -> Birth | NewTemplate | None:
         """Carry out one order. Returns a value only in a forked process.
 
         Raises:
@@ -163,7 +209,15 @@ class Template:
         order, number = ORDER.unpack(data)
         match Order(order):
             case Order.SPAWN:
-                return self._spawn(number, Endpoints(*filenos))
+                if self._fork(number, filenos):
+                    preload.renew()
+                    return Birth(Endpoints(*filenos), self._me, self._mark(number))
+            case Order.FORK_TEMPLATE:
+                if self._fork(number, filenos):
+                    process_tree.hear_of_parents_end(self._me)
+                    return NewTemplate(*filenos)
+            case Order.LEAVE:
+                os._exit(0)
             case Order.TERMINATE if number in self._pids:
                 root = self._pids[number]
                 for pid in (root, *process_tree.descendants(root, process_tree.children_by_parent())):
@@ -176,31 +230,27 @@ class Template:
                 pass  # The process has ended. The node will soon read the report.
         return None
 
-    def _spawn(self, number: int, endpoints: Endpoints) -> Birth | None:
+    def _fork(self, number: int, filenos: Sequence[int]) -> bool:
+        """Returns True in the new process, which keeps the descriptors, and has none of the template's."""
         try:
             pid = os.fork()
         except OSError as problem:
             pid = -1
             self._report(Report.REFUSED, number, problem.errno or errno.EAGAIN)
         if pid == 0:
-            return self._be_born(endpoints, number)
-        for fileno in endpoints:
+            signal.set_wakeup_fd(-1)
+            _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
+            os.close(self._wake_reader)
+            os.close(self._wake_writer)
+            self._control.close()
+            return True
+        for fileno in filenos:
             os.close(fileno)
         if pid > 0:
             self._pids[number] = pid
             self._numbers[pid] = number
             self._report(Report.SPAWNED, number, pid)
-        return None
-
-    def _be_born(self, endpoints: Endpoints, number: int) -> Birth:
-        """Called in a forked process: remove the properties of the template."""
-        signal.set_wakeup_fd(-1)
-        _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
-        os.close(self._wake_reader)
-        os.close(self._wake_writer)
-        self._control.close()
-        preload.renew()
-        return Birth(endpoints, self._me, self._mark(number))
+        return False
 
     def _mark(self, number: int) -> str:
         return f"{self._me}.{number}"

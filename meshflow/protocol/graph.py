@@ -181,6 +181,8 @@ class DagSpec(Struct, tag=82):
     edges: tuple[Edge, ...]
     result: str = ""
     """The task whose result is the result of the dag; empty: none."""
+    profile: bytes = b""
+    """What its tasks need of their processes (`profile.py`); empty: it is unknown."""
 
 
 class Submitted(NamedTuple):

@@ -148,6 +148,8 @@ class Job(Struct, tag=45):
     """For a chain: the `payload` of each of these tasks. Empty: this is not a chain."""
     trace: str = ""
     """The `trace` of its run."""
+    profile: bytes = b""
+    """What its code needs of its process (`profile.py`); empty: it is unknown."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:

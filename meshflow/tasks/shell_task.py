@@ -21,6 +21,9 @@ INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables that commands get from the environment of their node: enough to find programs and to write files, and
 no secrets."""
 
+_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
+"""Commands always get these too. Without them, each of N commands on N cores would start N threads."""
+
 
 class ShellTask(CommandStep):
     """Runs commands one after the other until one fails.
@@ -82,7 +85,7 @@ class ShellTask(CommandStep):
     @contextmanager
     def _executing(self, staged: Path | None, stop_fileno: int | None) -> Iterator[Execute]:
         cwd = staged or self._cwd
-        env = {key: os.environ[key] for key in self._inherit if key in os.environ} | self._env
+        env = {key: os.environ[key] for key in (*_THREADS, *self._inherit) if key in os.environ} | self._env
 
         def execute(command: Command, stdout: Sink, stderr: Sink) -> int:
             with ExitStack() as stack:

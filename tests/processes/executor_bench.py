@@ -19,6 +19,7 @@ from meshflow.processes.fleet import ExecutorSettings
 from meshflow.processes.task_runner import TaskRunner
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Completed, Finished, Input, Job
+from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Request, WriteOutput
 from meshflow.system import linux
@@ -115,6 +116,7 @@ class ExecutorBench:
         timeout_s: float | None = None,
         files: Mapping[str, Parcel] | None = None,
         run: RunId = RUN,
+        profile: Profile | None = None,
     ) -> Attempt:
         """Start a task, or a function as the callback of one. `files` are what parents of these names hand on."""
         made = task if isinstance(task, BaseTask) else PythonTask("work", task)  # type: ignore[arg-type]
@@ -132,6 +134,7 @@ class ExecutorBench:
             ),
             initial=None if initial is None else Value(payload.dump_data(initial)),
             timeout_s=timeout_s,
+            profile=b"" if profile is None else profile.encoded(),
         )
         self.executor.start(job, codes, files or {})
         return attempt

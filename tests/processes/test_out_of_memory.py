@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.processes.out_of_memory import Victims, describe
+from meshflow.processes.out_of_memory import Victims, describe, is_short
 
 
 def write(root: Path, name: str, text: str) -> None:
@@ -42,3 +42,16 @@ def test_the_limit_is_the_lowest_of_the_groups_above(tmp_path: Path) -> None:
     assert describe(97, str(tmp_path)) == (
         "ran out of memory and was killed: its peak was 97 MiB, and the limit of the node's control group is 100 MiB"
     )
+
+
+def test_memory_is_short_on_the_host_or_in_a_group_and_cached_files_do_not_count(tmp_path: Path) -> None:
+    assert not is_short(str(tmp_path))
+    write(tmp_path, "proc/meminfo", "MemTotal:  1000 kB\nMemAvailable:  99 kB\n")
+    assert is_short(str(tmp_path))
+    write(tmp_path, "proc/meminfo", "MemTotal:  1000 kB\nMemAvailable:  500 kB\n")
+    write(tmp_path, "proc/self/cgroup", "0::/lab\n")
+    write(tmp_path, "sys/fs/cgroup/lab/memory.max", "1000\n")
+    write(tmp_path, "sys/fs/cgroup/lab/memory.stat", "anon 500\nfile 490\nshmem 100\n")
+    assert not is_short(str(tmp_path))
+    write(tmp_path, "sys/fs/cgroup/lab/memory.stat", "anon 500\nfile 490\nshmem 450\n")
+    assert is_short(str(tmp_path))

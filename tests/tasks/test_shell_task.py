@@ -192,6 +192,12 @@ def test_23_the_environment_is_that_of_the_task_the_executor_and_a_little_of_the
     assert "SECRET=of the node" in said(run, ["env"], inherit=["PATH", "SECRET"]).splitlines()
 
 
+def test_a_command_gets_the_number_of_threads_of_its_node_unless_it_has_its_own(run, monkeypatch):
+    monkeypatch.setenv("OMP_NUM_THREADS", "3")
+    assert "OMP_NUM_THREADS=3" in said(run, ["env"], inherit=["PATH"]).splitlines()
+    assert "OMP_NUM_THREADS=8" in said(run, ["env"], env={"OMP_NUM_THREADS": 8}).splitlines()
+
+
 def test_programs_of_the_node_have_names_that_the_executor_may_change(
     run: Run, data: MultiTaskData, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,0 +1,201 @@
+"""Finds the profile of code that is sent to the mesh (`protocol/profile.py`).
+
+Packages read variables when they are imported, so an import in advance must not overtake the code that prepares it:
+
+    def train():
+        os.environ["JAX_ENABLE_X64"] = "1"
+        import jax
+
+For this reason a profile names only modules that are imported before any task runs. And if a function in the user's
+files may change the environment, the profile has no kind, so that nodes learn no further imports.
+"""
+
+import io
+import linecache
+import re
+import sys
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from functools import lru_cache
+from hashlib import blake2b
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, NamedTuple
+
+from meshflow.models import beside
+from meshflow.models.lasting import LastingPickler
+from meshflow.models.loaded_modules import spec_of, variable
+from meshflow.models.payload import PROTOCOL
+from meshflow.models.snapshot import Snapshot, is_installed
+from meshflow.protocol.profile import Profile
+
+_DIGEST_BYTES = 12
+
+_IMPORT = re.compile(r"^([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+import[ \t]*(\([^)]*|.*)|import[ \t]+([\w., \t]+))", re.M)
+_WORD = re.compile(r"\w+")
+_PREPARATION = re.compile(
+    r"^([ \t]*)[^#\n]*?(?:\benvironb?(?:\[.*\][ \t]*\+?=(?!=)|[ \t]*\|=|\.(?:update|setdefault|pop|clear)\b)"
+    r"|\bdel\b.*\benviron|\b(?:putenv|unsetenv|load_dotenv|sys\.path\.insert)\(|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
+    re.M,
+)
+"""A line that changes what a later import does."""
+_PREPARING_NAMES = frozenset(("environ", "environb", "putenv", "unsetenv", "load_dotenv"))
+"""The same for code whose text is unknown."""
+
+
+class References:
+    """What pickled code refers to."""
+
+    def __init__(self, *, is_warm: bool = False) -> None:
+        self.classes = Counter[str]() if is_warm else None
+        """See `LastingPickler`."""
+        self.pickles: list[bytes] = []
+        self.modules: dict[str, None] = {}
+        """The modules that unpickling imports."""
+        self.names: dict[str, dict[str, None]] = {}
+        """The names in code that is sent by value, by the file of this code."""
+
+    def dump(self, code: object) -> bytes:
+        """The pickle of functions and classes. Raises all exceptions of pickling."""
+        file = io.BytesIO()
+        with beside.shipping():
+            _NotingPickler(file, self).dump(code)
+        self.pickles.append(file.getvalue())
+        return self.pickles[-1]
+
+
+class _NotingPickler(LastingPickler):
+    def __init__(self, file: io.BytesIO, references: References) -> None:
+        super().__init__(file, PROTOCOL, references.classes)
+        self._references = references
+
+    def reducer_override(self, obj: object) -> Any:
+        reduced = super().reducer_override(obj)
+        if isinstance(obj, CodeType):
+            self._references.names.setdefault(obj.co_filename, {}).update(dict.fromkeys(obj.co_names))
+        elif isinstance(obj, ModuleType):
+            self._references.modules[str(variable(obj, "__name__"))] = None
+        elif reduced is NotImplemented and isinstance(obj, type | FunctionType) and isinstance(obj.__module__, str):
+            self._references.modules[obj.__module__] = None
+        return reduced
+
+
+class _Source(NamedTuple):
+    """The lines of a file that matter for its imports."""
+
+    at_top: tuple[str, ...]
+    """The names that it imports at its top level: modules, and objects in them."""
+    imports: tuple[str, ...]
+    """All names that it imports."""
+    preparations: tuple[str, ...]
+    """The lines at its top level that prepare imports."""
+    prepares_later: bool
+    """Whether there are such lines elsewhere."""
+
+
+def profile(
+    references: References,
+    name: str,
+    variables: Mapping[bytes, bytes | None],
+    *,
+    snapshot: Snapshot | None = None,
+    script: str = "",
+) -> Profile:
+    """The profile of code. `name` distinguishes it from other code with the same imports; empty: nodes must learn
+    nothing from it. `snapshot` has the user's modules, which must be imported now. All imports of the file `script`
+    count; of other files with code that is sent by value, only those that the code uses."""
+    modules = {each: None for each in references.modules if each.partition(".")[0] != "meshflow"}
+    at_top: dict[str, None] = {}
+    reached = list(modules)
+    sources: list[_Source] = []
+    for file, names in {**dict.fromkeys([script] if script else [], ()), **references.names}.items():
+        if is_installed(file):
+            continue
+        linecache.checkcache(file)
+        text = "".join(linecache.getlines(file))
+        if not text and not _PREPARING_NAMES.isdisjoint(names):
+            name = ""
+        sources.append(source := _source(text))
+        used = {*names, *(each.partition(".")[0] for each in (*names, *modules))}
+        at_top |= {each: None for each in source.at_top if file == script or each.partition(".")[0] in used}
+        reached += source.imports
+    for source, is_loaded in _own_sources(reached, snapshot):
+        sources.append(source)
+        at_top |= dict.fromkeys(source.at_top if is_loaded else ())
+    named = [each for each in at_top if _is_package(each)]
+    within = tuple(f"{each}." for each in named)
+    named += [each for each in modules if each not in at_top and not each.startswith(within) and _is_package(each)]
+    is_learning = bool(name) and not any(source.prepares_later for source in sources)
+    return Profile(tuple(named), dict(variables), kind=digest(name, sources) if is_learning else "")
+
+
+def digest(*parts: object) -> str:
+    """A short name for texts, bytes, and containers of them."""
+    return blake2b(ascii(parts).encode(), digest_size=_DIGEST_BYTES).hexdigest()
+
+
+def first_imports(text: str) -> list[str]:
+    """The names that a script imports before it does anything else."""
+    import ast
+
+    names: list[str] = []
+    for statement in ast.parse(text).body:
+        match statement:
+            case ast.Import():
+                names += [each.name for each in statement.names]
+            case ast.ImportFrom(module=str(module), level=0):
+                names += [module, *(f"{module}.{each.name}" for each in statement.names)]
+            case ast.Expr(value=ast.Constant()):
+                pass
+            case _:
+                break
+    return names
+
+
+def _own_sources(names: list[str], snapshot: Snapshot | None) -> Iterable[tuple[_Source, bool]]:
+    """The user's files to which imports of these names lead, and whether each has been imported."""
+    if snapshot is None:
+        return
+    packages: dict[str, list[str]] = {}
+    for inside in snapshot.paths:
+        if inside.endswith(".py"):
+            packages.setdefault(inside.split("/")[1].removesuffix(".py"), []).append(inside)
+    for name in names:
+        for inside in packages.pop(name.partition(".")[0], ()):
+            source = _source_at(snapshot.paths[inside], snapshot.digests[inside])
+            names += source.imports
+            module = inside.partition("/")[2].removesuffix(".py").removesuffix("/__init__").replace("/", ".")
+            yield source, module in sys.modules
+
+
+@lru_cache(maxsize=8192)
+def _source_at(path: str, version: str) -> _Source:
+    try:
+        with open(path, encoding="utf-8-sig", errors="replace") as file:
+            return _source.__wrapped__(file.read())
+    except OSError:
+        return _Source((), (), (), prepares_later=True)
+
+
+@lru_cache(maxsize=32)
+def _source(text: str) -> _Source:
+    imports: dict[str, bool] = {}
+    for indent, package, objects, modules in _IMPORT.findall(text):
+        names = [package, *(f"{package}.{each}" for each in _WORD.findall(objects))] if package else []
+        for name in (*names, *(each.split()[0] for each in modules.split(",") if each.strip())):
+            imports[name] = imports.get(name, False) or not indent
+    lines = list(_PREPARATION.finditer(text))
+    return _Source(
+        tuple(name for name, is_at_top in imports.items() if is_at_top),
+        tuple(imports),
+        tuple(line[0] for line in lines if not line[1]),
+        any(line[1] or line[0].startswith("def ") or "lambda" in line[0] for line in lines),
+    )
+
+
+def _is_package(name: str) -> bool:
+    """Whether this is an imported module of an installed package."""
+    top = name.partition(".")[0]
+    if name not in sys.modules or top == "meshflow" or top in sys.stdlib_module_names:
+        return False
+    origin = getattr(spec_of(sys.modules[name]), "origin", None)
+    return isinstance(origin, str) and is_installed(origin)

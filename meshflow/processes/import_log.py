@@ -1,0 +1,52 @@
+"""In a task process: notes which installed modules tasks import, so that the node can import them in advance.
+
+An import in advance must have the same effect as that of the task. So if a package is imported while the environment
+differs from the one in the job's profile, the log is *spoiled*: the node must not learn from this kind of job.
+"""
+
+import sys
+from collections.abc import Sequence
+from importlib.abc import MetaPathFinder
+from types import ModuleType
+
+from meshflow.models import circumstances
+from meshflow.models.loaded_modules import spec_of
+from meshflow.models.snapshot import is_installed
+from meshflow.processes.pipes import Imported
+from meshflow.protocol.profile import profile_of
+
+_OWN = (b"MESHFLOW_", b"TRACEPARENT")
+"""Variables that differ between all tasks."""
+
+
+class ImportLog(MetaPathFinder):
+    """Sees all imports that are not part of the import of a package, and finds no module itself."""
+
+    def __init__(self) -> None:
+        self.profile = b""
+        """That of the running job."""
+        self.imports: dict[str, bool] = {}
+        """The modules that were looked for since the last `take`, and whether the environment was as expected."""
+        self._variables = dict(circumstances.environment())
+        self._folders = tuple(f"{entry}/" for entry in sys.path)
+        sys.meta_path[:] = [self, *(each for each in sys.meta_path if not isinstance(each, ImportLog))]
+
+    def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
+        """Called by `importlib`."""
+        if self.profile and not circumstances.is_package_importing():
+            expected = {**self._variables, **profile_of(self.profile).variables, **circumstances.of_packages}
+            now = circumstances.environment()
+            changed = [name for name in {*expected, *now} if expected.get(name) != now.get(name)]
+            self.imports[fullname] = all(name.startswith(_OWN) for name in changed)
+
+    def take(self) -> Imported | None:
+        """The report of the imports since the last call; None: there is nothing to learn."""
+        imports, self.imports = self.imports, {}
+        names = [name for name in imports if self._is_installed(name)]
+        packages = [name for name in names if name.partition(".")[0] not in sys.stdlib_module_names]
+        return Imported(tuple(names), not all(map(imports.get, packages))) if names else None
+
+    def _is_installed(self, name: str) -> bool:
+        """Whether a module was imported from where a template would find it."""
+        origin = getattr(spec_of(sys.modules.get(name)), "origin", None)
+        return isinstance(origin, str) and origin.startswith(self._folders) and is_installed(origin)

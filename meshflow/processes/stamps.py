@@ -1,0 +1,27 @@
+"""The state of files, by which a node notices that the packages of a template have changed."""
+
+import os
+from collections.abc import Iterable, Sequence
+
+Stamp = tuple[str, int]
+"""A path, and the time of its last change in nanoseconds; 0: there is no such file."""
+
+_CHANGING = -1
+
+
+def stamp(path: str, read_ns: int | None = None) -> Stamp:
+    """The state of a file. If it has changed after the time `read_ns`, the stamp is outdated from the beginning."""
+    changed_ns = _changed_ns(path)
+    return path, _CHANGING if read_ns is not None and changed_ns > read_ns else changed_ns
+
+
+def are_current(stamps: Iterable[Sequence[object]]) -> bool:
+    """Whether all these files are still in this state."""
+    return all(_changed_ns(str(path)) == changed_ns for path, changed_ns in stamps)
+
+
+def _changed_ns(path: str) -> int:
+    try:
+        return os.stat(path).st_ctime_ns  # Installers may set the other times to any value.
+    except (OSError, ValueError):
+        return 0

@@ -1,0 +1,258 @@
+"""The templates of a node: which modules each has imported, which one serves a job, and when they end.
+
+The *root* has only MeshFlow. Every other template is forked from the one that has most of its modules, and imports the
+rest (`preload.py`). A job needs the modules of its profile, and those that jobs of its kind have imported before.
+
+Invariants:
+1. A job gets no module that it does not need, and none that was imported with other variables than its own. Only the
+   modules of `node.preload` are in all templates, with the variables of the node.
+2. A template whose files have changed gets no new processes.
+3. A template ends after its last process and the last template that was forked from it, never before.
+"""
+
+import asyncio
+import json
+import socket
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from itertools import count
+
+from meshflow.processes.launcher import Launcher, LauncherEvents, TemplateLink
+from meshflow.processes.orders import FIRST_TEMPLATE, Imports
+from meshflow.processes.stamps import Stamp, are_current
+from meshflow.protocol import wire
+from meshflow.protocol.profile import NO_PROFILE, Profile
+from meshflow.values.parcel import filed
+
+_MAX_KINDS = 256
+_MAX_LEARNED = 512
+"""The number of modules that are learned for one kind."""
+
+_MAX_DEPTH = 8
+"""A template with this many ancestors gets no descendants, because each of them is a process."""
+
+_MAX_REFUSALS = 4
+"""After this number, a template goes without all later modules too. Each refusal repeats the imports before it."""
+
+_ALL_FILES_S = 1.0
+"""A few files of a template are checked for each run. All its thousands are checked at most this often."""
+
+_numbers = count(FIRST_TEMPLATE)
+
+
+class ForkedTemplate(TemplateLink):
+    """The node's side of a template that another one has forked. Orders wait until it has made its imports."""
+
+    def __init__(
+        self, parent: TemplateLink, imports: Imports, loop: asyncio.AbstractEventLoop, events: LauncherEvents
+    ) -> None:
+        """Raises:
+        OSError: no descriptors are left.
+        """
+        super().__init__(loop, events)
+        self.parent = parent
+        self.ancestors: tuple[ForkedTemplate, ...] = (
+            (parent, *parent.ancestors) if isinstance(parent, ForkedTemplate) else ()
+        )
+        self.modules: frozenset[str] = frozenset(imports.modules).union(*(each.modules for each in self.ancestors))
+        """All modules that were asked of it and its ancestors, including those that were left out."""
+        self.imports = imports
+        self.used_at = loop.time()
+        self.is_ending = False
+        """Whether it gets no more processes."""
+        self._importing = ""
+        self._refusal_count = 0
+        self._stamps: list[Stamp] = []
+        self._more_stamps: list[Stamp] = []
+        self._checked_at = 0.0
+        self._fork()
+
+    @property
+    def is_gone(self) -> bool:
+        """Whether the process has ended, and is not replaced."""
+        return self._control is None
+
+    def is_current(self) -> bool:
+        """Whether the files from which it has imported are unchanged."""
+        if (now := self._loop.time()) > self._checked_at + _ALL_FILES_S:
+            if not are_current(self._more_stamps):
+                return False
+            self._checked_at = now
+        return are_current(self._stamps)
+
+    def close(self) -> None:
+        """End it. Programs that its tasks left running continue."""
+        if self._is_ready:
+            self.parent.retire(self._number)
+            self.dismiss()
+        else:
+            self.parent.kill(self._number)
+        self.drop()
+
+    def _fork(self) -> None:
+        with ExitStack() as opened:
+            control, theirs = map(opened.enter_context, socket.socketpair())
+            imports = filed([wire.write(tuple(self.imports))])
+            filenos = theirs.fileno(), imports.fileno
+            self._number = next(_numbers)
+            self.parent.fork_template(self._number, filenos)
+            self._connect(control.dup(), is_ready=False)
+
+    def _take(self, data: bytes) -> None:
+        """Until it is ready, it sends lines of JSON."""
+        if self._is_ready:
+            return super()._take(data)
+        *lines, self._partial = (self._partial + data).split(b"\n")
+        for line in lines:
+            match json.loads(line):
+                case ["importing", name]:
+                    self._importing = name
+                case ["left out", reason] if self.imports.is_setting:
+                    print(f"node.preload: {self._importing!r} is left out: {reason}", file=sys.stderr, flush=True)
+                case ["ready", stamps, more_stamps]:
+                    self._stamps, self._more_stamps, self._checked_at = stamps, more_stamps, self._loop.time()
+                    self._become_ready()
+
+    def _lose_template(self) -> None:
+        """If it has ended during an import, another one goes without this module."""
+        refused, self._importing, modules = self._importing, "", self.imports.modules
+        if modules and not self._is_ready:
+            self._refusal_count += 1
+            if self._refusal_count >= _MAX_REFUSALS or not refused:
+                modules = modules[: modules.index(refused) if refused else 0]
+            modules = tuple(name for name in modules if not f"{name}.".startswith(f"{refused}."))
+            self.imports = self.imports._replace(modules=modules)
+            try:
+                return self._fork()
+            except OSError:
+                pass
+        super()._lose_template()
+
+
+class Templates:
+    """Chooses and makes the templates for jobs."""
+
+    def __init__(
+        self,
+        root: Launcher,
+        preload: Sequence[str],
+        most: int,
+        loop: asyncio.AbstractEventLoop,
+        events: LauncherEvents,
+        on_change: Callable[[], None],
+    ) -> None:
+        """`most` is the number of templates that are kept, without their ancestors; 0: jobs get none of their own.
+        `on_change` is called when a package has changed."""
+        self._root = root
+        self._preload = tuple(preload)
+        self._most = most
+        self._loop = loop
+        self._events = events
+        self._on_change = on_change
+        self._forked: list[ForkedTemplate] = []
+        """Parents come before their children."""
+        self._learned: dict[str, dict[str, None] | None] = {}
+        """The modules that jobs of each kind have imported; None: nothing must be learned from them."""
+
+    def __iter__(self) -> Iterator[ForkedTemplate]:
+        return iter(self._forked)
+
+    def __len__(self) -> int:
+        return len(self._forked)
+
+    def check(self, profile: Profile) -> None:
+        """Notice it if a package has changed that jobs with this profile use. This makes no template."""
+        needed = {*self._preload, *profile.modules, *(self._learned.get(profile.kind) or ())}
+        for template in self._forked:
+            if not template.is_ending and template.modules <= needed:
+                self._use(template)
+                self._keep_if_current(template)
+
+    def of(self, profile: Profile) -> TemplateLink:
+        """The template for jobs with this profile. It is made if necessary, and accepts orders at once.
+
+        Raises:
+            OSError: no descriptors are left.
+        """
+        base = self._with(self._root, Imports(self._preload, {}, b"", is_setting=True))
+        if profile is NO_PROFILE or not self._most:
+            return base
+        modules = dict.fromkeys((*profile.modules, *(self._learned.get(profile.kind) or ())))
+        wanted = tuple(name for name in modules if name not in self._preload)
+        return self._with(base, Imports(wanted, profile.variables, profile.folder))
+
+    def learn(self, kind: str, modules: Sequence[str], is_spoiled: bool) -> None:
+        """A job has imported these modules. `is_spoiled`: it had changed its environment before."""
+        if not kind:
+            return
+        learned = self._learned.pop(kind, {})
+        if learned is not None and len(learned) + len(modules) <= _MAX_LEARNED:
+            learned |= dict.fromkeys(modules)
+        self._learned[kind] = None if is_spoiled else learned
+        if len(self._learned) > _MAX_KINDS:
+            del self._learned[next(iter(self._learned))]
+
+    def shrink(self, busy: Sequence[TemplateLink], unused_since: float) -> None:
+        """Give up the templates that were last used before this time, and the oldest ones if there are too many. Those
+        that are `busy` with tasks stay."""
+        for template in busy:
+            self._use(template)
+        while leaves := sorted(self._leaves(), key=lambda each: each.used_at):
+            oldest = leaves[0]
+            if oldest in busy or (len(leaves) <= self._most and oldest.used_at >= unused_since):
+                break
+            oldest.is_ending = True
+
+    def tidy(self) -> None:
+        """End the templates that were given up, and that nothing needs any more."""
+        for template in reversed(self._forked):
+            is_needed = template.has_processes or any(each.parent is template for each in self._forked)
+            if template.is_gone or (template.is_ending and not is_needed):
+                template.close()
+                self._forked.remove(template)
+
+    def close(self) -> None:
+        """End all templates, and at once all processes that were ever started below them."""
+        self._root.close()
+        while self._forked:
+            self._forked.pop().drop()
+
+    def _with(self, base: TemplateLink, imports: Imports) -> TemplateLink:
+        """A template with the modules of `base`, and exactly these others."""
+        if not imports.modules:
+            return base
+        wanted = frozenset((*self._preload, *imports.modules))
+        while True:
+            fitting = [
+                each
+                for each in self._forked
+                if not each.is_ending and each.modules <= wanted and each.imports[1:] == imports[1:]
+                if each.modules == wanted or len(each.ancestors) < _MAX_DEPTH
+            ]
+            best = max(fitting, key=lambda each: len(each.modules), default=None)
+            if best is None or all(map(self._keep_if_current, (*best.ancestors, best))):
+                break
+        if best is None or best.modules != wanted:
+            rest = tuple(name for name in imports.modules if best is None or name not in best.modules)
+            best = ForkedTemplate(best or base, imports._replace(modules=rest), self._loop, self._events)
+            self._forked.append(best)
+        self._use(best)
+        return best
+
+    def _keep_if_current(self, template: ForkedTemplate) -> bool:
+        """Give up a template with its descendants if it is dead or outdated. Returns whether it stays."""
+        if not template.is_gone and template.is_current():
+            return True
+        for each in self._forked:
+            each.is_ending |= each is template or template in each.ancestors
+        self._on_change()
+        return False
+
+    def _use(self, template: TemplateLink) -> None:
+        for each in (template, *template.ancestors) if isinstance(template, ForkedTemplate) else ():
+            each.used_at = self._loop.time()
+
+    def _leaves(self) -> list[ForkedTemplate]:
+        kept = [each for each in self._forked if not each.is_ending and not each.imports.is_setting]
+        return [each for each in kept if not any(other.parent is each for other in kept)]
