@@ -22,6 +22,11 @@ from temporalio.testing import WorkflowEnvironment
 from temporalio.worker import UnsandboxedWorkflowRunner, Worker
 
 _QUEUE = "real-work"
+_SETTINGS = (
+    "frontend.enableServerVersionCheck=false",
+    # With several partitions, the few requests of a small worker wait at empty ones.
+    *("matching.numTaskqueueReadPartitions=1", "matching.numTaskqueueWritePartitions=1"),
+)
 
 
 def same(value):
@@ -64,9 +69,11 @@ class Graphs:
 
     async def frames(numbers):
         async def frame(number):
-            loaded = await call("by_file", "load", pickle.dumps(number))
-            return pickle.loads(await call("by_file", "total", await call("by_file", "correct", loaded)))
+            async with room:
+                loaded = await call("by_file", "load", pickle.dumps(number))
+                return pickle.loads(await call("by_file", "total", await call("by_file", "correct", loaded)))
 
+        room = asyncio.Semaphore(2 * SLOTS)
         return pickle.dumps(await asyncio.gather(*map(frame, pickle.loads(numbers))))
 
     async def to_task(_):
@@ -133,7 +140,7 @@ def started():
                 dev_server_existing_path=program,
                 dev_server_database_filename=f"{folder}/temporal.sqlite",
                 dev_server_log_level="error",
-                dev_server_extra_args=["--dynamic-config-value", "frontend.enableServerVersionCheck=false"],
+                dev_server_extra_args=[part for each in _SETTINGS for part in ("--dynamic-config-value", each)],
             )
         )
 
