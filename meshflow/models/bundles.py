@@ -14,7 +14,6 @@ Invariants:
 """
 
 import os
-import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -38,10 +37,8 @@ from meshflow.models.payload import (
     refusal_of,
 )
 from meshflow.models.profiling import References
+from meshflow.models.python_version import PYTHON, refuse_byte_code
 from meshflow.models.remaking import is_simple, moulded, remaker
-
-PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
-"""The version of Python. A pickled function contains byte code, which differs between versions."""
 
 FOLDER = "MESHFLOW_TASK_FOLDER"
 """The environment variable that contains the folder to which a script has changed."""
@@ -131,6 +128,8 @@ class Bundle:
             WorkflowImportError: it cannot be created here, usually because a module is missing.
         """
         try:
+            if self._python != PYTHON:
+                refuse_byte_code(self._code, self._python)
             if (self._environment or self._folder) and entering.provider is not None:
                 os.environ.update(self._environment)  # The process takes both back after the task.
                 with suppress(OSError):  # It may be on another host.

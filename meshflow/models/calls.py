@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any
 
 from meshflow.errors import MeshflowError
-from meshflow.models import cells, parcels, payload
+from meshflow.models import cells, parcels, payload, python_version
 from meshflow.models.awaited import has_futures
 from meshflow.models.parcels import Moving, Returned
 from meshflow.models.payload import ValueRefused
@@ -107,7 +107,7 @@ def _dump_reference(module: str, name: str, trailer: bytes) -> tuple[str, bytes]
 
 def _dump_code(function: Callable[..., object], trailer: bytes) -> tuple[str, bytes]:
     try:
-        code = payload.dumps(function) + trailer
+        code = python_version.marked(payload.dumps(function)) + trailer
     except ValueRefused as refused:
         named = getattr(function, "__qualname__", type(function).__name__)
         raise ValueRefused(f"function {named!r}", payload.refusal_of(function) or refused.reason) from None
@@ -203,6 +203,7 @@ class Callee:
         self._problem: _Error = []
         self._brought: Brought | None = None
         try:
+            python_version.check_mark(code)
             self._brought = brought_by(code)
             self._function = payload.loads(code)
         except Terminated:

@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
 from meshflow.models import circumstances, payload, profiling, program
-from meshflow.models.bundles import FOLDER, PYTHON, pack_tasks
+from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
 from meshflow.models.entering import Origin
+from meshflow.models.python_version import PYTHON
 from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec

@@ -1,10 +1,12 @@
 """What a released MeshFlow has stored is there for today's."""
 
 import gzip
+import sys
 from pathlib import Path
 
 import pytest
 
+from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, finish, printed
@@ -30,6 +32,16 @@ def mesh_with(make_mesh: MakeMesh, store: str) -> RealMesh:
     return mesh
 
 
+def check_retry(again: RunHandle) -> None:
+    """The stores contain byte code of Python 3.11."""
+    if sys.version_info[:2] == (3, 11):
+        assert (finish(again), again.result()) == (State.COMPLETED, [-1, 1, 3])
+    else:
+        assert finish(again) is State.FAILED
+        assert "it was submitted from Python 3.11" in again.reason
+    assert printed(again) == []  # What had completed did not run again.
+
+
 def test_a_store_of_format_1_opens_whole(make_mesh: MakeMesh) -> None:
     mesh = mesh_with(make_mesh, "0cdfa20")
     client = mesh.client()
@@ -43,9 +55,7 @@ def test_a_store_of_format_1_opens_whole(make_mesh: MakeMesh) -> None:
     assert [schedule.id for schedule in client.schedules.all()] == [SCHEDULE]
 
     mesh.write("lamp", "on")
-    again = scan.retry()
-    assert (finish(again), again.result()) == (State.COMPLETED, [-1, 1, 3])
-    assert printed(again) == []  # What had completed did not run again.
+    check_retry(scan.retry())
 
 
 def test_a_store_of_before_msgspec_opens_whole(make_mesh: MakeMesh) -> None:
@@ -54,5 +64,4 @@ def test_a_store_of_before_msgspec_opens_whole(make_mesh: MakeMesh) -> None:
     assert (sums.result(), printed(sums)) == (6, ["sum 3", "sum 6"])
 
     mesh.write("lamp", "on")
-    again = scan.retry()
-    assert (finish(again), again.result(), printed(again)) == (State.COMPLETED, [-1, 1, 3], [])
+    check_retry(scan.retry())

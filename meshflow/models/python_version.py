@@ -1,0 +1,40 @@
+"""Refuses byte code of another minor version of Python, which would crash a process or compute something else.
+
+Functions that are sent by name contain none, and work on every version.
+"""
+
+import re
+import sys
+
+from meshflow.errors import WorkflowImportError
+
+PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
+
+_BYTE_CODE = b"\x8c\x08CodeType"
+"""The text by which cloudpickle names the type of code objects."""
+
+_MARK = re.compile(rb"\.mf:python(\d+\.\d+);")
+
+
+def refuse_byte_code(pickled: bytes, python: str) -> None:
+    """Raises:
+    WorkflowImportError: this pickle, which was made by another version of Python, contains byte code.
+    """
+    if _BYTE_CODE in pickled:
+        raise WorkflowImportError(f"byte code of Python {python} cannot run on Python {PYTHON}")
+
+
+def marked(pickled: bytes) -> bytes:
+    """The pickle of a function. If it contains byte code, the version follows its end, where `pickle` ignores it."""
+    return pickled + f"mf:python{PYTHON};".encode() if _BYTE_CODE in pickled else pickled
+
+
+def check_mark(pickled: bytes) -> None:
+    """Raises:
+    WorkflowImportError: these bytes were marked by another version of Python.
+    """
+    for python in map(bytes.decode, _MARK.findall(pickled)[-1:]):
+        if python != PYTHON:
+            raise WorkflowImportError(
+                f"the function was sent from Python {python} and this node runs {PYTHON}; use the same on both"
+            )
