@@ -12,11 +12,14 @@ Invariants:
 import asyncio
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from concurrent.futures import InvalidStateError
 from contextlib import suppress
+from functools import partial
 from inspect import isawaitable
 from itertools import islice
 from typing import Any, Generic, Literal, NoReturn, ParamSpec, TypeVar, Unpack, cast, overload
 
+from meshflow.client.call_future import CallFuture
 from meshflow.client.call_spans import trace_calls, traced_since
 from meshflow.client.calls import CallMaker, CallOptions, Options, Prepared, told
 from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls, PickledCall
@@ -48,6 +51,9 @@ class AsyncFuture(asyncio.Future[T], Generic[T]):
     """These functions are called when the call has ended, by the code that has ended it."""
     is_cached: bool = False
     """Whether this is the stored result of an earlier call (`cache=True`)."""
+    twin: CallFuture[T] | None = None
+    """For calls that wait for this one: a future that gets the result at once, in the thread that makes calls. If they
+    waited for the event loop, this thread would go on with other calls, whose results would fill the memory."""
 
     def __init__(self, bridge: "Bridge", call: Call) -> None:
         super().__init__(loop=bridge.loop)
@@ -90,6 +96,26 @@ class AsyncFuture(asyncio.Future[T], Generic[T]):
         return True
 
 
+def _twin_of(future: "asyncio.Future[Any]") -> Any:
+    """The future for which a call waits, if this one is among its arguments."""
+    if not isinstance(future, AsyncFuture):
+        return future
+    if future.twin is None:
+        future.twin = CallFuture(future.call)
+        future.add_done_callback(partial(_end_twin, future.twin))
+    return future.twin
+
+
+def _end_twin(twin: CallFuture[Any], future: "asyncio.Future[Any]") -> None:
+    with suppress(InvalidStateError):  # It has its result.
+        if future.cancelled():
+            twin.give_up()
+        elif (error := future.exception()) is not None:
+            twin.set_exception(error)
+        else:
+            twin.set_result(future.result())
+
+
 class _Far:
     """The part of a future in the thread that makes the call. It only passes on the result."""
 
@@ -101,6 +127,9 @@ class _Far:
     def set_result(self, result: Any) -> None:
         """Pass the result on."""
         self.near.bridge.bring(self.near, None, result)
+        if self.near.twin is not None:
+            with suppress(InvalidStateError):  # It was cancelled, or the loop was faster.
+                self.near.twin.set_result(result)
 
     def set_kept(self, result: Any) -> None:
         """Pass on the result of an earlier call."""
@@ -206,7 +235,7 @@ class Bridge:
             awaited: AwaitedCall = PickledCall(prepared.call(arguments, keywords))
         except ArgumentsAwaited:
             awaited = AwaitedCall(prepared, arguments, keywords)
-            awaited.futures = [asyncio.wrap_future(each, loop=self.loop) for each in awaited.futures]
+            awaited.futures = [_twin_of(asyncio.wrap_future(each, loop=self.loop)) for each in awaited.futures]
         future = self.future(awaited.call)
         trailer = self.lacking(prepared) or trailer
 

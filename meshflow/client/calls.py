@@ -161,7 +161,8 @@ class Prepared:
             self.code += trailer
             digest = digest_of(self.code)
             self._function = replace(self._function, digest=digest + before[len(digest) :])
-        call.function = self._function
+        depth = call.function.depth
+        call.function = replace(self._function, depth=depth) if depth else self._function
 
     def blank(self) -> Call:
         """A call without arguments, for use with `fill`."""

@@ -6,6 +6,8 @@ Invariants:
 1. All other arguments are pickled when the call is submitted, so later changes in the program have no effect.
 2. Errors and cancellations are passed on at once, even through a chain of thousands of calls.
 3. The future of such a call always ends, even if the client is closed while it waits.
+4. A call lets go of the futures as soon as it has their results, and a call with large results among its arguments goes
+   before the calls that make more of these (`Function.rank`). So a chain holds few values that the program does not.
 """
 
 import threading
@@ -16,11 +18,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.call_results import CallFailed
-from meshflow.core.caller.call_batches import Call
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call
 from meshflow.models import managed
 from meshflow.models.awaited import Blank, is_future, replaced
 from meshflow.models.calls import dump_arguments
-from meshflow.models.parcels import load
+from meshflow.models.parcels import LARGE_BYTES, load
+from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
     from meshflow.client.calls import Prepared
@@ -51,6 +54,13 @@ class AwaitedCall:
             load(self._rest), lambda part: self.futures[part.number].result() if type(part) is Blank else part
         )
         self._prepared.fill(self.call, arguments, keywords)
+        if len(self.call.data) > LARGE_BYTES:
+            depth = max([each.call.function.depth for each in self.futures if hasattr(each, "call")], default=0)
+            self.call.function = replace(self.call.function, depth=min(depth + 1, MAX_DEPTH))
+
+    def forget(self) -> None:
+        """Let go of the arguments. The futures refer to this object as long as they exist."""
+        self.futures, self._rest = [], b""
 
 
 class PickledCall(AwaitedCall):
@@ -71,8 +81,8 @@ class AwaitedCalls:
         self._lock = threading.Lock()
         self._left: dict[AwaitedCall, int] = {}
         """The waiting calls, and the number of futures for which each waits."""
-        self._ready: deque[Callable[[], None]] = deque()
-        self._turn = threading.Lock()
+        self._ready: dict[int, deque[Callable[[], None]]] = {}
+        """What each thread has to do. If one did the work of others, these would make further values meanwhile."""
 
     def add(self, awaited: AwaitedCall, outcome: Any, hand_over: Callable[[], None]) -> None:
         """Call `hand_over` when the arguments are available. `outcome` is the future of the call."""
@@ -100,21 +110,25 @@ class AwaitedCalls:
             if self._left[awaited] and not has_failed:
                 return
             del self._left[awaited]
-        self._ready.append(partial(_go_on, awaited, outcome, hand_over, future if has_failed else None))
+        thread = threading.get_ident()
+        is_nested = thread in self._ready
+        ready = self._ready.setdefault(thread, deque())
+        ready.append(partial(_go_on, awaited, outcome, hand_over, future if has_failed else None))
+        if is_nested:
+            return
         # The end of one call may complete others, and so on. They are processed one after the other in this loop, and
         # not recursively.
-        while self._ready and self._turn.acquire(blocking=False):
-            try:
-                while self._ready:
-                    self._ready.popleft()()
-            finally:
-                self._turn.release()
+        try:
+            while ready:
+                ready.popleft()()
+        finally:
+            del self._ready[thread]
 
 
 def _go_on(awaited: AwaitedCall, outcome: Any, hand_over: Callable[[], None], failed: Any) -> None:
-    if outcome.done():  # It was cancelled.
-        return
     try:
+        if outcome.done():  # It was cancelled.
+            return
         if failed is None:
             awaited.fill()
             hand_over()
@@ -124,6 +138,8 @@ def _go_on(awaited: AwaitedCall, outcome: Any, hand_over: Callable[[], None], fa
             _fail(awaited.call, failed.exception())
     except Exception as problem:  # A result cannot be pickled, or the client is closed.
         _fail(awaited.call, problem)
+    finally:
+        awaited.forget()
 
 
 def _fail(call: Call, problem: BaseException) -> None:

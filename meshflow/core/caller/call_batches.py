@@ -23,6 +23,8 @@ MAX_CALLS = 2048
 MAX_BYTES = 256 * 1024
 """The maximum size of the arguments in a batch with more than one call."""
 
+MAX_DEPTH = 63
+
 _GROWTH = 4
 """A batch is at most this number of times as large as a batch that has returned, because the first call may be quick by
 chance."""
@@ -50,6 +52,14 @@ class Function(Struct):
     """Whether its arguments are too large for a message, so that only processes of this host can run the call."""
     at_most_once: bool = False
     """Whether a call fails if its node is gone and may have started it. Otherwise, it is repeated."""
+    depth: int = 0
+    """The number of calls in a row that have made its large arguments, up to `MAX_DEPTH`."""
+
+    @property
+    def rank(self) -> int:
+        """Calls with a larger number are sent first. Within a priority, these are the calls at the end of chains,
+        because their arguments stay in memory until they have run."""
+        return self.priority * (MAX_DEPTH + 1) + self.depth
 
     @property
     def is_alone(self) -> bool:

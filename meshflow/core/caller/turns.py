@@ -1,4 +1,4 @@
-"""The order of functions that wait on queues: higher priorities first, and functions with the same priority in turns.
+"""The order of functions that wait on queues: higher ranks first, and functions with the same rank in turns.
 The work for a function does not grow with the number of functions."""
 
 from collections import OrderedDict
@@ -23,17 +23,15 @@ class Turns:
 
     def join(self, function: Function) -> None:
         """Add a function at the end of its line, unless it is already there."""
-        self._queues.setdefault(self._queue_of(function), {}).setdefault(function.priority, OrderedDict())[function] = (
-            None
-        )
+        self._queues.setdefault(self._queue_of(function), {}).setdefault(function.rank, OrderedDict())[function] = None
 
     def leave(self, function: Function) -> None:
         """Remove a function from its line."""
         queue = self._queue_of(function)
-        priorities = self._queues.get(queue, {})
-        line = priorities.get(function.priority, OrderedDict())
+        ranks, rank = self._queues.get(queue, {}), function.rank
+        line = ranks.get(rank, OrderedDict())
         line.pop(function, None)
-        if not line and priorities.pop(function.priority, None) is not None and not priorities:
+        if not line and ranks.pop(rank, None) is not None and not ranks:
             del self._queues[queue]
 
     def had_turn(self, function: Function) -> None:
@@ -52,8 +50,8 @@ class Turns:
 
     def first(self, queue: str) -> Function:
         """The next function of a queue. The queue must have one."""
-        priorities = self._queues[queue]
-        return next(iter(priorities[max(priorities)]))
+        ranks = self._queues[queue]
+        return next(iter(ranks[max(ranks)]))
 
     def _queue_of(self, function: Function) -> str:
         return "" if self._has_one_queue else function.queue

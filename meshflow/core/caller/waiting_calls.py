@@ -223,7 +223,7 @@ class WaitingCalls:
             self._last_number += 1
             line.places.append(self._last_number)
             self._places[self._last_number] = line
-            self._dispatcher.push([Waiting(self._run, self._last_number)], _waits_on(function), function.priority)
+            self._dispatcher.push([Waiting(self._run, self._last_number)], _waits_on(function), function.rank)
         while len(line.places) > count:
             number = line.places.pop()
             del self._places[number]
