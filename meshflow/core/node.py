@@ -38,6 +38,7 @@ from meshflow.protocol.client_messages import (
 )
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberSuspected, MemberUpdated
+from meshflow.protocol.keys import value_key
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
     Cancel,
@@ -317,6 +318,10 @@ class Node:
             case Finished(value=value):
                 if value.holder:
                     self.inventory.made(report.attempt.run, value.blob, now)
+                elif report.rows:
+                    key = value_key(report.attempt, persist=False)
+                    if any(row.holder and row.blob.startswith(key) for row in report.rows):
+                        self.inventory.made(report.attempt.run, key, now)
                 self._worker.finished(report, now)
             case Output(attempt=attempt, chunk=chunk):
                 self._worker.output(attempt, chunk)

@@ -25,14 +25,19 @@ class Arrived:
     def __init__(self, size_bytes: int, mapped: mmap.mmap | None, made: Iterable[tuple[Large, Span]]) -> None:
         self._size_bytes = size_bytes
         self._mapped = None if mapped is None else ref(mapped)
-        self._made = [(each, span) for each, span in made if span.is_bytes]
+        self._made = {id(each): (each, span) for each, span in made if span.is_bytes}
 
     def spans(self, large: Sequence[Large]) -> list[Span] | None:
         """The places of all these objects in the file. None in three cases: an object is not in the file or was
         changed; two objects share a part of it, because a receiver may change one of them; or the objects are a small
         part of the file, because the whole file would have to be kept for them."""
+        found = self.places(large)
+        return None if found is None or 2 * sum(span.size for span in found) < self._size_bytes else found
+
+    def places(self, large: Sequence[Large]) -> list[Span] | None:
+        """The same, however small a part of the file the objects are."""
         found = [span for each in large if (span := self._find(each)) is not None]
-        if len(found) < len(large) or 2 * sum(span.size for span in found) < self._size_bytes:
+        if len(found) < len(large):
             return None
         if any(one.offset + one.size > other.offset for one, other in pairwise(sorted(found))):
             return None
@@ -40,7 +45,7 @@ class Arrived:
 
     def _find(self, large: Large) -> Span | None:
         if isinstance(large, bytes):
-            return next((span for made, span in self._made if made is large), None)
+            return self._made[id(large)][1] if id(large) in self._made else None
         mapped = None if self._mapped is None else self._mapped()
         start, at = None if mapped is None else address_of(mapped), address_of(large)
         if mapped is None or start is None or at is None or not start <= at <= start + len(mapped) - len(large):

@@ -150,6 +150,7 @@ class Dag:
                 store_keys=keys,
                 has_files=task.has_files,
                 has_free_name=task.has_free_name,
+                follows=task.follows,
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(places)
         return DagSpec(self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)

@@ -56,6 +56,10 @@ class MemoryFiles:
     def __len__(self) -> int:
         return len(self._kept)
 
+    def may_reuse(self, size_bytes: int) -> bool:
+        """Whether files of this size are kept long enough to be filled again, if a node has them in between."""
+        return MIN_BYTES <= size_bytes <= self._max_bytes // 2
+
     def fill(self, pieces: Sequence[Large]) -> Parcel:
         """A file with these pieces, one after the other. The receiver cannot write to it.
 

@@ -101,13 +101,13 @@ class Returned:
     def flatten(self) -> bytes:
         """The value as bytes, for another host."""
         content = _content(self.file, mmap.MAP_PRIVATE)
-        return b"".join(_pieces([self.pickled], _parts(content, self.spans)))
+        return b"".join(pieces_of([self.pickled], _parts(content, self.spans)))
 
     def shared(self) -> tuple[Parcel, bytes] | None:
         """The file, and the second argument for `beside`. None: less than half of the file is needed."""
         if 2 * sum(span.size for span in self.spans) < len(self.file):
             return None
-        return self.file, msgpack.packb((self.pickled, self.spans))
+        return self.file, rest_of(self.pickled, self.spans)
 
 
 class Apart:
@@ -137,7 +137,7 @@ class Unwritten:
     """The content that the parcel of a value would have, without a copy. The value must not change meanwhile."""
 
     def __init__(self, parts: Sequence[bytes], large: Sequence[Large]) -> None:
-        self._pieces = _pieces(parts, large)
+        self._pieces = pieces_of(parts, large)
         self._starts = [0, *accumulate(map(len, self._pieces))]
 
     def __len__(self) -> int:
@@ -150,6 +150,12 @@ class Unwritten:
             at = self._starts[place]
             found.append(memoryview(self._pieces[place])[max(0, start - at) : end - at])
         return b"".join(found)
+
+
+def rest_of(pickled: bytes, spans: Sequence[Span]) -> bytes:
+    """The second argument for `beside`: a pickle, and the places of its large parts in the file."""
+    rest: bytes = msgpack.packb((pickled, spans))
+    return rest
 
 
 def beside(file: Parcel, rest: bytes) -> Returned:
@@ -231,8 +237,12 @@ def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
     """
     simple = payload.dump_simple_data(data)
     if simple is None:
-        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), filed, may_move)
+        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), _lent, may_move)
     return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed, may_move)
+
+
+def _lent(pieces: Sequence[Large]) -> Parcel:
+    return files.fill(pieces) if files.may_reuse(sum(map(len, pieces))) else filed(pieces)
 
 
 def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | Parcel | Returned:
@@ -261,7 +271,7 @@ def _packed(
         return parts[0]
     if not large and sum(map(len, parts)) <= LARGE_BYTES:
         return b"".join(parts)
-    pieces = _pieces(parts, large)
+    pieces = pieces_of(parts, large)
     if may_move and sum(map(len, pieces)) >= HUGE_BYTES:
         return Moving(pieces)
     if Parcel.open_count < _MAX_OPEN:
@@ -297,6 +307,11 @@ def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> An
     pickled, spans = _table(memoryview(data))
     large = _parts(memoryview(data), spans)
     return payload.loads(pickled, [each if isinstance(each, bytes) else memoryview(bytearray(each)) for each in large])
+
+
+def places_in(parcel: Parcel, large: Sequence[Large]) -> list[Span] | None:
+    """The places of these objects in a parcel; None unless all were loaded from it, and are unchanged."""
+    return _arrived[parcel].places(large) if parcel in _arrived else None
 
 
 def load_data(data: bytes | Parcel) -> MultiTaskData:
@@ -355,7 +370,7 @@ def _content(parcel: Parcel, flags: int) -> memoryview:
     return copied
 
 
-def _pieces(parts: Sequence[bytes], large: Sequence[Large]) -> list[Large]:
+def pieces_of(parts: Sequence[bytes], large: Sequence[Large]) -> list[Large]:
     """The complete content of a parcel, in order."""
     table = msgpack.packb((sum(map(len, parts)), [(len(each), isinstance(each, bytes)) for each in large]))
     pieces: list[Large] = [_FIRST + len(table).to_bytes(_SIZE_BYTES, "big") + table, *parts]

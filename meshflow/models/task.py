@@ -149,7 +149,7 @@ class BaseTask:
             retry_delay: seconds before the first repetition.
             backoff: each further delay is longer by this factor; at least 1.
             timeout: seconds after which an attempt is ended and fails; None: no limit.
-            priority: tasks with a larger number start first; for equal numbers, first in, first out.
+            priority: tasks with a larger number start first; for equal numbers, runs share the slots.
             at_most_once: never start a second attempt: if the node is lost, the task fails.
             cache: if a task with the same code has already run with the same inputs, use its result and do not run.
             persist: save a large result in the store for as long as the run exists. Otherwise it stays on the node that
@@ -190,6 +190,11 @@ class BaseTask:
     def splits(self) -> tuple[str, ...] | None:
         """For a mapped task: the parents whose values are only split into its instances; else None."""
         return None
+
+    @property
+    def follows(self) -> tuple[str, ...]:
+        """For a mapped task: those of `splits` of which each instance only gets one element."""
+        return ()
 
     @property
     def returns_result(self) -> bool:

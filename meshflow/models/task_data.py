@@ -285,7 +285,12 @@ def no_items() -> MultiTaskData:
 
 def add_item(items: MultiTaskData, result: MultiTaskData) -> None:
     """Append the result of the next instance, or None if it was stopped, to a list that `no_items` has made."""
-    items.default_dataset[RETURNED][0].append(result.default_dataset.get(RETURNED, (None,))[0])
+    items.default_dataset[RETURNED][0].append(returned_by(result))
+
+
+def returned_by(result: MultiTaskData) -> Any:
+    """The value that an instance has returned, or None if it was stopped."""
+    return result.default_dataset.get(RETURNED, (None,))[0]
 
 
 def value_of(data: MultiTaskData) -> Any:

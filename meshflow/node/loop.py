@@ -61,7 +61,7 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, Storage
 from meshflow.values.blobs import Blobs, Lacking
-from meshflow.values.large_rows import keep_rows, largest_of
+from meshflow.values.large_rows import keep_rows, largest_of, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, why_too_large
 from meshflow.values.parcel import Parcel
 from meshflow.values.shelf import Shelf
@@ -377,7 +377,7 @@ class NodeLoop:
         if self._is_closing and finished.state is State.FAILED:
             return  # The task was killed because this node stops. As after `kill -9`, it runs again on another node.
         is_sent = is_calls(finished.attempt.run) and result is None
-        size_bytes = len(largest_of(finished) if result is None else result)
+        size_bytes = largest_of(finished) if result is None or finished.rows else len(result)
         if too_large := why_too_large(size_bytes, self._max_value_bytes, self._max_sent_bytes if is_sent else 0):
             self._fail(finished.attempt, f"its result {too_large}")
             return
@@ -387,14 +387,16 @@ class NodeLoop:
             else:
                 self._tell_finished(finished)
             return
-        bare = replace(finished, value=Value())
+        bare, split = replace(finished, value=Value()), finished if finished.rows else None
         earlier = b"" if result is None else finished.value.inline  # of a batch of calls
 
         def kept(value: Value | Refused) -> None:
             if isinstance(value, Refused):
                 self._fail(bare.attempt, f"its result cannot be kept: {value.reason}")
-                return
-            self._tell_finished(replace(bare, value=replace(value, inline=earlier)))
+            elif split is not None:
+                self._tell_finished(with_file(split, value))
+            else:
+                self._tell_finished(replace(bare, value=replace(value, inline=earlier)))
 
         self._blobs.keep(finished.attempt, result or finished.value.inline, kept, persist=persist)
 

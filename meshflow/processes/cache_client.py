@@ -38,11 +38,13 @@ class Outcome(Struct):
     reason: str
     value: bytes | Parcel
     limit: tuple[str, ...] | None
-    rows: tuple[bytes, ...] | None = None
+    rows: tuple[Value, ...] | None = None
     """The input of each instance of a mapped task. None: this is not a mapped task."""
     files: Mapping[str, int] | None = None
     """The sizes of this task's files on this host, by their declared names. None: it has no files."""
     usage: Usage | None = None
+    rows_file: Parcel | None = None
+    """The file of which large rows are parts."""
     earlier: bytes = b""
     """For a batch of calls whose `value` is only the last result: the results before it."""
 

@@ -45,7 +45,7 @@ from meshflow.processes.cache_client import KeptResults, Outcome
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
 from meshflow.processes.import_log import ImportLog
-from meshflow.processes.inputs import content_of, input_of
+from meshflow.processes.inputs import give_row, input_of, rows_of, with_plain_row
 from meshflow.processes.meter import BUSY_S, Meter
 from meshflow.processes.node_line import NodeLink, TaskClient
 from meshflow.processes.notes import MAX_VALUE_BYTES
@@ -297,10 +297,13 @@ class TaskRunner:
     def _attempt(self, task: BaseTask, job: Job, name: str, number: int, files: dict[str, Parcel]) -> Outcome:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
         if isinstance(task, MappedTask) and not job.mapped:
-            rows = task.split(input_of(job, name, files))
-            return Outcome(State.COMPLETED, f"{len(rows)} rows", payload.dump_data(no_items()), None, tuple(rows))
+            rows, file = rows_of(task, job, name, files)
+            return Outcome(
+                State.COMPLETED, f"{len(rows)} rows", payload.dump_data(no_items()), None, rows, rows_file=file
+            )
         client = TaskClient(self._link, number)
-        key = self._results.key(task, job, name, files) if task.job_options.cache else ""
+        is_cached = task.job_options.cache
+        key = self._results.key(task, with_plain_row(task, job), name, files) if is_cached else ""
         if key and (kept := cache_client.find(client, key)) is not None:
             return kept
         workflow_id, dag_name = workflow_of(job.attempt.run), dag_run_name(job.attempt.run)
@@ -330,7 +333,7 @@ class TaskRunner:
         task: BaseTask = bundle.task(job.mapped or name)
         self._surroundings.keep_path()
         if job.mapped and isinstance(task, MappedTask):
-            task.become(name, content_of(job.inputs[0].value, files))
+            give_row(task, job, name, files)
         return task
 
 
@@ -346,7 +349,7 @@ def _ended(
     number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
 ) -> tuple[TaskEnded, Parcel | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
-    small, large = (b"", outcome.value) if isinstance(outcome.value, Parcel) else (outcome.value, None)
+    small, large = (b"", outcome.value) if isinstance(outcome.value, Parcel) else (outcome.value, outcome.rows_file)
     told = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     return TaskEnded(number, *told, files=dict(outcome.files or {}), usage=outcome.usage), large
 

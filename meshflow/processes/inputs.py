@@ -1,10 +1,23 @@
-"""In a task process: the data that a task gets."""
+"""In a task process: the data that a task gets, and the rows into which a mapped task splits it."""
 
+import sys
+from contextlib import suppress
+from itertools import takewhile
+
+from meshflow.errors import PickleFailed
+from meshflow.models import payload
 from meshflow.models.parcels import load_data
-from meshflow.models.task_data import MultiTaskData, add_item, compose
-from meshflow.protocol.messages import Job
+from meshflow.models.rows import dump_rows, row_of
+from meshflow.models.task_data import MultiTaskData, add_item, compose, no_items, returned_by
+from meshflow.protocol.keys import value_key
+from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import Value
+from meshflow.protocol.structs import replace
+from meshflow.tasks.function_task import MappedTask
 from meshflow.values.parcel import Parcel
+
+_STORED_BYTES = 16 * 1024 * 1024
+"""The rows of a list up to this size are saved with the run. Those of a larger one stay on the node."""
 
 
 def content_of(value: Value, files: dict[str, Parcel]) -> bytes | Parcel:
@@ -17,10 +30,49 @@ def input_of(job: Job, name: str, files: dict[str, Parcel]) -> MultiTaskData:
     if job.initial is not None:
         return load_data(content_of(job.initial, files))
     inputs: list[tuple[str, str | None, MultiTaskData]] = []
-    for each in job.inputs[1:] if job.mapped else job.inputs:
-        data = load_data(content_of(each.value, files))
+    for each in job.inputs[1 + len(_elements(job)) :] if job.mapped else job.inputs:
+        data = no_items() if each.count else load_data(content_of(each.value, files))
         if each.is_item:
             add_item(inputs[-1][2], data)
         else:
             inputs.append((each.task, each.slot, data))
     return compose(inputs, task_name=name)
+
+
+def _elements(job: Job) -> list[Input]:
+    """The results of the instances that the instance of a job follows."""
+    return list(takewhile(lambda each: each.is_item, job.inputs[1:]))
+
+
+def give_row(task: MappedTask, job: Job, name: str, files: dict[str, Parcel]) -> None:
+    """Turn a mapped task into the instance of a job."""
+    elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in _elements(job)}
+    task.become(name, row_of(job.inputs[0].value, files), elements)
+
+
+def with_plain_row(task: object, job: Job) -> Job:
+    """The job with the row of its instance as one pickle, so that its key in the cache depends neither on the place
+    of the row in its list, nor on the way in which it has come."""
+    if not isinstance(task, MappedTask) or not job.mapped or not (_elements(job) or job.inputs[0].value.blob):
+        return job
+    row = replace(job.inputs[0], value=Value(payload.dumps(task.row, max_bytes=sys.maxsize)))
+    return replace(job, inputs=(row, *job.inputs[1 + len(_elements(job)) :]))
+
+
+def rows_of(task: MappedTask, job: Job, name: str, files: dict[str, Parcel]) -> tuple[tuple[Value, ...], Parcel | None]:
+    """Split the lists of a mapped task. Returns its rows, and the file that contains large ones, if there is one.
+
+    Raises the exceptions of `MappedTask.rows` and `dump_rows`.
+    """
+    rows = task.rows(input_of(job, name, files), {each.task: each.count for each in job.inputs if each.count})
+    if job.persist:  # The owner, or other nodes, cannot use rows on nodes.
+        return _inline(task.pickled(rows)), None
+    if sum(each.value.size_bytes for each in job.inputs) <= _STORED_BYTES:
+        with suppress(PickleFailed):  # They are too large, or the reason comes again.
+            return _inline(task.pickled(rows, _STORED_BYTES)), None
+    sources = {files[each.value.blob]: each.value for each in job.inputs if each.value.holder}
+    return dump_rows(rows, value_key(job.attempt, persist=False), sources)
+
+
+def _inline(rows: list[bytes]) -> tuple[Value, ...]:
+    return tuple([Value(row, size_bytes=len(row)) for row in rows])

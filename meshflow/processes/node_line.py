@@ -142,8 +142,11 @@ class NodeLink:
             try:
                 job_queue.send(self._jobs, ended.number, b"", (value.fileno,))
                 ended = replace(ended, file_bytes=len(value))
-            except OSError:  # Too many descriptors are on their way.
-                ended = replace(ended, value=value.flatten())
+            except OSError as problem:  # Too many descriptors are on their way.
+                if ended.rows is None:
+                    ended = replace(ended, value=value.flatten())
+                else:
+                    ended = replace(ended, state=State.FAILED, rows=None, reason=f"its rows cannot be kept: {problem}")
         with self._lock:
             self._number = 0
             self._say(ended)

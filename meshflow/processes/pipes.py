@@ -20,7 +20,7 @@ import msgpack
 from meshflow.errors import PeerError
 from meshflow.protocol.fields import from_plain, known
 from meshflow.protocol.messages import Job
-from meshflow.protocol.records import State, Usage
+from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write
 from meshflow.values.parcel import Parcel
@@ -74,10 +74,10 @@ class TaskEnded(Struct):
     is_last: bool
     """Whether the process accepts no further task, because programs of this task are still running or printing, or
     because the task has replaced the pipes for output. If false, all output has been read."""
-    rows: tuple[bytes, ...] | None = None
+    rows: tuple[Value, ...] | None = None
     """The input of each instance of a mapped task. None: this is not a mapped task."""
     file_bytes: int = 0
-    """The size of the value if it is in a file. This file was sent before over the job queue, under the same number."""
+    """The size of the file with the value, or with rows. It was sent before over the job queue, with this number."""
     files: dict[str, int] = field(default_factory=dict)
     """The sizes of this task's files on this host, by their declared names."""
     usage: Usage | None = None

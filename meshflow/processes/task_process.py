@@ -240,7 +240,8 @@ class TaskProcess:
             self._begin(self.assigned[0])
 
     def large_value(self, ended: TaskEnded) -> Parcel:
-        """The large result of a task that has ended. It is in a file that nobody can change any more.
+        """The large result of a task that has ended. It is in a file that nobody can change any more, or in one that
+        the process lends, and fills again when no other process has it (`memory_files.py`).
 
         Raises:
             PeerError: there is no such file.
@@ -248,8 +249,9 @@ class TaskProcess:
         filenos = self._jobs.sent_back(ended.number)
         parcels = [Parcel(fileno, ended.file_bytes) for fileno in filenos]  # Unused parcels close their files.
         try:
-            if len(parcels) == 1 and os.fstat(filenos[0]).st_size == ended.file_bytes:
-                fcntl.fcntl(filenos[0], linux.F_ADD_SEALS, _SEALS)
+            if len(parcels) == 1 and parcels[0].is_in_memory and os.fstat(filenos[0]).st_size >= ended.file_bytes:
+                if fcntl.fcntl(filenos[0], fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
+                    fcntl.fcntl(filenos[0], linux.F_ADD_SEALS, _SEALS)
                 return parcels[0]
         except OSError as problem:
             raise PeerError(f"no file in memory: {problem}") from problem

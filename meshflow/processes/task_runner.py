@@ -76,8 +76,8 @@ class ExecutorEvents(Protocol):
         """Attempts of a pack completed."""
 
     def finished(self, finished: Finished, result: Parcel | None = None, *, persist: bool = False) -> None:
-        """The attempt has ended. Its rows are inline, whatever their size. Its value is also inline, unless it is in
-        `result`. `persist` is that of its job."""
+        """The attempt has ended. Its rows are inline, whatever their size, or parts of `result` or of its inputs. The
+        value of another task is inline, unless it is in `result`. `persist` is that of its job."""
 
     def terminated(self, finished: Finished) -> None:
         """The attempt has failed, because a program other than the node has ended its process with SIGTERM."""
@@ -368,7 +368,7 @@ class TaskRunner:
             head.timeout.cancel()
         process.ended()
         value, times = Value(ended.value, size_bytes=len(ended.value)), (ended.started_at, ended.ended_at)
-        rows = None if ended.rows is None else tuple(Value(row, size_bytes=len(row)) for row in ended.rows)
+        rows = ended.rows
         self._events.finished(
             Finished(attempt, ended.state, value, ended.limit, ended.reason, *times, rows, ended.files, ended.usage),
             large,

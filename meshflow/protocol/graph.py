@@ -36,7 +36,7 @@ class TaskSpec(NamedTuple):
     timeout_s: float | None = None
     """An attempt that takes longer fails; None: no limit."""
     priority: int = 0
-    """Larger numbers start first; for equal numbers, first in, first out."""
+    """Larger numbers start first; for equal numbers, see `core/dispatch/queue.py`."""
     at_most_once: bool = False
     """Never start a second attempt if the first one may have started. A lost attempt fails instead."""
     splits: tuple[str, ...] | None = None
@@ -57,6 +57,9 @@ class TaskSpec(NamedTuple):
     """Whether it declares files on a volume."""
     has_free_name: bool = False
     """Whether the task would do the same with a different name."""
+    follows: tuple[str, ...] = ()
+    """Those of `splits` of which an instance only needs the element with its own number. If such a parent is mapped
+    too, the instance does not wait for the other elements."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

@@ -5,10 +5,23 @@ The key of a signal is `<dag run>/<task>/<which attempt>/<which call>`, where th
 Requests of the owner of a dag run itself belong to no task.
 """
 
+import re
+from typing import NamedTuple
+
 from meshflow.ids import RunId
 from meshflow.protocol.attempts import Attempt
 
 _STAYS = "result/"
+_PART = re.compile(r"#(\d{1,19}):(\d{1,19})\+(\d{1,19})")
+
+
+class Part(NamedTuple):
+    """A part of the blob with this key and total size. A node fetches it like a blob."""
+
+    key: str
+    total_bytes: int
+    offset: int
+    size_bytes: int
 
 
 def call_key(attempt: Attempt, call: int) -> str:
@@ -25,6 +38,23 @@ def value_key(attempt: Attempt, *, persist: bool) -> str:
     """The key of the blob with the result of an attempt. Blobs under `value/` are removed from the store when the run
     has completed; results that a task persists stay as long as the run."""
     return f"{_STAYS if persist else 'value/'}{attempt_key(attempt)}"
+
+
+def part_key(part: Part) -> str:
+    """The key of a part of a blob."""
+    return f"{part.key}#{part.total_bytes}:{part.offset}+{part.size_bytes}"
+
+
+def part_of(key: str) -> Part | None:
+    """The part with this key; None: this is the key of a whole blob."""
+    found = _PART.fullmatch(key, max(0, key.rfind("#")))
+    return None if found is None else Part(key[: found.start()], *map(int, found.groups()))
+
+
+def whole_of(key: str) -> str:
+    """The key of the blob that contains this part, or the key itself."""
+    part = part_of(key)
+    return key if part is None else part.key
 
 
 def stays(key: str) -> bool:

@@ -112,7 +112,9 @@ class Input(Struct, tag=44):
     value: Value
     is_item: bool = False
     """Whether this is the next item of a list: the result of an instance of a mapped task. The last input before it
-    that is not an item represents the list."""
+    that is not an item represents the list. An item after a row belongs in this row; `slot` names its mapped task."""
+    count: int = 0
+    """For a split that follows this parent: the number of its instances, whose results are left out."""
 
 
 class Job(Struct, tag=45):
@@ -212,6 +214,8 @@ class Demand(Struct, tag=8):
 
     granted: int
     received: int
+    others_wait: bool = False
+    """To a client: its leases on this node have slots for which others wait, so it should end them soon."""
 
 
 class Work(Struct, tag=9):
@@ -241,6 +245,8 @@ class Finished(Struct, tag=40):
     """The sizes of the files that the node had for the task, by the names in its declaration."""
     usage: Usage | None = None
     """None: it was not measured."""
+    follows: bool = False
+    """Whether the rows were made from inputs with a `count`."""
 
 
 class Completed(Struct, tag=49):

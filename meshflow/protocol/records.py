@@ -46,7 +46,7 @@ class Stop(Enum):
 
 class Value(Struct, tag=70):
     """Opaque pickled bytes: in `inline`, or if they are large, in a blob with the key `blob`. Keys are never reused,
-    and their content never changes."""
+    and their content never changes. A large row may have both: its pickle, and the blob with its large objects."""
 
     inline: bytes = b""
     blob: str = ""
@@ -182,6 +182,11 @@ class TaskEnded(Struct, tag=62):
     order after all others. None: no tasks are added."""
     usage: Usage | None = None
     """None: it was not measured."""
+    follows: bool = False
+    """Whether the rows lack the elements of the parents in `TaskSpec.follows`. Then each instance gets the results of
+    the instances with its number, and waits only for these."""
+    new_rows: tuple[Value, ...] | None = None
+    """For a mapped task whose rows were lost: those that replace them."""
 
 
 class PackStarted(Struct, tag=74):

@@ -10,6 +10,7 @@ become a dag.
 
 import functools
 import inspect
+import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType
 from typing import Any, Generic, TypeVar, Unpack, overload
@@ -18,8 +19,9 @@ from meshflow.errors import PickleFailed, TaskReturnActionInvalid, UsageError
 from meshflow.models import annotations
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.parcels import load
+from meshflow.models.parcels import Returned, load
 from meshflow.models.payload import MAX_PAYLOAD_BYTES, dumps
+from meshflow.models.rows import Element
 from meshflow.models.signal import TaskSignal
 from meshflow.models.store_use import Keys, store_keys, together
 from meshflow.models.task import BaseTask
@@ -162,14 +164,32 @@ class MappedTask(DecoratedTask):
         """The parents whose values only the split needs."""
         return self._splits
 
+    @property
+    def follows(self) -> tuple[str, ...]:
+        """Those of them whose values are lists themselves, and not inside a list."""
+        inside: set[str] = set()
+        for each in self._lists if self._splits else ():
+            if isinstance(each, list | tuple):
+                replaced(each, lambda leaf: inside.add(leaf.task) if isinstance(leaf, ValueOf) else None)
+        return tuple(parent for parent in self._splits if parent not in inside)
+
+    @property
+    def row(self) -> tuple[Any, ...]:
+        """The elements that this instance gets."""
+        return self._row
+
     def split(self, data: MultiTaskData) -> list[bytes]:
-        """The rows, each pickled.
+        """The rows, each pickled. Raises the exceptions of `rows` and `pickled`."""
+        return self.pickled(self.rows(data, {}))
+
+    def rows(self, data: MultiTaskData, counts: Mapping[str, int]) -> list[tuple[Any, ...]]:
+        """The rows. `counts` are the lengths of the lists of parents whose elements come later; `Element` stands for
+        each of these.
 
         Raises:
             UsageError: an argument of `map` is not a list, the lists have different lengths, or they are too long.
-            PickleFailed: an element cannot be pickled, or all rows together are too large.
         """
-        values = _taken(data, self._parents)
+        values = _taken(data, self._parents) | {parent: [Element] * count for parent, count in counts.items()}
         lists = [replaced(each, lambda leaf: self._filled(leaf, values)) for each in self._lists]
         for place, each in enumerate(lists, 1):
             if not isinstance(each, _LISTS):
@@ -186,15 +206,43 @@ class MappedTask(DecoratedTask):
             raise UsageError(
                 f"task {self.name!r} is mapped over {lengths[0]} elements, more than {MAX_ROWS}; {_CHUNKS}"
             )
-        rows, room = [], MAX_PAYLOAD_BYTES
-        for row in zip(*lists, strict=True):
-            rows.append(dumps(row, max_bytes=room))
-            room -= len(rows[-1])
-        return rows
+        return list(zip(*lists, strict=True))
 
-    def become(self, instance: str, row: bytes | Parcel) -> None:
-        """Turn this copy into the instance with that name."""
-        self._name, self._row = instance, load(row)
+    @staticmethod
+    def pickled(rows: Iterable[tuple[Any, ...]], max_bytes: int | None = None) -> list[bytes]:
+        """Each of these rows as bytes.
+
+        Raises:
+            PickleFailed: an element cannot be pickled, or all rows together are too large.
+        """
+        made: list[bytes] = []
+        room, last = max_bytes or MAX_PAYLOAD_BYTES, None
+        for row in rows:
+            # In a map of a map, all rows are the same.
+            is_same = last is not None and row[0] is Element and all(map(operator.is_, row, last))
+            made.append(made[-1] if is_same else dumps(row, max_bytes=room))
+            room, last = room - len(made[-1]), row
+        return made
+
+    def become(
+        self, instance: str, row: bytes | Parcel | Returned, elements: Mapping[str | None, Any] | None = None
+    ) -> None:
+        """Turn this copy into the instance with that name. `elements` are the results of the instances that it follows,
+        by the names of their mapped tasks.
+
+        Raises:
+            UsageError: one of them is missing.
+        """
+        cells = list(load(row))
+        for column in [column for column, cell in enumerate(cells) if cell is Element]:
+            parent: Any = self._lists[column]
+            if elements is None or parent.task not in elements:
+                raise UsageError(
+                    f"task {instance!r} has not got its element of {parent.task!r}, because an older build of MeshFlow "
+                    "has taken over its run; retry the run with this build"
+                )
+            cells[column] = elements[parent.task]
+        self._name, self._row = instance, tuple(cells)
 
     def _filled(self, leaf: Any, values: Mapping[str, Any]) -> Any:
         return self._row[leaf.column] if isinstance(leaf, Cell) else super()._filled(leaf, values)

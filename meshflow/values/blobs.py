@@ -23,7 +23,7 @@ from meshflow.network.transport import Transport
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.protocol.keys import value_key
+from meshflow.protocol.keys import part_of, value_key
 from meshflow.protocol.member import Status
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import Value
@@ -108,11 +108,11 @@ class Blobs:
                 then(Lacking(tuple(gone), problem) if gone or problem else files)
 
         for key, value in list(wanted.items()):
-            here = self._shelf.find(key)
+            here = self.find(key)
             if here is not None:
                 came(key, here)
             else:
-                self._fetch(job.attempt.run, value, lambda found, key=key: came(key, found))  # type: ignore[misc]
+                self._fetch_input(job.attempt.run, value, partial(came, key))
 
     def keep(
         self, attempt: Attempt, result: Parcel | bytes, then: Callable[[Value | Refused], None], *, persist: bool
@@ -156,8 +156,14 @@ class Blobs:
     # --- what the exchange needs (Surroundings) ---
 
     def find(self, key: str) -> Parcel | None:
-        """The blob with this key; None: it is not here."""
-        return self._shelf.find(key)
+        """The blob with this key, which may be a part of another one; None: it is not here."""
+        found = self._shelf.find(key)
+        if found is not None or (part := part_of(key)) is None:
+            return found
+        whole = self._shelf.find(part.key)
+        if whole is None or part.offset + part.size_bytes > len(whole):
+            return None
+        return whole.part(whole.offset + part.offset, part.size_bytes)
 
     def new_file(self, size_bytes: int) -> Parcel:
         """An empty file for a blob of this size: in memory if there is room. Called in a thread."""
@@ -211,6 +217,20 @@ class Blobs:
         self._transport.send(node, message)
 
     # --- inside ---
+
+    def _fetch_input(self, run: RunId, value: Value, then: Callable[[Found], None]) -> None:
+        """Fetch a blob. For a part of a blob that its holder no longer has, fetch the whole blob from the store."""
+
+        def came(found: Found) -> None:
+            if found is None and (part := part_of(value.blob)) is not None:
+                self._fetch(run, Value(b"", part.key, part.total_bytes), whole_came)
+            else:
+                then(found)
+
+        def whole_came(found: Found) -> None:
+            then(self.find(value.blob) if isinstance(found, Parcel) else found)
+
+        self._fetch(run, value, came)
 
     def _fetch(self, run: RunId, value: Value, then: Callable[[Found], None]) -> None:
         fetch = self._fetches.get(value.blob)

@@ -1,4 +1,5 @@
-"""Sends the rows of a mapped task to the owner: small rows with the report, large ones through the store.
+"""Sends the rows of a mapped task to the owner: small rows with the report, large ones through the store. The rows of
+a large list stay on this node (`models/rows.py`).
 
 Invariant: the rows in the report have at most `_INLINE_BYTES` together, and none of them has more than `max_row_bytes`.
 """
@@ -16,11 +17,17 @@ _INLINE_BYTES = 4 * 1024 * 1024
 """The maximum size of rows in one entry of the log. A MongoDB document holds 16 MB."""
 
 
-def largest_of(finished: Finished) -> bytes:
-    """The largest value that an attempt returns: its result, or a row."""
+def largest_of(finished: Finished) -> int:
+    """The size of the largest value that an attempt returns: its result, or a row."""
     if not finished.rows:
-        return finished.value.inline
-    return max((row.inline for row in finished.rows), key=len)
+        return len(finished.value.inline)
+    return max(row.size_bytes for row in finished.rows)
+
+
+def with_file(finished: Finished, file: Value) -> Finished:
+    """The report of a split, after the file that it has written was kept as this value."""
+    rows = [replace(row, holder=file.holder) if row.blob.startswith(file.blob) else row for row in finished.rows or ()]
+    return replace(finished, rows=tuple(rows))
 
 
 def keep_rows(large: LargeValues, finished: Finished, max_row_bytes: int, then: Callable[[Finished], None]) -> None:

@@ -122,7 +122,7 @@ def test_without_a_free_slot_only_what_is_worth_waiting_for_is_granted() -> None
     made.offered(ANN, 1)
     made.offered(BOB, 3)
     made.grant(-1, 6, 0.0)
-    assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (2, 0))
+    assert (made.totals(ANN), made.totals(BOB)) == ((1, 0), (2, 0)), "with BOB's jobs, no slot would be free for ANN"
 
 
 def test_what_lies_ahead_is_granted_when_a_quarter_of_it_has_room() -> None:

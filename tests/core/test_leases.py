@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from meshflow.core.caller.call_batches import Call, Function
-from meshflow.core.caller.leases import AHEAD_S, HALT_S, LEASE_S, LINGER_S, PACKET_S, STALE_S, Leases
+from meshflow.core.caller.leases import AHEAD_S, HALT_S, LEASE_S, LINGER_S, PACKET_S, STALE_S, TURN_S, Leases
 from meshflow.ids import NodeId
 
 F = Function("f", "f")
@@ -234,3 +234,11 @@ def test_a_lease_that_is_over_is_relieved_too() -> None:
     assert made.deadline() == LEASE_S + STALE_S
     made.relieved(LEASE_S + STALE_S)
     assert len(process.halted) == 1
+
+
+def test_a_busy_lease_ends_sooner_if_others_wait_for_its_slot() -> None:
+    made, _ = leases(1)
+    feed(made, 1)
+    assert made.over(TURN_S) == []
+    made.hurry(NODE)
+    assert (made.deadline(), made.over(TURN_S)) == (TURN_S, [1])

@@ -62,7 +62,7 @@ def test_jobs_that_come_and_go_behind_one_that_waits_for_ever_leave_nothing_behi
     for job in others:
         queue.push([job], 0)
         queue.remove(job)
-    assert sum(map(len, queue._lines.values())) < 100
+    assert [len(line) for line in queue._lines_of(RUN)] == [1]
     assert [queue.pop(), queue.pop()] == [stuck, None]
 
 
@@ -131,10 +131,10 @@ def test_tasks_behind_the_front_keep_their_order_and_their_priority() -> None:
     other = RunId("other/d:1")
     queue.push_tasks(other, [7], 0)
     queue.push_tasks(RUN, range(10_000), 1)
-    queue.push_tasks(other, [5, 3], 1)
-    assert (len(queue), len(queue._live)) == (10_003, 4097)
+    queue.push_tasks(RUN, [10_001, 10_000], 1)
+    assert (len(queue), sum(job in queue for job in jobs(10_002))) == (10_003, 4096)
     found = [job for _ in range(11) for job in queue.pop_for([ANN, BOB] * 500)]
-    assert found == [*jobs(10_000), Waiting(other, 5), Waiting(other, 3), Waiting(other, 7)]
+    assert found == [*jobs(10_000), Waiting(RUN, 10_001), Waiting(RUN, 10_000), Waiting(other, 7)]
     assert len(queue) == 0
 
 
@@ -148,3 +148,27 @@ def test_a_run_that_is_removed_leaves_the_blocks_of_others() -> None:
         queue.remove(job)
     assert len(queue) == 2
     assert queue.pop_for([ANN] * 3) == [Waiting(other, 1), Waiting(other, 2)]
+
+
+def test_the_run_with_the_fewest_jobs_on_nodes_gets_the_next_one() -> None:
+    queue, other = JobQueue(), RunId("other/d:1")
+    queue.push_tasks(RUN, range(100_000), 0)
+    queue.push_tasks(other, [1, 2], 0)
+    assert [job.run for job in queue.pop_for([ANN], {RUN: 1, other: 0}.__getitem__)] == [other]
+    assert [job.run for job in queue.pop_for([ANN, BOB])] == [RUN, other]
+
+
+def test_among_equals_a_run_keeps_its_turn_for_a_while_and_its_dags_share_it() -> None:
+    queue, first, second = JobQueue(), RunId("other/d:1"), RunId("other/d:2")
+    for run in (first, second, RUN):
+        queue.push_tasks(run, range(9), 0)
+    found = [queue.pop_for([ANN], now=now)[0].run for now in (0.0, 0.01, 1.0, 2.0, 3.0, 4.0)]
+    assert found == [first, first, RUN, second, RUN, first]
+
+
+def test_tasks_that_are_put_first_come_once_and_the_latest_of_them_first() -> None:
+    queue = JobQueue()
+    queue.push_tasks(RUN, range(3), 0)
+    queue.push_tasks(RUN, [7, 2], 0, is_first=True)
+    queue.push_tasks(RUN, [8], 0, is_first=True)
+    assert [job.task for job in queue.pop_for([ANN] * 9)] == [8, 7, 2, 0, 1]

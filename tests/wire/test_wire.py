@@ -113,7 +113,7 @@ def test_a_missing_field_without_a_default_is_refused() -> None:
 
 
 def test_surplus_fields_of_a_later_version_are_ignored() -> None:
-    assert wire.decode_message(framed([8, [1, 2, {"new": "field"}]]), MAX_BYTES) == Demand(1, 2)
+    assert wire.decode_message(framed([8, [1, 2, False, {"new": "field"}]]), MAX_BYTES) == Demand(1, 2)
 
 
 # --- what is refused, and how it is said ---

@@ -196,6 +196,8 @@ class Caller:
         match message:
             case Demand(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
+                if message.others_wait:
+                    self._leases.hurry(sender)
             case Reports(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
                 return self._reports(sender, message, now)

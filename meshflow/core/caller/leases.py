@@ -4,8 +4,8 @@ For its node, a *lease* is a normal job: it takes a slot, is supervised, can be 
 that the client sends to it through a socket, without the node.
 
 Invariants:
-1. A lease ends soon after it has nothing to do, and always after `LEASE_S`. Then the node decides who gets the slot
-   next.
+1. A lease ends soon after it has nothing to do, after `TURN_S` if others wait for its slot, and always after
+   `LEASE_S`. Then the node decides who gets the slot next.
 2. The client sends at most about `AHEAD_S` of work ahead of the running call. Calls that have not started are taken
    back if the running call takes long, if another lease has nothing to do, or if the process ends.
 3. A call that takes long delays neither the other calls in its packet, nor later packets, nor the results of the calls
@@ -22,8 +22,11 @@ from meshflow.ids import NodeId
 from meshflow.protocol.structs import Struct, field
 
 LEASE_S = 0.5
-"""The time for which a lease gets calls. More reduces the cost of getting leases; with less, other clients get a slot
-sooner."""
+"""The time for which a lease gets calls. More reduces the cost of getting leases; with less, others get a slot sooner
+from a node that does not say that they wait."""
+
+TURN_S = 0.05
+"""The same time while others wait for the slot."""
 
 LINGER_S = 0.02
 """The time for which a lease waits for the next call, so that a program that makes one call after another keeps it."""
@@ -87,6 +90,7 @@ class _Lease(Struct, frozen=False):
     queue: str
     opened_at: float = math.inf
     """The time at which its process connected; infinity: it has not."""
+    lasts_s: float = LEASE_S
     packets: deque[_Packet] = field(default_factory=deque)
     """The packets that it has not answered, in order. The first one is running."""
     work_s: float = 0.0
@@ -157,6 +161,12 @@ class Leases:
         lease.opened_at = lease.since = now
         return True
 
+    def hurry(self, node: NodeId) -> None:
+        """Others wait for the slots of that node."""
+        for lease in self._leases.values():
+            if lease.node == node:
+                lease.lasts_s = TURN_S
+
     def hungriest(self, queues: Mapping[str, object], now: float) -> tuple[int, str] | None:
         """The lease that must get the next calls, and its queue, which is one of `queues`; None if no lease has
         room."""
@@ -218,7 +228,7 @@ class Leases:
             lease
             for lease in self._leases.values()
             if lease.is_open
-            and (now - lease.opened_at >= LEASE_S or (not lease.packets and now - lease.since >= LINGER_S))
+            and (now - lease.opened_at >= lease.lasts_s or (not lease.packets and now - lease.since >= LINGER_S))
         ]
         for lease in over:
             lease.is_ending = True
@@ -277,7 +287,7 @@ class Leases:
         due = math.inf
         for lease in self._leases.values():
             if lease.is_open:
-                due = min(due, lease.opened_at + LEASE_S, math.inf if lease.packets else lease.since + LINGER_S)
+                due = min(due, lease.opened_at + lease.lasts_s, math.inf if lease.packets else lease.since + LINGER_S)
                 if len(lease.packets) > 1:
                     due = min(due, lease.since + STALE_S)
             packet = lease.shared

@@ -26,6 +26,9 @@ class Deadlines(Generic[Key]):
     def __len__(self) -> int:
         return len(self._entries)
 
+    def __contains__(self, key: Key) -> bool:
+        return key in self._entries
+
     def set(self, key: Key, at: float) -> None:
         """Make `key` due at `at`. This replaces any earlier time."""
         self._count += 1

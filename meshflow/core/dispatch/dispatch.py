@@ -20,7 +20,7 @@ nodes that ask for work when they are free.
 import math
 from collections.abc import Container, Sequence
 
-from meshflow.core.dispatch.queue import JobQueue, Waiting
+from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import Struct, field
@@ -32,6 +32,16 @@ again, which costs bytes but does no harm."""
 
 _MIN_LOOKS = 16
 """The number of nodes that are checked for an offer, even if only one is needed."""
+
+STREAMING_BUILD = 4
+"""Nodes of an earlier `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
+
+_STREAMING = " (on nodes of a later build)"
+
+
+def streaming(queue: str) -> str:
+    """The queue that those nodes of `queue` serve which have at least `STREAMING_BUILD`."""
+    return queue + _STREAMING
 
 
 class DispatchSettings(Struct):
@@ -83,6 +93,13 @@ class _Line(Struct, frozen=False):
         return -math.inf if self.owed else self.offered_at + (spread_s if self.new_count else self.pause_s)
 
 
+def _queues_of(member: Member, *, has_streaming: bool) -> tuple[str, ...]:
+    if member.is_draining:
+        return ()
+    is_streaming = has_streaming and member.build >= STREAMING_BUILD
+    return (*member.queues, *map(streaming, member.queues)) if is_streaming else member.queues
+
+
 class Handout(Struct):
     """Jobs that one node gets in one message, and the number of further waiting jobs for each node that could run
     them."""
@@ -97,6 +114,8 @@ class Dispatcher:
 
     def __init__(self, settings: DispatchSettings, me: NodeId) -> None:
         self.settings = settings
+        self.is_mixed = False
+        """Whether a member is older than `STREAMING_BUILD`."""
         self._me = me
         self._queues: dict[NodeId, tuple[str, ...]] = {}
         """The queues of each member."""
@@ -125,7 +144,9 @@ class Dispatcher:
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members and their queues. Peers that are gone lose their credit."""
         before = self._queues
-        self._queues = {member.id: () if member.is_draining else member.queues for member in members}
+        self.is_mixed = any(member.build < STREAMING_BUILD and not member.is_keeper for member in members)
+        has_streaming = self.is_mixed or any(name.endswith(_STREAMING) for name in self._lines)
+        self._queues = {member.id: _queues_of(member, has_streaming=has_streaming) for member in members}
         self._slots = {member.id: member.slots for member in members}
         self._builds = {member.id: member.build for member in members}
         self._serving = {}
@@ -152,9 +173,18 @@ class Dispatcher:
         """Add jobs that wait for slots. They run best at their `home`, which has their large inputs."""
         self._line_for(queue, len(jobs)).jobs.push(jobs, priority, home)
 
-    def push_tasks(self, run: RunId, tasks: Sequence[int], queue: str, priority: int, home: NodeId = NO_NODE) -> None:
-        """The same for any number of tasks of one run."""
-        self._line_for(queue, len(tasks)).jobs.push_tasks(run, tasks, priority, home)
+    def push_tasks(
+        self,
+        run: RunId,
+        tasks: Sequence[int],
+        queue: str,
+        priority: int,
+        home: NodeId = NO_NODE,
+        *,
+        is_first: bool = False,
+    ) -> None:
+        """The same for any number of tasks of one run. `is_first`: they go before its other tasks of this priority."""
+        self._line_for(queue, len(tasks)).jobs.push_tasks(run, tasks, priority, home, is_first=is_first)
 
     def _line_for(self, queue: str, new_count: int) -> _Line:
         line = self._lines.get(queue)
@@ -238,25 +268,30 @@ class Dispatcher:
         known.update(dict.fromkeys(missing))
         return missing
 
-    def pump(self, now: float) -> list[Handout]:
+    def pump(self, now: float, load: Load = no_load) -> list[Handout]:
         """Give waiting jobs to nodes with credit. Nodes with the most credit come first, and take turns, so that the
-        work is spread."""
+        work is spread. Queues take turns too."""
         jobs: dict[NodeId, list[Waiting]] = {}
         for name, line in list(self._lines.items()):
             takers = [peer for peer in self._with_credit if name in self._queues[peer]]
+            if not takers:
+                continue
+            self._lines[name] = self._lines.pop(name)
             takers.sort(key=lambda peer: -self._peers[peer].credit)
-            if homes := line.jobs.homes():
+            if len(takers) > 1 and (homes := line.jobs.homes(load)):
                 takers.sort(key=lambda peer: peer not in homes)
-            self._deal(line.jobs, takers, jobs, now)
+            self._deal(line.jobs, takers, jobs, load, now)
             if not len(line.jobs):
                 self._close(name)
         return [Handout(to, tuple(given), self._tell_backlog(to, now)) for to, given in jobs.items()]
 
-    def _deal(self, queue: JobQueue, takers: list[NodeId], jobs: dict[NodeId, list[Waiting]], now: float) -> None:
+    def _deal(
+        self, queue: JobQueue, takers: list[NodeId], jobs: dict[NodeId, list[Waiting]], load: Load, now: float
+    ) -> None:
         while takers and len(queue):
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            dealt = queue.pop_for((takers * rounds)[: len(queue)])
+            dealt = queue.pop_for((takers * rounds)[: len(queue)], load, now)
             for place, taker in enumerate(takers[: len(dealt)]):
                 given = dealt[place :: len(takers)]
                 jobs.setdefault(taker, []).extend(given)

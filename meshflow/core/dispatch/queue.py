@@ -1,31 +1,41 @@
-"""A named queue of jobs that wait for a slot: higher priorities first, then first in, first out.
+"""A named queue of jobs that wait for a slot: higher priorities first. Runs of one priority share the slots, and the
+jobs of a run leave in the order of their arrival, unless they were put first.
 
-If a node has the large inputs of a job, this node is the *home* of the job. Among the first `_WINDOW` jobs, a node
-first gets jobs with their home on it, and other nodes first get jobs without a home. A job is passed over at most
+The next job belongs to the workflow run with the fewest jobs on nodes. Among equals, a run keeps its turn for
+`_TURN_S`, because another run needs another task process. The dag runs of a workflow run take its turns one by one.
+
+If a node has the large inputs of a job, this node is the *home* of the job. Among the first `_WINDOW` jobs of a run, a
+node first gets jobs with their home on it, and other nodes first get jobs without a home. A job is passed over at most
 `_WINDOW` times.
 
-Removed jobs stay in the queue until it is their turn, or until they outnumber the others.
-
-Behind `_FRONT` jobs of a priority, further tasks wait in *blocks*, and become jobs when the line is empty. So a million
+Behind `_FRONT` jobs of a run, further tasks wait in *blocks*, and become jobs when those have left. So a million
 waiting tasks need almost no memory. Tasks in blocks can only be removed with their whole run, so the owner must check
 whether a job that it gets is still needed.
 """
 
-from collections import deque
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+import math
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple, TypeVar
 
-from meshflow.ids import NO_NODE, NodeId, RunId
+from meshflow.ids import NO_NODE, NodeId, RunId, workflow_of
 
-_MIN_REMOVED = 64
-"""The number of removed jobs up to which the queue is not cleaned up."""
-
+T = TypeVar("T")
 
 _WINDOW = 32
-"""The number of jobs among which one that suits a node is searched."""
-
+"""The number of jobs among which one that suits a node is searched, and of runs among which the next is chosen."""
 
 _FRONT = 4096
+
+_TURN_S = 0.1
+
+Load = Callable[[RunId], int]
+"""The number of jobs of a dag run that nodes have."""
+
+
+def no_load(run: RunId) -> int:
+    """The load of an owner that does not count its jobs."""
+    return 0
 
 
 class Waiting(NamedTuple):
@@ -41,158 +51,193 @@ def waiting(run: RunId, tasks: Sequence[int]) -> list[Waiting]:
     return list(map(tuple.__new__, [Waiting] * count, zip([run] * count, tasks, strict=True)))
 
 
-class _Block(NamedTuple):
-    """Tasks of one run that have arrived together."""
+def _first(items: Iterable[T], count: int) -> list[T]:
+    return [item for _, item in zip(range(count), items, strict=False)]
 
-    run: RunId
-    tasks: Sequence[int]
-    home: NodeId
+
+class _Line:
+    """The waiting tasks of one dag run with one priority."""
+
+    def __init__(self, run: RunId, priority: int) -> None:
+        self.run = run
+        self.priority = priority
+        self.front: OrderedDict[int, NodeId] = OrderedDict()
+        """The next tasks with their homes."""
+        self.blocks: deque[tuple[Sequence[int], NodeId]] = deque()
+        """The tasks behind them. Those of a block have arrived together, and have one home."""
+        self.block_count = 0
+        self.has_homes = False
+        self._passed_count = 0
+        """How often the first task was passed over."""
+
+    def __len__(self) -> int:
+        return len(self.front) + self.block_count
+
+    def add(self, tasks: Sequence[int], home: NodeId, *, is_first: bool) -> None:
+        self.has_homes |= bool(home)
+        if is_first:
+            for task in reversed(tasks):
+                self.front[task] = home
+                self.front.move_to_end(task, last=False)
+            return
+        room = 0 if self.blocks else max(0, _FRONT - len(self.front))
+        self.front.update(dict.fromkeys(tasks[:room], home))
+        for start in range(room, len(tasks), _FRONT):
+            part = list(tasks[start : start + _FRONT])
+            row = range(part[0], part[0] + len(part))
+            self.blocks.append((row if part == [*row] else part, home))
+            self.block_count += len(part)
+
+    def move_up(self) -> None:
+        """Fill an empty front from the next block."""
+        if self.blocks and not self.front:
+            tasks, home = self.blocks.popleft()
+            self.block_count -= len(tasks)
+            self.front.update(dict.fromkeys(tasks, home))
+
+    def take(self, takers: Sequence[NodeId]) -> list[int]:
+        """A task for each of the first takers."""
+        front = self.front
+        if self.has_homes:
+            return [self._take_for(taker) for taker in takers[: len(front)]]
+        tasks = _first(front, len(takers))
+        deque(map(front.__delitem__, tasks), maxlen=0)
+        return tasks
+
+    def _take_for(self, taker: NodeId) -> int:
+        for wanted in (taker, NO_NODE) if self._passed_count < _WINDOW else ():
+            for index, (task, home) in zip(range(_WINDOW), self.front.items(), strict=False):
+                if home == wanted:
+                    self._passed_count = self._passed_count + 1 if index else 0
+                    del self.front[task]
+                    return task
+        self._passed_count = 0
+        return self.front.popitem(last=False)[0]
+
+
+class _Share:
+    """The lines of one workflow run with one priority. The first one has the turn."""
+
+    def __init__(self) -> None:
+        self.lines: OrderedDict[RunId, _Line] = OrderedDict()
+        self.turn_ends_at = math.inf
+
+    @property
+    def line(self) -> _Line:
+        return next(iter(self.lines.values()))
 
 
 class JobQueue:
     """A priority queue of `Waiting` in which any job can be removed."""
 
     def __init__(self) -> None:
-        self._lines: dict[int, deque[Waiting]] = {}
-        """The waiting jobs in order of arrival, by priority. No queue in it is empty."""
-        self._live: dict[Waiting, int] = {}
-        """The priority of each job that was not removed."""
-        self._removed: dict[tuple[int, Waiting], int] = {}
-        """The number of invalid entries for each priority and job. They come before the valid entry of the job."""
-        self._removed_count = 0
-        self._homes: dict[Waiting, NodeId] = {}
-        self._blocks: dict[int, deque[_Block]] = {}
-        """By priority. No queue in it is empty, and each has a line in front of it."""
-        self._block_count = 0
-        """The number of tasks in blocks."""
-        self._passed_count = 0
-        """How often the first job was passed over."""
+        self._lines: dict[RunId, dict[int, _Line]] = {}
+        """By dag run and priority. No line is empty."""
+        self._shares: dict[int, OrderedDict[RunId, _Share]] = {}
+        """By priority and workflow run, in the order of their turns."""
+        self._count = 0
 
     def __len__(self) -> int:
-        return len(self._live) + self._block_count
+        return self._count
 
     def __contains__(self, job: Waiting) -> bool:
-        return job in self._live
+        return any(job.task in line.front for line in self._lines_of(job.run))
+
+    def _lines_of(self, run: RunId) -> list[_Line]:
+        return list(self._lines.get(run, {}).values())
 
     def push(self, jobs: Iterable[Waiting], priority: int, home: NodeId = NO_NODE) -> None:
         """Add `jobs`. Jobs that are already in the queue keep their places."""
-        added = dict.fromkeys(jobs, priority)
-        if not added.keys().isdisjoint(self._live.keys()):
-            added = {job: priority for job in added if job not in self._live}
-        if not added:
+        for job in jobs:
+            self.push_tasks(job.run, (job.task,), priority, home)
+
+    def push_tasks(
+        self, run: RunId, tasks: Sequence[int], priority: int, home: NodeId = NO_NODE, *, is_first: bool = False
+    ) -> None:
+        """Add any number of tasks of one run. `is_first`: before its other tasks, even if they already wait."""
+        for other in () if is_first else self._lines_of(run):
+            if not other.front.keys().isdisjoint(tasks):
+                tasks = [task for task in tasks if task not in other.front]
+        if not tasks:
             return
-        if home:
-            self._homes.update(dict.fromkeys(added, home))
-        self._live.update(added)
-        if priority not in self._lines:
-            self._lines[priority] = deque()
-        self._lines[priority].extend(added)
+        line = self._lines.setdefault(run, {}).get(priority)
+        if line is None:
+            line = self._lines[run][priority] = _Line(run, priority)
+            self._shares.setdefault(priority, OrderedDict()).setdefault(workflow_of(run), _Share()).lines[run] = line
+        before = len(line)
+        line.add(tasks, home, is_first=is_first)
+        self._changed(line, before)
 
-    def push_tasks(self, run: RunId, tasks: Sequence[int], priority: int, home: NodeId = NO_NODE) -> None:
-        """Add any number of tasks of one run."""
-        room = 0 if priority in self._blocks else max(0, _FRONT - len(self._lines.get(priority, ())))
-        self.push(waiting(run, tasks[:room]), priority, home)
-        for start in range(room, len(tasks), _FRONT):
-            part = list(tasks[start : start + _FRONT])
-            row = range(part[0], part[0] + len(part))
-            self._blocks.setdefault(priority, deque()).append(_Block(run, row if part == [*row] else part, home))
-            self._block_count += len(part)
-        self._move_up(priority)
-
-    def _move_up(self, priority: int) -> None:
-        """Fill an empty line from the next block."""
-        while priority in self._blocks and priority not in self._lines:
-            run, tasks, home = self._blocks[priority].popleft()
-            if not self._blocks[priority]:
-                del self._blocks[priority]
-            self._block_count -= len(tasks)
-            self.push(waiting(run, tasks), priority, home)
+    def _changed(self, line: _Line, count_before: int) -> None:
+        line.move_up()
+        self._count += len(line) - count_before
+        if line.front:
+            return
+        run, priority, workflow = line.run, line.priority, workflow_of(line.run)
+        shares = self._shares[priority]
+        del self._lines[run][priority], shares[workflow].lines[run]
+        if not self._lines[run]:
+            del self._lines[run]
+        if not shares[workflow].lines:
+            del shares[workflow]
+        if not shares:
+            del self._shares[priority]
 
     def tasks_of(self, run: RunId) -> list[int]:
-        """The waiting tasks of a run, in the order of their arrival for each priority."""
-        blocks = [block for line in self._blocks.values() for block in line if block.run == run]
-        return [job.task for job in self._live if job.run == run] + [task for each in blocks for task in each.tasks]
+        """The waiting tasks of a run, in their order for each priority."""
+        parts = [part for line in self._lines_of(run) for part in (line.front, *(each for each, _ in line.blocks))]
+        return [task for part in parts for task in part]
 
     def drop_blocks(self, run: RunId) -> None:
         """Remove the tasks of a run that wait in blocks."""
-        left = {priority: deque(each for each in line if each.run != run) for priority, line in self._blocks.items()}
-        self._blocks = {priority: line for priority, line in left.items() if line}
-        self._block_count = sum(len(each.tasks) for line in left.values() for each in line)
-
-    def homes(self) -> dict[NodeId, None]:
-        """The homes of the next jobs."""
-        if not self._homes:
-            return {}
-        line = self._lines[max(self._lines)]
-        return {home: None for job, _ in zip(line, range(_WINDOW), strict=False) if (home := self._homes.get(job))}
-
-    def pop_for(self, takers: Sequence[NodeId]) -> list[Waiting]:
-        """The next job for each of these takers, as long as there are any."""
-        line = self._lines[max(self._lines)] if self._lines else deque()
-        if self._homes or self._removed or len(line) <= len(takers):
-            return [job for taker in takers if (job := self.pop(taker))]
-        jobs = [line.popleft() for _ in takers]
-        for job in jobs:
-            del self._live[job]
-        return jobs
-
-    def pop(self, taker: NodeId = NO_NODE) -> Waiting | None:
-        """The next job for `taker`, or None if none waits."""
-        while self._lines:
-            priority = max(self._lines)
-            line = self._lines[priority]
-            if self._homes:
-                self._bring_forward(line, priority, taker)
-            job = line.popleft()
-            if not line:
-                del self._lines[priority]
-            is_valid = not self._removed or not self._was_removed((priority, job))
-            if is_valid:
-                del self._live[job]
-                self._homes.pop(job, None)
-            if not line:
-                self._move_up(priority)
-            if is_valid:
-                return job
-        return None
-
-    def _bring_forward(self, line: deque[Waiting], priority: int, taker: NodeId) -> None:
-        """Move the most suitable job for the taker to the front."""
-        for home in (taker, None) if self._passed_count < _WINDOW else ():
-            for index, job in zip(range(_WINDOW), line, strict=False):
-                if self._homes.get(job) == home and (priority, job) not in self._removed:
-                    self._passed_count = self._passed_count + 1 if index else 0
-                    del line[index]
-                    line.appendleft(job)
-                    return
-        self._passed_count = 0
+        for line in self._lines_of(run):
+            self._count -= line.block_count
+            line.blocks.clear()
+            line.block_count = 0
 
     def remove(self, job: Waiting) -> None:
         """Remove `job`, if it is queued."""
-        priority = self._live.pop(job, None)
-        if priority is None:
-            return
-        self._homes.pop(job, None)
-        entry = (priority, job)
-        self._removed[entry] = self._removed.get(entry, 0) + 1
-        self._removed_count += 1
-        # Jobs of stopped runs must not accumulate here, even if no node serves their queue.
-        if self._removed_count > len(self._live) + _MIN_REMOVED:
-            self._clean_up()
+        for line in self._lines_of(job.run):
+            if job.task in line.front:
+                before = len(line)
+                del line.front[job.task]
+                self._changed(line, before)
 
-    def _was_removed(self, entry: tuple[int, Waiting]) -> bool:
-        """Whether this entry, which was just removed from its line, is invalid."""
-        count = self._removed.pop(entry, 0)
-        if count > 1:
-            self._removed[entry] = count - 1
-        self._removed_count -= count > 0
-        return count > 0
+    def homes(self, load: Load = no_load) -> dict[NodeId, None]:
+        """The homes of the next jobs."""
+        if not self._count or not (line := self._next_share(load).line).has_homes:
+            return {}
+        return {home: None for home in _first(line.front.values(), _WINDOW) if home}
 
-    def _clean_up(self) -> None:
-        for priority, line in list(self._lines.items()):
-            left = deque(job for job in line if not self._was_removed((priority, job)))
-            if left:
-                self._lines[priority] = left
-            else:
-                del self._lines[priority]
-                self._move_up(priority)
+    def pop(self, taker: NodeId = NO_NODE) -> Waiting | None:
+        """The next job for `taker`, or None if none waits."""
+        return next(iter(self.pop_for((taker,))), None)
+
+    def pop_for(self, takers: Sequence[NodeId], load: Load = no_load, now: float = 0.0) -> list[Waiting]:
+        """The next job for each of these takers, as long as there are any."""
+        jobs: list[Waiting] = []
+        dealt: dict[RunId, int] = {}
+        while self._count and len(jobs) < len(takers):
+            share = self._next_share(lambda run: load(run) + dealt.get(run, 0))
+            line = share.line
+            shares = self._shares[line.priority]
+            if now >= share.turn_ends_at:
+                share.turn_ends_at = math.inf
+                share.lines.move_to_end(line.run)
+                shares.move_to_end(workflow_of(line.run))
+                continue
+            share.turn_ends_at = min(share.turn_ends_at, now + _TURN_S)
+            before, count = len(line), -(-(len(takers) - len(jobs)) // len(shares))
+            tasks = line.take(takers[len(jobs) : len(jobs) + count])
+            self._changed(line, before)
+            dealt[line.run] = dealt.get(line.run, 0) + len(tasks)
+            jobs += waiting(line.run, tasks)
+        return jobs
+
+    def _next_share(self, load: Load) -> _Share:
+        """The workflow run that gets the next job. The queue must not be empty."""
+        shares = self._shares[max(self._shares)].values()
+        first = next(iter(shares))
+        if len(shares) == 1 or not load(first.line.run):
+            return first
+        return min(_first(shares, _WINDOW), key=lambda share: load(share.line.run))

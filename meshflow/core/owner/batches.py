@@ -18,7 +18,7 @@ _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 def hand_out(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Agenda, now: float) -> list[Effect]:
     """Send jobs to nodes with credit, and offers to nodes that should grant some."""
     effects: list[Effect] = []
-    for handout in dispatcher.pump(now):
+    for handout in dispatcher.pump(now, lambda run: len(dags[run].handouts) if run in dags else 0):
         jobs: list[Job] = []
         pack_size = size_for(len(handout.jobs), dispatcher.slots(handout.to))
         of_runs: dict[RunId, list[int]] = {}
@@ -26,7 +26,7 @@ def hand_out(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Age
             of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
             dag = dags.get(run)
-            open_tasks = [] if dag is None else dag.waiting_of(tasks)
+            open_tasks = [] if dag is None else dag.suiting(tasks, handout.to)
             for _ in range(len(tasks) - len(open_tasks)):
                 dispatcher.refund(handout.to)
             if dag is not None:

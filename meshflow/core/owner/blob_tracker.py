@@ -59,7 +59,7 @@ class BlobTracker:
     def inputs(self, task: int, members: Container[NodeId]) -> tuple[Input, ...]:
         """The inputs of the task. If the node with a value is gone, one of the `members` with a copy is named."""
         inputs = self._fold.inputs(task)
-        return tuple(self._from_copy(item, members) for item in inputs) if self._fold.held else inputs
+        return tuple(self._from_copy(item, members) for item in inputs) if self._copies else inputs
 
     def _from_copy(self, item: Input, members: Container[NodeId]) -> Input:
         if not item.value.holder or item.value.holder in members:
@@ -70,7 +70,7 @@ class BlobTracker:
     def handed_out(self, inputs: Iterable[Input], to: NodeId) -> None:
         """A job with these inputs was sent to a node, which fetches their blobs."""
         self._last = to
-        for item in inputs if self._fold.held else ():
+        for item in inputs:
             if item.value.holder:
                 self._nodes[item.value.holder] = self._nodes[to] = None
                 self._copies.setdefault(item.value.blob, {})[to] = None
@@ -114,7 +114,8 @@ class BlobTracker:
 
     def drop_all(self) -> list[Effect]:
         """The messages that are sent after the log contains the end of the run."""
-        self._nodes.update(dict.fromkeys(value.holder for value in self._fold.held.values()))
+        held = (*self._fold.held.values(), *self._fold.rows.needed())
+        self._nodes.update(dict.fromkeys(value.holder for value in held))
         return [Send(node, BlobsDone(self._run, ())) for node in self._nodes]
 
     # --- before a run ends that did not complete ---

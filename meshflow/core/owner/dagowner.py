@@ -12,6 +12,8 @@ Invariants:
    end of the previous one is known. If it is returned or lost earlier, nothing has happened, and its next
    attempt has the same number.
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
+8. Tasks that free memory go before the other tasks of their priority (`order.py`).
+9. No node of an earlier build gets a job that it would misread (`DagRun.streams`).
 """
 
 import math
@@ -19,7 +21,7 @@ from collections.abc import Sequence
 from typing import assert_never
 
 from meshflow.core.dispatch.deadlines import Deadlines
-from meshflow.core.dispatch.dispatch import Dispatcher
+from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, streaming
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.handouts import Handouts
@@ -30,7 +32,7 @@ from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.stop_notices import told_to_stop
 from meshflow.core.owner.tally import Tally
-from meshflow.core.run import chains
+from meshflow.core.run import chains, order
 from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.core.run.packs import apart, completed, packs, started
 from meshflow.core.run.provenance import dag_provenance
@@ -109,6 +111,8 @@ class DagOwner:
         self._delayed: Deadlines[int] = Deadlines()
         self._parked: list[int] | None = None
         """The ready tasks while the run is paused; None: it is not."""
+        self._logged_count = fold.total_count
+        """The number of tasks that the log contains (invariant 5)."""
         self._receipts = Receipts()
         self._inquiry = Inquiry()
         self._doomed: dict[Attempt, None] = {}
@@ -141,6 +145,8 @@ class DagOwner:
         return effects
 
     def _enqueue(self, tasks: Sequence[int]) -> None:
+        if self._logged_count < self.fold.total_count:
+            tasks = [task for task in tasks if task < self._logged_count]
         if not tasks:
             return
         self._record_entry(TasksQueued(tuple(tasks)))
@@ -151,9 +157,23 @@ class DagOwner:
         if self._parked is not None:
             self._parked += tasks
             return
-        kind = self._place if self.blobs.has_homes else self.fold.tasks.shapes.__getitem__
+        fold = self.fold
+        if fold.held or fold.total_count > len(fold.spec.tasks):
+            first = {task: None for task in tasks if order.frees_memory(fold, task)}
+            self._push_first([*first])
+            tasks = [task for task in tasks if task not in first]
+        kind = self._place if self.blobs.has_homes else fold.tasks.shapes.__getitem__
         for alike in packs(tasks, kind, len(tasks)):
             self._dispatcher.push_tasks(self.run, alike, *self._place(alike[0]))
+
+    def _push_first(self, tasks: Sequence[int]) -> None:
+        for alike in reversed([*packs(tasks, self._place, len(tasks))]):
+            self._dispatcher.push_tasks(self.run, alike, *self._place(alike[0]), is_first=True)
+
+    def _hasten(self, tasks: Sequence[int]) -> None:
+        """Move those of these tasks to the front that wait in the queue."""
+        if tasks and self._parked is None and not self._inquiry.hold_back(()):
+            self._push_first([task for task in self.waiting_of(tasks) if task < self._logged_count])
 
     def pause(self, is_paused: bool) -> None:
         """Send no more jobs, or continue. Repeating this changes nothing."""
@@ -166,7 +186,8 @@ class DagOwner:
     def _place(self, task: int) -> tuple[str, int, NodeId]:
         """The queue on which the task waits, its priority, and the node that suits it best."""
         spec = self.fold.tasks.shapes[task]
-        return spec.queue, spec.priority, self.blobs.home(task)
+        is_picky = self._dispatcher.is_mixed and self.fold.streams(task)
+        return streaming(spec.queue) if is_picky else spec.queue, spec.priority, self.blobs.home(task)
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
@@ -185,8 +206,18 @@ class DagOwner:
         return bool(self.waiting_of((task,)))
 
     def waiting_of(self, tasks: Sequence[int]) -> list[int]:
-        """Those of the tasks that still need an attempt, each once."""
-        return self.fold.open_of(self.handouts.without(tasks))
+        """Those of the tasks that need an attempt now, each once."""
+        found = self.fold.open_of(self.handouts.without(tasks))
+        return [task for task in found if task not in self._delayed] if self._delayed else found
+
+    def suiting(self, tasks: Sequence[int], to: NodeId) -> list[int]:
+        """Those of the tasks that need an attempt now, and can have it on that node. The others wait for another node
+        if they need one (invariant 9)."""
+        found = self.waiting_of(tasks)
+        if self._dispatcher.build(to) >= STREAMING_BUILD:
+            return found
+        self._push([task for task in found if self.fold.streams(task)])
+        return [task for task in found if not self.fold.streams(task)]
 
     def hand_out(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[Job]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
@@ -217,7 +248,12 @@ class DagOwner:
             released.append(effect)
         for entry in batch.entries if batch is not None else ():
             if isinstance(entry, TaskEnded) and entry.rows:  # invariant 5
-                self._enqueue(self.waiting_of(self.fold.instances(entry.task)))
+                instances = self.fold.instances(entry.task)
+                self._logged_count = max(self._logged_count, instances[-1] + 1)
+                if len(self.fold.followed(entry.task)) > 1:
+                    begun = [each for each in instances if order.frees_memory(self.fold, each)]
+                    self._hasten(order.in_the_way(self.fold, begun))
+                self._enqueue(self.waiting_of(instances))
         return released
 
     def code(self, digest: str) -> bytes:
@@ -277,7 +313,8 @@ class DagOwner:
 
     def _end_attempt(self, end: TaskEnded) -> list[Effect]:
         was = self.fold.stop
-        step = self._record_entry(end, len(end.value.inline) + len(end.reason) + rows_bytes(end.rows))
+        step = self._record_entry(end, len(end.value.inline) + len(end.reason) + rows_bytes(end.rows or end.new_rows))
+        self._hasten(order.keeping(self.fold, end.task))
         if end.rows:
             self.log.add(is_proof=True)  # The instances wait for it (invariant 5).
         self._follow(step)

@@ -67,6 +67,8 @@ class Jobs:
         run, (task, *more) = self._run, pack
         spec, names, shapes = run.tasks[task], run.tasks.names, run.tasks.shapes
         persist = any(shapes[each].persist for each in pack) if is_chain else spec.persist
+        # A result that cannot be created again must not only be on a node. A split can always be repeated.
+        persist = persist or spec.at_most_once if spec.splits is None else not run.is_streaming
         return Job(
             attempt=Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
             name=spec.name,
@@ -77,8 +79,7 @@ class Jobs:
             initial=initial,
             timeout_s=spec.timeout_s,
             mapped=run.mapped_name(task),
-            # A result that cannot be created again must not only be on a node.
-            persist=persist or spec.at_most_once or spec.splits is not None,
+            persist=persist,
             more=tuple(more),
             more_names=tuple([names[each] for each in more]),
             more_payloads=tuple([shapes[each].payload for each in more]) if is_chain else (),

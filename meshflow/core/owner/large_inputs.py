@@ -11,6 +11,7 @@ Invariants:
 """
 
 from collections.abc import Sequence
+from hashlib import blake2b
 
 from meshflow.core.owner.ownership import RunLog
 from meshflow.protocol.messages import Input
@@ -28,8 +29,8 @@ class LargeInputs:
     def __init__(self, log: RunLog, max_bytes: int) -> None:
         self._log = log
         self._max_bytes = max_bytes
-        self._kept: dict[str, Value] = {}
-        """The saved values, by the name of the task that has returned them."""
+        self._kept: dict[bytes, Value] = {}
+        """The saved values, by their digests and the names of their tasks. All rows of a mapped task have one name."""
 
     def fit(self, inputs: Sequence[Input]) -> tuple[Input, ...]:
         """The inputs in the form in which they can be sent. If they differ from the given ones, the job must not be
@@ -38,7 +39,8 @@ class LargeInputs:
             return ()
         total_bytes = inputs_bytes(inputs)
         fitting = list(inputs)
-        for index in sorted(range(len(fitting)), key=lambda each: -len(fitting[each].value.inline)):
+        inline = [index for index, item in enumerate(fitting) if not item.value.blob]
+        for index in sorted(inline, key=lambda each: -len(fitting[each].value.inline)):
             if total_bytes <= self._max_bytes or not fitting[index].value.inline:
                 break
             total_bytes -= len(fitting[index].value.inline)
@@ -46,12 +48,13 @@ class LargeInputs:
         return tuple(fitting)
 
     def _keep(self, item: Input) -> Value:
-        if item.task not in self._kept:
-            data = item.value.inline
+        data = item.value.inline
+        digest = blake2b(data, digest_size=16).digest() + item.task.encode(errors="replace")
+        if digest not in self._kept:
             key = f"value/{self._log.run}/inputs/{self._log.epoch}.{len(self._kept)}"
-            self._kept[item.task] = Value(b"", key, len(data))
+            self._kept[digest] = Value(b"", key, len(data))
             self._log.add(requests=[PutBlob(self._log.run, key, data)], size_bytes=len(data))
-        return self._kept[item.task]
+        return self._kept[digest]
 
 
 def inputs_bytes(inputs: Sequence[Input]) -> int:

@@ -392,7 +392,7 @@ class Owner:
         self, load: Load, definition: DagDefinition, record: RunRecord, log: RunLog, now: float
     ) -> list[Effect]:
         tells_ends = len(definition.spec.tasks) <= self._settings.max_provenance_tasks
-        fold = DagRun(definition.spec, keeps_ends=tells_ends)
+        fold = DagRun(definition.spec, keeps_ends=tells_ends, is_streaming=not self.dispatcher.is_mixed)
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names)

@@ -8,12 +8,13 @@ Invariants:
 2. The inputs of an open task must be readable. If the value of a parent is lost, this parent is open again too,
    whatever its end was. Then its own inputs must be readable, and so on. Its other children keep their ends.
 3. If the rows of a mapped task are lost, the task splits its lists again. Until then it has no instances, so none of
-   them keeps its end.
+   them keeps its end. The same is true for the mapped tasks whose instances follow these.
 4. Time and memory are linear in the number of tasks and edges. The values themselves are not stored here.
 """
 
 from collections.abc import Collection, Iterable, Sequence
 
+from meshflow.core.run.rows import whole
 from meshflow.protocol.graph import DagSpec, instance_name
 from meshflow.protocol.records import Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
 
@@ -38,6 +39,8 @@ class PastDag:
         self._instances: dict[int, range] = {}
         self._mapped: dict[int, int] = {}
         """`{instance: its mapped task}`."""
+        self._followed: dict[int, list[int]] = {}
+        """`{mapped task: the parents whose instances its own follow}`."""
         self._under_way: dict[int, int] = {}
         self._ran: dict[int, None] = {}
         self._is_stopping = False
@@ -63,7 +66,8 @@ class PastDag:
             case TaskEnded():
                 self._end(entry)
             case ValuesLost(tasks=tasks):
-                for task in tasks:
+                # A task that is split again keeps its first end. Its rows are gone if an instance needs them.
+                for task in [task for task in tasks if task not in self._instances]:
                     self._kept.pop(task, None)
                     self._blobs.pop(task, None)
             case StopAsked():
@@ -89,6 +93,11 @@ class PastDag:
                 self._blobs[end.task] = end.value
             if end.rows is not None:
                 self._split(end.task, end.rows)
+            if end.follows:
+                names, parents = self.spec.tasks[end.task].follows, self._parents.get(end.task, ())
+                self._followed[end.task] = [
+                    each for each in parents if self._instances.get(each) and self.spec.tasks[each].name in names
+                ]
         self._is_stopping |= end.state in _ENDS_RUN
 
     def _split(self, task: int, rows: Sequence[Value]) -> None:
@@ -165,7 +174,11 @@ class PastDag:
                 self._need(self._parents.get(task, ()), needed)
             elif mapped in self._kept:
                 row = self._row_blobs.pop(task, None)
-                needed |= {} if row is None else {row.blob: (mapped, row)}
+                if row is not None:
+                    blob = whole(row)  # It may also be the result of a parent.
+                    needed[row.blob if blob is row else f"{blob.blob} of {mapped}"] = mapped, blob
+                index = task - self._instances[mapped].start
+                self._need([self._instances[each][index] for each in self._followed.get(mapped, ())], needed)
                 splits = self.spec.tasks[mapped].splits or ()
                 shared = [each for each in self._parents.get(mapped, ()) if self.spec.tasks[each].name not in splits]
                 self._need(shared, needed)
@@ -183,3 +196,4 @@ class PastDag:
             if self._kept.pop(task, None) is not None:
                 self._open.append(task)
                 self._reopen(self._instances.get(task, ()))
+                self._reopen(child for child in self._children.get(task, ()) if task in self._followed.get(child, ()))

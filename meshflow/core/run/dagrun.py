@@ -16,16 +16,22 @@ Invariants:
    wait.
 7. The inputs of a task stay known as long as its result may be needed, if this result is on a node and may have to be
    made again.
+8. A mapped task may *follow* a mapped parent: it is split as soon as an instance of this parent has selected it, and
+   each of its instances has the parent's instance with the same number as its parent. Whether a task may be split so
+   early is the owner's choice (`is_streaming`); whether it was, is in the log.
+9. If large rows are lost, their mapped task is open again. Its instances stay, and wait for their new rows.
 
 Source: the behaviour of Lightflow 1.11, except that a failed task fails the run.
 """
 
+from bisect import bisect_left
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar, assert_never
 
 from meshflow.core.run.outcome import is_graver
 from meshflow.core.run.packs import ends_of, kind_of, packs
+from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
 from meshflow.protocol.graph import DagSpec, Tasks, instance_name
 from meshflow.protocol.messages import Input
@@ -90,9 +96,10 @@ def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
 
 class DagRun:
     """The state of one dag run. Tasks are identified by their index in the dag; instances have higher numbers.
-    `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more."""
+    `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more.
+    `is_streaming`: whether mapped tasks follow each other, and leave large rows on their nodes."""
 
-    def __init__(self, spec: DagSpec, *, keeps_ends: bool = True) -> None:
+    def __init__(self, spec: DagSpec, *, keeps_ends: bool = True, is_streaming: bool = True) -> None:
         count = len(spec.tasks)
         self.tasks = given = Tasks.of(spec.tasks)
         if any(shape.splits is not None for shape in given.kinds()):
@@ -104,6 +111,7 @@ class DagRun:
             ]
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
+        self.is_streaming = is_streaming
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
         """The number of the last attempt that was started; 0: none."""
@@ -135,11 +143,16 @@ class DagRun:
         self._instances: dict[int, range] = {}
         """`{mapped task: its instances}`, after the task was split."""
         self._unended: dict[int, int] = {}
-        """`{mapped task: the number of instances that have not ended successfully}`."""
+        """`{mapped task: the number of instances that have not ended successfully}`, plus 1 while it is split again."""
         self._mapped: dict[int, int] = {}
         """`{instance: its mapped task}`."""
-        self._rows: dict[int, Value] = {}
-        """The input of each instance that has not ended, or may have to run again."""
+        self.rows = Rows()
+        self._followed: dict[int, list[int]] = {}
+        """`{mapped task: the parents that its instances follow}`, after the task was split."""
+        self._opened: dict[tuple[int, int], None] = {}
+        """The edges, as (parent, child), at which a child does not wait for further instances of the parent."""
+        self._large_rows: dict[int, None] = {}
+        """The mapped tasks with rows in parts of blobs."""
         self.held: dict[int, Value] = {}
         """The values that nodes hold, by the task that has returned them, as long as they may be needed."""
         self._unneeded: list[Value] = []
@@ -198,7 +211,7 @@ class DagRun:
 
     def only_heir(self, task: int) -> int | None:
         """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
-        children = self._children[task]
+        children = () if task in self._mapped else self._children[task]
         return children[0] if len(children) == 1 and self._parents[children[0]] == [(task, None)] else None
 
     def only_source(self, task: int) -> int | None:
@@ -210,6 +223,39 @@ class DagRun:
         """The instances of a mapped task that was split."""
         return self._instances.get(task, ())
 
+    def followed(self, task: int) -> Sequence[int]:
+        """The parents whose instances a mapped task follows, or will follow if it is split now."""
+        if task in self._instances:
+            return self._followed.get(task, ())
+        return self._to_follow(task) if self.is_streaming else ()
+
+    def _to_follow(self, task: int) -> list[int]:
+        names = self.tasks.shapes[task].follows
+        parents = self._parents[task] if names else ()
+        return [parent for parent, _ in parents if self.instances(parent) and self.tasks.names[parent] in names]
+
+    def streams(self, task: int) -> bool:
+        """Whether the job of a task names the elements of a list instead of containing them."""
+        if task in self._mapped:
+            return self._mapped[task] in self._followed or self._mapped[task] in self._large_rows
+        return bool(self.followed(task))
+
+    def mapped_of(self, task: int) -> int:
+        """The mapped task of an instance; for other tasks, the task itself."""
+        return self._mapped.get(task, task)
+
+    def awaited(self, task: int, most: int) -> list[int]:
+        """The tasks that must end before this one can start; nothing if it has more than `most` parents. For a
+        parent that it will follow, this is the first instance that has not ended."""
+        found: list[int] = []
+        parents, followed = self._parents[task], self.followed(task)
+        for parent, _ in parents if len(parents) <= most else ():
+            if not self.states[parent].is_final:
+                found.append(parent)
+            elif parent in followed and (parent, task) not in self._opened:
+                found += [each for each in self.instances(parent)[:most] if not self.states[each].is_final][:1]
+        return found
+
     def ready(self) -> tuple[int, ...]:
         """All tasks that may run now and have no running attempt, in definition order."""
         waits, states = (State.WAITING, State.QUEUED) if self.stop is Stop.NONE else (), self.states
@@ -217,13 +263,16 @@ class DagRun:
 
     def inputs(self, task: int) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
-        first."""
-        row = self._rows.get(task)
+        first, with the results of the instances that it follows as items."""
+        row, followed = self.rows.get(task), self.followed(task)
         inputs = [] if row is None else [Input(self.mapped_name(task), None, row)]
         for parent, slot in self._parents[task]:
             if self.states[parent] is State.SKIPPED:
                 continue
-            inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value))
+            if parent in followed:
+                inputs.append(Input(self.tasks.names[parent], slot, _NO_VALUE, count=len(self.instances(parent))))
+                continue
+            inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value, parent in self._mapped))
             items = self.instances(parent)
             inputs += [Input(self.tasks.names[item], None, self.ends[item].value, is_item=True) for item in items]
         return tuple(inputs)
@@ -278,21 +327,27 @@ class DagRun:
             # After a stop during the attempt, no further attempt may start.
             return self._end_unstarted((task,)) if self.stop is not Stop.NONE else NOTHING
         if entry.rows is not None:
-            self._add_instances(task, entry.rows)
-            entry = replace(entry, rows=None)
+            self._add_instances(task, entry.rows, entry.follows)
+        elif entry.new_rows is not None:
+            self._unneeded += self.rows.renew(self.instances(task), entry.new_rows)
+        if rows := entry.rows or entry.new_rows:
+            self._note_large(task, rows)
+        is_renewed = entry.new_rows is not None
+        if entry.rows is not None or is_renewed:
+            entry = replace(entry, rows=None, new_rows=None)
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
             name = self.tasks.names[task]
             return self._stop(Stop.STOP, entry.state, f"task {name!r} {entry.state.value}: {entry.reason}")
         if entry.state not in _UNLOCKS or self.stop is not Stop.NONE:
             return NOTHING
-        return self._unlock(entry)
+        return self._unlock(entry, is_renewed=is_renewed)
 
     def _are_lonely(self, tasks: Sequence[int]) -> bool:
         """Note that these tasks completed, if they have no parents and children, like most tasks of a large dag.
         Returns whether this was possible."""
         ended, states, completed = dict.fromkeys(tasks), self.states, State.COMPLETED
-        if self._keeps_ends or not self.started_on.keys() >= ended.keys():
+        if self._keeps_ends or self._mapped or not self.started_on.keys() >= ended.keys():
             return False
         if any(map(self._children.__getitem__, ended)) or any(map(self._parents.__getitem__, ended)):
             return False
@@ -323,23 +378,31 @@ class DagRun:
             for parent, _ in self._parents[task]:
                 self._heirs[parent] += 1
         else:
-            self._rows.pop(task, None)
-        if not self._unserved[self._mapped.get(task, task)]:
+            self.rows.forget(task)
+        # If a task has not ended successfully, a retry of the run needs its inputs.
+        is_spent = entry.state in _UNLOCKS and self.stop is Stop.NONE
+        if is_spent and self._large_rows:
+            self._unneeded += self.rows.use_up(task)
+        if not self._is_wanted(task):
             self._release(task)
         for parent, _ in self._parents[task]:
             self._unserved[parent] -= 1
-            if not self._unserved[parent]:
-                # If a task has not ended successfully, a retry of the run needs its inputs.
-                is_spent = bool(self.held) and entry.state in _UNLOCKS and self.stop is Stop.NONE
-                for served in self._ended_of(parent):
+            for served in () if self._unserved[parent] else self._ended_of(parent):
+                if not self._is_wanted(served):
                     if is_spent and served in self.held:
                         self._unneeded.append(self.held.pop(served))
                     self._release(served)
 
+    def _is_wanted(self, task: int) -> bool:
+        """Whether a task that has not ended gets the value of this one, alone or in the list of its mapped task."""
+        return bool(self._unserved[task] or self._unserved[self._mapped.get(task, task)])
+
     def _reopen(self, task: int) -> None:
-        if task not in self.ends or not self.ends[task].value.holder:
+        has_rows = task in self._large_rows and self.states[task] is State.COMPLETED
+        if not has_rows and (task not in self.ends or not self.ends[task].value.holder):
             return
-        del self.ends[task]
+        self.ends.pop(task, None)
+        self.rows.need(task)
         self.states[task] = State.WAITING
         self.done_count -= 1
         self.losses[task] += 1
@@ -348,33 +411,72 @@ class DagRun:
         self._limits.pop(task, None)
         for parent, _ in self._parents[task]:
             self._unserved[parent] += 1
-            self._heirs[parent] -= 1
+            self._heirs[parent] -= not has_rows
         mapped = self._mapped.get(task, task)
-        if mapped != task:
+        waiting = [*self.instances(task)] if has_rows else [*self._children[task]]
+        if mapped in self._instances:
             self._unended[mapped] += 1
-            if self._unended[mapped] > 1:
-                return
-        for child in self.getters(mapped):
+            waiting += self._successors(mapped) if self._unended[mapped] == 1 else ()
+        for child in waiting:
             self._undone[child] += 1
 
-    def _add_instances(self, task: int, rows: Sequence[Value]) -> None:
+    def _successors(self, task: int) -> Sequence[int]:
+        """The children that wait for a task with all its instances."""
+        children = self._children[task]
+        return [child for child in children if (task, child) not in self._opened] if self._opened else children
+
+    def _note_large(self, task: int, rows: Sequence[Value]) -> None:
+        """If a split has left rows in blobs, its inputs stay known, and a blob that it has written is only needed for
+        these rows."""
+        blobs = {blob.blob: blob for row in rows if row.blob and (blob := whole(row)) is not row}
+        if not blobs:
+            return
+        if task not in self._large_rows:
+            self._large_rows[task] = None
+            self._heirs.update(parent for parent, _ in self._parents[task] if parent not in self.followed(task))
+        results = {value.blob for value in self.held.values()}
+        self._unneeded += [blob for key, blob in blobs.items() if blob.holder and key not in results]
+
+    def _add_instances(self, task: int, rows: Sequence[Value], follows: bool) -> None:
         spec, count = self.spec.tasks[task], len(rows)
         splits = spec.splits or ()
         shared = tuple(edge for edge in self._parents[task] if self.tasks.names[edge[0]] not in splits)
+        added = self._instances[task] = range(self.total_count, self.total_count + count)
         for parent, _ in shared:
             self._unserved[parent] += count
-        added = self._instances[task] = range(self.total_count, self.total_count + count)
+            self._children[parent] = [*self._children[parent], *added]
         self._unended[task] = count
         self._mapped.update(dict.fromkeys(added, task))
-        self._rows.update(zip(added, rows, strict=True))
+        self.rows.add(added, rows)
         self._names += [instance_name(spec.name, index) for index in range(count)]
-        self._shapes += [spec._replace(name="", splits=None)] * count
+        self._shapes += [spec._replace(name="", splits=None, follows=())] * count
         self.states += [State.WAITING] * count
         for counts in (self.attempts, self._unserved):
             counts += [0] * count
-        self._undone += [self._undone[task]] * count  # a parent may run again just now
+        # A parent may run again just now.
+        self._undone += [sum(not self._is_through(parent) for parent, _ in shared)] * count
         self._parents += [shared] * count
         self._children += [()] * count
+        if follows:
+            self._followed[task] = self._to_follow(task)
+        for parent in reversed(self.followed(task)):
+            self._open_edge(parent, task)
+            name = self.tasks.names[parent]
+            for giver, instance in zip(self._instances[parent], added, strict=False):
+                self._parents[instance] = ((giver, name), *self._parents[instance])
+                self._children[giver] = (*self._children[giver], instance)
+                self._unserved[giver] += 1
+                self._undone[instance] += not self._is_through(giver)
+
+    def _is_through(self, task: int) -> bool:
+        """Whether a task has ended, with all its instances."""
+        return self.states[task].is_final and not self._unended.get(task)
+
+    def _open_edge(self, parent: int, child: int) -> None:
+        """Let a child wait no longer for the instances of a parent."""
+        if (parent, child) not in self._opened:
+            self._opened[parent, child] = None
+            self._undone[child] -= not self._is_through(parent)
 
     def _release(self, task: int) -> None:
         """Remove the value of a task that is no longer needed. Values of up to 64 KiB for each of many thousand tasks
@@ -382,7 +484,7 @@ class DagRun:
         unneeded = [task]
         while unneeded:
             task = unneeded.pop()
-            if self._heirs and self._heirs[self._mapped.get(task, task)]:
+            if task not in self.ends or (self._heirs and (self._heirs[task] or self._heirs[self.mapped_of(task)])):
                 continue
             value = self.ends[task].value
             if not self._keeps_ends:
@@ -390,16 +492,16 @@ class DagRun:
             elif value != _NO_VALUE:
                 self.ends[task] = replace(self.ends[task], value=_NO_VALUE)
             if value.holder:
-                self._rows.pop(task, None)
+                self.rows.forget(task)
                 for parent, _ in self._parents[task]:
                     self._heirs[parent] -= 1
                     if not self._heirs[parent] and not self._unserved[parent]:
-                        unneeded += self._ended_of(parent)
+                        unneeded += [each for each in self._ended_of(parent) if not self._is_wanted(each)]
 
     def take_unneeded(self) -> list[Value]:
         """The values on nodes that are no longer needed. Each is returned only once."""
         unneeded, self._unneeded = self._unneeded, []
-        return unneeded
+        return self.rows.without_needed(unneeded) if self._large_rows else unneeded
 
     def _ended_of(self, task: int) -> list[int]:
         """The task, and the instances of a mapped task, if their ends are known."""
@@ -407,38 +509,63 @@ class DagRun:
 
     def givers(self, task: int) -> Iterator[int]:
         """The tasks whose values this task gets, if their ends are known."""
+        followed = self.followed(task)
         for parent, _ in self._parents[task]:
-            yield from self._ended_of(parent)
+            yield from () if parent in followed else self._ended_of(parent)
 
     def getters(self, task: int) -> Sequence[int]:
         """The tasks that get the value of this task, including the instances of mapped tasks."""
-        children = self._children[self._mapped.get(task, task)]
-        return [each for child in children for each in (child, *self.instances(child))] if self._instances else children
+        children = self._children[task]
+        return [*children, *self._children[self._mapped[task]]] if task in self._mapped else children
 
-    def _unlock(self, entry: TaskEnded) -> Step:
+    def first_getters(self, task: int, most: int) -> Sequence[int]:
+        """Some of these tasks, in a time that does not grow with their number."""
+        own = self._children[task][:most]
+        return [*own, *self._children[self._mapped[task]][:most]] if task in self._mapped else own
+
+    def _unlock(self, entry: TaskEnded, *, is_renewed: bool) -> Step:
         """Update the children of a task that is done. Skipped tasks are processed in the same way, breadth first,
         without recursion."""
         parent = self._mapped.get(entry.task, entry.task)
-        if parent != entry.task:
+        if parent != entry.task or is_renewed:
             self._unended[parent] -= 1
-        if not self._children[parent] and not entry.limit:
+        if not self._children[parent] and not entry.limit and not is_renewed:
             return NOTHING
         ready: list[int] = []
         skipped: list[TaskEnded] = []
-        done = [] if self._unended.get(parent) else [parent]
-        for task in done:
-            for child in self.getters(task):
-                self._undone[child] -= 1
-                if self._undone[child] > 0 or self.states[child].is_final or child in self.started_on:
-                    continue
-                if child in self._mapped or self._may_run(child):
-                    ready.append(child)
-                else:
-                    end = TaskEnded(child, 0, State.SKIPPED, reason="no parent selected it")
-                    self._become_final(end)
-                    skipped.append(end)
-                    done.append(child)
+        released = [*self.instances(parent)] if is_renewed else []
+        if parent != entry.task:
+            released += self._children[entry.task]
+        if not self._unended.get(parent):
+            released += self._successors(parent)
+        elif parent != entry.task and self.is_streaming:
+            followers = self._new_followers(parent, entry.limit)
+            self._opened.update({(parent, child): None for child in followers})
+            released += followers
+        for child in released:
+            self._undone[child] -= 1
+            if self._undone[child] > 0 or self.states[child].is_final or child in self.started_on:
+                continue
+            if child in self._mapped or child in self._instances or self._may_run(child):
+                ready.append(child)
+            else:
+                end = TaskEnded(child, 0, State.SKIPPED, reason="no parent selected it")
+                self._become_final(end)
+                skipped.append(end)
+                released += self._children[child]
         return Step(tuple(sorted(ready)), tuple(skipped), self._unknown_limits(parent, entry))
+
+    def _new_followers(self, mapped: int, limit: Sequence[str] | None) -> list[int]:
+        """The children that wait no longer for a mapped task, because an instance has ended with this limit."""
+        name, names, shapes = self.tasks.names[mapped], self.tasks.names, self.tasks.shapes
+        children = self._children[mapped]
+        return [
+            child
+            for child in children[: bisect_left(children, len(self.spec.tasks))]  # Instances come last.
+            if name in shapes[child].follows
+            and (mapped, child) not in self._opened
+            and (limit is None or names[child] in limit or shapes[child].force_run)
+        ]
 
     def _may_run(self, task: int) -> bool:
         name = self.tasks.names[task]

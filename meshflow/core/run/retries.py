@@ -10,6 +10,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Stop, TaskEnded
+from meshflow.protocol.structs import replace
 
 
 def ended_as(report: Finished, fold: DagRun, node: str) -> TaskEnded:
@@ -23,7 +24,13 @@ def ended_as(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
     told = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
-    return TaskEnded(task, attempt, state, *told, node, retry, rows, report.usage)
+    end = TaskEnded(task, attempt, state, *told, node, retry, rows, report.usage, report.follows and rows is not None)
+    if rows is None or not (count := len(fold.instances(task))):
+        return end
+    if len(rows) != count:
+        reason = f"its lists were lost with their node; they had {count} elements, and have {len(rows)} now"
+        return replace(end, state=State.FAILED, reason=reason, rows=None)
+    return replace(end, rows=None, new_rows=rows)
 
 
 def lost_as(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int) -> TaskEnded:

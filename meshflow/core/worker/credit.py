@@ -8,8 +8,9 @@ Invariants:
    the owner that was the last to send work, so that its next job needs no offer. An offer of another owner withdraws
    the credit that it needs.
 2. An owner gets credit for more than the free slots only if it has more than one job for each node, and only for these
-   additional jobs, because a job must not wait for a busy slot while another slot is free. Such credit is granted in
-   steps of at least a quarter.
+   additional jobs, because a job must not wait for a busy slot while another slot is free. But while another owner has
+   that many, no slot becomes free, so each owner gets such credit for all its jobs. It is granted in steps of at least
+   a quarter.
 3. Only owners that have offered work have an entry here, until they are gone. The work for a message does not grow with
    their number.
 
@@ -53,8 +54,8 @@ class Credit:
         """The owners with unused credit."""
         self._untold: dict[NodeId, _Owner] = {}
         """The owners to which their totals must be sent."""
-        self._busy: dict[NodeId, None] = {}
-        """Owners with more waiting jobs than the nodes with room have accepted, according to the latest news."""
+        self._busy: dict[NodeId, int] = {}
+        """Owners with more waiting jobs than the nodes with room have accepted, with their latest shares."""
         self._ahead = 0
         """The part of the unused credit that was granted beyond the free slots, at most."""
         self._turn = 0
@@ -91,9 +92,13 @@ class Credit:
         idle."""
         return bool(self._busy)
 
+    def others_wait(self, owner: NodeId) -> bool:
+        """Whether another owner than this one has waiting jobs."""
+        return len(self._busy) > (owner in self._busy)
+
     def _hear(self, owner: NodeId, share: int) -> None:
         if share > 0:
-            self._busy[owner] = None
+            self._busy[owner] = share
         else:
             self._busy.pop(owner, None)
 
@@ -160,13 +165,15 @@ class Credit:
     def _deal(self, spare: int, ahead: int, now: float) -> None:
         line = sorted(self._hungry.items(), key=lambda item: (item[0] in self._lent, item[1].turn))
         share, odd = divmod(spare, len(line))
+        crowding = [owner for owner, waiting in self._busy.items() if waiting > 1] if ahead else []
         for index, (owner, entry) in enumerate(line):
             count = share
             if index < odd:
                 count += 1
                 self._turn += 1
                 entry.turn = self._turn
-            more = max(0, min(entry.share - max(1, count), -(-ahead // (len(line) - index))))
+            wanted = entry.share - (count if crowding and crowding != [owner] else max(1, count))
+            more = max(0, min(wanted, -(-ahead // (len(line) - index))))
             ahead -= more
             self._ahead += more
             if count + more:

@@ -14,6 +14,10 @@ about the next one."""
 _SHORTEST_S = 3e-5
 """The time that any task of a pack costs in its process, on this node and at its owner, however short it is."""
 
+_BYTES_PER_S = 200e6
+"""A result that stays on the node counts as work at this rate, if it was made faster. So the jobs that a slot holds in
+advance make some megabytes."""
+
 
 def usual_s(began_at: float, ended_at: Sequence[float]) -> float:
     """The usual duration of successive tasks, in seconds. This is the median: if many processes share a CPU, one of
@@ -57,6 +61,10 @@ class Pace:
         average_s = self._averages_s.get(kind, seconds)
         most_s = _MAX_GROWTH * max(average_s, _SHORTEST_S)
         self._averages_s[kind] = average_s + (1 - (1 - _WEIGHT) ** count) * (min(seconds, most_s) - average_s)
+
+    def made(self, size_bytes: int) -> None:
+        """A task has returned a value of this size that stays on the node."""
+        self._averages_s["task"] = max(self._averages_s.get("task", 0.0), size_bytes / _BYTES_PER_S)
 
     def is_at_least(self, seconds: float) -> None:
         """The running job takes at least this long."""

@@ -10,6 +10,8 @@ Invariants:
    there is no slot, it is returned.
 3. A finished attempt stays in its outbox until the owner's log contains it.
 4. A job is not accepted if its owner is known to have lost the run.
+5. A client is told once for each of its leases that other jobs wait for the slot.
+6. Large results count as work (`pace.py`). So the node holds few jobs that make them, and their successors go first.
 
 `credit.py` decides how much credit each owner gets.
 """
@@ -73,6 +75,10 @@ class Worker:
         self.is_draining, self.done_count = False, 0
         self._credit = Credit(settings.linger_s)
         self._held = Assignments()
+        self._leases: dict[Attempt, NodeId] = {}
+        """The leases whose clients were not told that others wait."""
+        self._is_overfull = False
+        """Whether a large result has shown that the jobs on this node may be too many."""
         self._told_slots = settings.slots
         """The number of slots that the shell knows."""
         self._recall_at = math.inf
@@ -204,6 +210,11 @@ class Worker:
         if held.is_cancelled and report.state is State.FAILED:
             # An owner has ended it. If another owner still counts it, this must not look like a failure.
             report = replace(report, state=State.CANCELLED)
+        if report.rows is not None and any(item.count for item in held.job.inputs):
+            report = replace(report, follows=True)
+        if report.value.holder:
+            self._pace.made(report.value.size_bytes)
+            self._is_overfull = True
         self._report(report, held.owner)
 
     def completed(self, report: Completed, now: float) -> None:
@@ -267,9 +278,13 @@ class Worker:
         """Start jobs in free slots, and send the collected reports, credit and signals. Called after every batch of
         input."""
         effects = self._ask_callers(now) if now >= self.callers.deadline() else []
+        if self._is_overfull:
+            effects += self._make_way()
         effects += [*self._fill(now), *self._return_surplus(now)]
         if not self.is_draining:
             self._credit.grant(self._slots - len(self._held), self._prefetch(now), now)
+        if self._leases:
+            effects += self._hurry_leases()
         if now >= self._gathers_until:
             effects.extend(self._tell(now))
         calls = [(self._held.get(call.attempt), call.signal) for call in self._calls.due(now)]
@@ -336,11 +351,29 @@ class Worker:
         while self._held.waiting_count and self._held.started_count < room:
             held = self._held.start(slots, now)
             effects.append(Start(held.job, held.codes))
+            if held.job.door:
+                self._leases[held.job.attempt] = held.owner
         if self._held.started_count <= slots:
             self._recall_at = math.inf
         elif self._recall_at == math.inf:
             self._recall_at = now + self._stale_s
         return effects
+
+    def _hurry_leases(self) -> list[Effect]:
+        is_crowded = len(self._held) > self._slots
+        leases = {lease: client for lease, client in self._leases.items() if lease in self._held}
+        clients = {client: None for client in leases.values() if is_crowded or self._credit.others_wait(client)}
+        self._leases = {lease: client for lease, client in leases.items() if client not in clients}
+        return [Send(client, Demand(*self._credit.totals(client), others_wait=True)) for client in clients]
+
+    def _make_way(self) -> list[Effect]:
+        """Return the jobs that were accepted while tasks seemed short, although other nodes may be busy too. Their
+        owner knows which of them can wait."""
+        self._is_overfull = False
+        most = 2 * (self._slots + self._pace.prefetch(self._slots))
+        while len(self._held) > most and (last := self._held.last):
+            self._give_back(last)
+        return self._recall() if len(self._held) > most else []
 
     def _recall(self) -> list[Effect]:
         return [Recall(started)] if (started := self._held.started()) else []

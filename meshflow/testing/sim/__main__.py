@@ -58,7 +58,7 @@ def _play(story: Story) -> str:
 
 
 def _scenario(options: argparse.Namespace, seed: int) -> Scenario:
-    return Scenario(seed, options.nodes, options.trouble, options.runs, options.tasks, options.retry)
+    return Scenario(seed, options.nodes, options.trouble, options.runs, options.tasks, options.retry, options.streams)
 
 
 def _range(text: str) -> tuple[int, int]:
@@ -77,6 +77,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--runs", type=int, default=plain.runs, help=f"workflows to submit (default: {plain.runs})")
     parser.add_argument("--tasks", type=int, default=plain.tasks, help=f"most tasks of a dag (default: {plain.tasks})")
     parser.add_argument("--retry", action="store_true", help="retry what did not complete, under more faults")
+    parser.add_argument("--streams", action="store_true", help="map most tasks over the results of others")
     parser.add_argument("--verbose", action="store_true", help="show every event and every execution")
     return parser
 

@@ -171,7 +171,7 @@ def _history(cluster: Cluster, run: RunId, started: DagStarted, executions: dict
     batches = log_of(cluster, dag_run)
     state = _check_end(cluster, dag_run, batches)
     definition = wire.decode(DagDefinition, blob)
-    dag = expand(definition, (entry for batch in batches for entry in batch.entries))
+    dag = expand(definition, (entry for batch in batches for entry in batch.entries), cluster.world.content)
     past: list[Execution] = []
     retried = cluster.retries.get(run)
     while retried is not None:

@@ -51,8 +51,9 @@ class DagHistory:
 
     def of(self, task: int) -> list[Execution]:
         """The executions of a task. For a reused task, this includes those in earlier runs."""
-        among = [*self.past, *self.executions] if task in self.reused() else self.executions
-        return [execution for execution in among if execution.attempt.task == task]
+        # An instance may have had another number there.
+        past = [each for each in self.past if each.name == self.name(task)] if task in self.reused() else []
+        return [*past, *(execution for execution in self.executions if execution.attempt.task == task)]
 
 
 def check_dag(history: DagHistory) -> dict[int, TaskEnded]:
@@ -89,7 +90,8 @@ def _check_order(history: DagHistory) -> dict[int, TaskEnded]:
             require(not early, f"{run}: {history.name(entry.task)!r} started before {early} ended")
         if isinstance(entry, ValuesLost):
             for task in entry.tasks:
-                require(task in ends and bool(ends[task].value.holder), f"{run}: {history.name(task)!r} lost no value")
+                made = (ends[task].value, *(ends[task].rows or ends[task].new_rows or ())) if task in ends else ()
+                require(any(value.holder for value in made), f"{run}: {history.name(task)!r} lost no value")
                 del ends[task]
         if isinstance(entry, TaskEnded) and not entry.retry:
             require(entry.task not in ends, f"{run}: {history.name(entry.task)!r} has two recorded ends")
@@ -127,7 +129,8 @@ def _check_results(history: DagHistory, ends: dict[int, TaskEnded]) -> None:
         result = result_of(history.name(task), ([history.rows[task]] if task in history.rows else []) + inputs)
         is_right = history.content(end.value) == result
         require(is_right, f"{history.run}: the result of {history.name(task)!r} is not that of its inputs")
-        rows = None if end.rows is None else tuple(row.inline for row in end.rows)
+        made = end.new_rows or end.rows
+        rows = None if made is None else tuple(map(history.content, made))
         is_split = rows == program_of(history.definition, task).split(result) or history.state is not State.COMPLETED
         require(is_split, f"{history.run}: the rows of {history.name(task)!r} are not those of its result: {rows}")
 

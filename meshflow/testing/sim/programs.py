@@ -27,6 +27,7 @@ class Options(TypedDict, total=False):
     priority: int
     at_most_once: bool
     splits: tuple[str, ...]
+    follows: tuple[str, ...]
     persist: bool
 
 
@@ -38,7 +39,8 @@ class Program:
     all other dag runs, `("join_dags", "mine")` for those that this task has started, `("stop_workflow", "")`. In
     addition, `("push", key)` and `("set", key)` write to the document, `("keep", key)` keeps a blob, and `("print",
     text)` prints. The first `failures` complete executions of a task fail. After them, it ends in `state`. A mapped
-    task is split into this number of `rows`, and its instances do the rest. With `is_large`, the result is a blob.
+    task is split into this number of `rows`, and its instances do the rest. With `is_large`, the result is a blob;
+    with `has_large_rows`, the rows are parts of one.
     """
 
     duration_s: float = 0.01
@@ -48,6 +50,7 @@ class Program:
     failures: int = 0
     rows: int | None = None
     is_large: bool = False
+    has_large_rows: bool = False
 
     def encode(self) -> bytes:
         """The program in place of pickled code."""
@@ -61,13 +64,14 @@ class Program:
                 self.failures,
                 self.rows,
                 self.is_large,
+                self.has_large_rows,
             ]
         ).encode()
 
     @staticmethod
     def decode(code: bytes) -> "Program":
         """The program in `code`."""
-        duration_s, signals, state, limit, failures, rows, is_large = json.loads(code)
+        duration_s, signals, state, limit, failures, rows, is_large, has_large_rows = json.loads(code)
         return Program(
             duration_s,
             tuple((action, argument) for action, argument in signals),
@@ -76,6 +80,7 @@ class Program:
             failures,
             rows,
             is_large,
+            has_large_rows,
         )
 
     def of(self, *, is_split: bool) -> "Program":
@@ -83,7 +88,9 @@ class Program:
         instance, and never fails."""
         if self.rows is None:
             return self
-        return Program(self.duration_s, rows=self.rows) if is_split else replace(self, rows=None)
+        if is_split:
+            return Program(self.duration_s, rows=self.rows, has_large_rows=self.has_large_rows)
+        return replace(self, rows=None)
 
     def split(self, result: bytes) -> tuple[bytes, ...] | None:
         """The rows of a task with this result; None: the task is not mapped."""
@@ -97,9 +104,8 @@ def result_of(name: str, inputs: list[bytes]) -> bytes:
 
 def result_of_job(job: Job, blobs: Mapping[str, bytes]) -> bytes:
     """The required result of the job's task. `blobs` are the large values among its inputs."""
-    return result_of(
-        job.name, [blobs[item.value.blob] if item.value.blob else item.value.inline for item in job.inputs]
-    )
+    values = [item.value for item in job.inputs if not item.count]
+    return result_of(job.name, [blobs[value.blob] if value.blob else value.inline for value in values])
 
 
 def define(

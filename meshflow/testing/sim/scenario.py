@@ -40,6 +40,8 @@ class Scenario:
     """The maximum number of tasks in one dag."""
     retry: bool = False
     """Whether runs that did not complete are retried after the end of all runs, with faults of the same kind."""
+    streams: bool = False
+    """Whether most tasks are mapped over the results of others."""
 
     @property
     def command(self) -> str:
@@ -82,7 +84,8 @@ class Story:
         for _ in range(scenario.nodes or 4 + scenario.seed % 2):
             self.cluster.add_node()
         self.cluster.run(_JOINED_S)
-        submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, self.faults.trouble.seconds)
+        within_s = self.faults.trouble.seconds
+        submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, has_streams=scenario.streams)
         self.faults.run()
 
     def _retry(self) -> None:

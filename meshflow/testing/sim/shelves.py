@@ -4,16 +4,17 @@ with their node.
 The world records the content of each blob for the checks. A task gets only blobs that it could really have fetched.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from meshflow.ids import RunId, workflow_of
+from meshflow.protocol.keys import part_of, whole_of
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob, PutBlob
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.world import Life, World
 
-LARGE_BYTES = 100_000
+LARGE_BYTES = 8_000_000
 """The size that a large value counts as."""
 
 _FETCH_S = 0.002
@@ -32,24 +33,24 @@ class Shelf:
     def fetch(self, values: Sequence[Value], then: Callable[[dict[str, bytes]], None]) -> None:
         """Search for blobs here, at their holders, and in the store. `then` is called with the contents of those that
         were found."""
-        wanted = {value.blob: value for value in values if value.blob and value.blob not in self.blobs}
+        wanted = {value.blob: value for value in values if value.blob and not _find(self.blobs, value.blob)}
         held = [value for value in wanted.values() if value.holder in self._world.shelves]
 
         def arrive() -> None:
             for value in held:
-                there = self._world.shelves.get(value.holder, {})
-                if value.blob in there:
-                    self.blobs[value.blob] = there[value.blob]
+                if data := _find(self._world.shelves.get(value.holder, {}), value.blob):
+                    self.blobs[value.blob] = data
                     del wanted[value.blob]
             if wanted:
-                requests = [GetBlob(workflow_of(_run_of(key)), key) for key in wanted]
+                requests = [GetBlob(workflow_of(_run_of(key)), whole_of(key)) for key in wanted]
                 self._commits.ask_for_task(requests, stored)
             else:
                 stored(())
 
         def stored(answers: Sequence[object]) -> None:
-            found = {key: data for key, data in zip(wanted, answers, strict=True) if isinstance(data, bytes)}
-            then({value.blob: self.blobs[value.blob] for value in values if value.blob in self.blobs} | found)
+            found = {whole_of(key): data for key, data in zip(wanted, answers, strict=True) if isinstance(data, bytes)}
+            there = self.blobs | found
+            then({value.blob: data for value in values if (data := _find(there, value.blob))})
 
         self._world.clock.after(_FETCH_S if held else 0.0, lambda: self._life.do(arrive))
 
@@ -70,6 +71,14 @@ class Shelf:
 def blobs_of(job: Job) -> list[Value]:
     """The large values among the inputs of a job."""
     return [item.value for item in job.inputs if item.value.blob]
+
+
+def _find(blobs: Mapping[str, bytes], key: str) -> bytes:
+    """A blob, or a part of one; empty: it is not among these."""
+    part = part_of(key)
+    if key in blobs or part is None:
+        return blobs.get(key, b"")
+    return blobs.get(part.key, b"")[part.offset : part.offset + part.size_bytes]
 
 
 def _run_of(key: str) -> RunId:

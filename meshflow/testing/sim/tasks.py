@@ -10,7 +10,7 @@ from meshflow.core.node import Node
 from meshflow.ids import workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
-from meshflow.protocol.keys import value_key
+from meshflow.protocol.keys import Part, part_key, value_key
 from meshflow.protocol.messages import Completed, Finished, Input, Job, Output, Returned
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
@@ -301,6 +301,8 @@ class Tasks:
         self._part(attempt)
         if program.is_large and state is State.COMPLETED:
             self._put_away(finished, process.job)
+        elif program.has_large_rows and rows and not process.job.persist:
+            self._tell(replace(finished, rows=self._shelve(attempt, rows)), now)
         else:
             self._tell(finished, now)
         self._fill()
@@ -314,6 +316,14 @@ class Tasks:
             self._core.reported(Completed(attempt, (attempt.task,), (data,), *times), now)
         else:
             self._core.reported(finished, now)
+
+    def _shelve(self, attempt: Attempt, rows: Sequence[bytes]) -> tuple[Value, ...]:
+        """Keep rows of one size as the parts of a blob."""
+        key, size_bytes = value_key(attempt, persist=False), len(rows[0])
+        self._shelf.blobs[key] = whole = b"".join(rows)
+        keys = [part_key(Part(key, len(whole), at, size_bytes)) for at in range(0, len(whole), size_bytes)]
+        self._world.contents.update(zip(keys, rows, strict=True))
+        return tuple(Value(b"", each, LARGE_BYTES, self._core.id) for each in keys)
 
     def _put_away(self, finished: Finished, job: Job) -> None:
         """Store a large result: it stays here, or is copied to the store before the end is reported."""

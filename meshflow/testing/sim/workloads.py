@@ -15,9 +15,12 @@ _DURATIONS_S = (0.001, 0.02, 0.3, 1.0)
 _JOINS = (("join_dags", "mine"), ("join_dags", ""))
 
 
-def random_workflow(rng: random.Random, number: int, max_tasks: int = 9) -> tuple[WorkflowSpec, list[DagDefinition]]:
+def random_workflow(
+    rng: random.Random, number: int, max_tasks: int = 9, *, has_streams: bool = False
+) -> tuple[WorkflowSpec, list[DagDefinition]]:
     """A workflow with branches, limits, retries, priorities, `at_most_once`, and sub-dags with joins. In one of four
-    workflows, a task fails, aborts the workflow, or ends itself early."""
+    workflows, a task fails, aborts the workflow, or ends itself early. `has_streams`: most tasks are mapped over the
+    results of others."""
     names = [f"t{index}" for index in range(rng.randint(2, max_tasks))]
     edges = [
         (names[parent], name)
@@ -42,6 +45,8 @@ def random_workflow(rng: random.Random, number: int, max_tasks: int = 9) -> tupl
     if rng.random() < 0.25:
         _spoil(rng, tasks, rng.choice(names))
     _map_some(random.Random(repr(edges)), tasks, edges, options)
+    if has_streams:
+        _stream_most(rng, tasks, edges, options)
     _enlarge_some(random.Random(repr(names + edges)), tasks, options)
     main = define("main", tasks, edges, options)
     sub = {"s1": Program(0.01), "s2": Program(0.02, (("start_dag", "leaf"), *rng.choice((_JOINS[:1], ()))))}
@@ -76,6 +81,18 @@ def _map_some(
             options[name]["splits"] = tuple(parent for parent in parents if rng.random() < 0.5)
 
 
+def _stream_most(
+    rng: random.Random, tasks: dict[str, Program], edges: list[tuple[str, str]], options: dict[str, Options]
+) -> None:
+    """Map most tasks over lists of one length. Most of them follow their parents, and some have large rows."""
+    count = rng.choice((1, 2, 4))
+    for name, program in tasks.items():
+        if program.rows is not None or rng.random() < 0.7:
+            tasks[name] = replace(program, rows=count, has_large_rows=rng.random() < 0.4)
+            splits = tuple(parent for parent, child in edges if child == name and rng.random() < 0.85)
+            options[name] |= {"splits": splits, "follows": tuple(each for each in splits if rng.random() < 0.9)}
+
+
 def _enlarge_some(rng: random.Random, tasks: dict[str, Program], options: dict[str, Options]) -> None:
     """Make the results of some tasks large, and persist some of them."""
     for name in tasks:
@@ -99,12 +116,14 @@ def _spoil(rng: random.Random, tasks: dict[str, Program], name: str) -> None:
             tasks[name] = Program(program.duration_s, (("stop_workflow", ""),))
 
 
-def submit_random(cluster: Cluster, rng: random.Random, count: int, max_tasks: int, within_s: float) -> None:
+def submit_random(
+    cluster: Cluster, rng: random.Random, count: int, max_tasks: int, within_s: float, *, has_streams: bool = False
+) -> None:
     """Submit `count` random workflows within the next seconds. Every second one is submitted through a node, and one of
     ten is asked to stop soon after."""
 
     def submit(number: int) -> None:
-        workflow = random_workflow(rng, number, max_tasks)
+        workflow = random_workflow(rng, number, max_tasks, has_streams=has_streams)
         if number % 2:
             cluster.hand_over(*workflow, stop_some)
         else:

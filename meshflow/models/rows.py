@@ -1,0 +1,76 @@
+"""The rows of a large list, which stay on the node that has split it.
+
+If the large objects of a row are unchanged in the result of a parent, the row is their part of this result and a small
+pickle, so nothing is copied. All other rows are written into one file, and each is a part of it.
+
+Invariant: the pickles beside the parts fit into one entry of the log.
+"""
+
+import mmap
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from meshflow.models import parcels, payload
+from meshflow.models.payload import Large
+from meshflow.protocol.keys import Part, part_key
+from meshflow.protocol.records import Value
+from meshflow.values.parcel import Parcel, filed
+
+_INLINE_BYTES = 4 * 1024 * 1024
+
+_MAX_SOURCES = 8
+"""The number of results in which the objects of a row are searched."""
+
+
+class Element:
+    """This class is the placeholder in a row for the result of an instance of another mapped task."""
+
+
+def dump_rows(
+    rows: Iterable[tuple[Any, ...]], key: str, sources: Mapping[Parcel, Value]
+) -> tuple[tuple[Value, ...], Parcel | None]:
+    """The rows, and the file that must be kept under `key`, if any of them is in it. Those have no holder yet.
+    `sources` are the results from which the rows were loaded.
+
+    Raises:
+        PickleFailed: an element cannot be pickled.
+        OSError: there is no memory or descriptor for the file.
+    """
+    largest = sorted(sources.items(), key=lambda item: -len(item[0]))[:_MAX_SOURCES]
+    file, room_bytes = filed([]), _INLINE_BYTES
+    made: list[Value | tuple[int, int]] = []
+    for row in rows:
+        parts, large = payload.dump_parts(row, parcels.LARGE_BYTES)
+        found = _within(largest, parts, large) if large else None
+        if found is not None and len(found.inline) <= min(room_bytes, parcels.LARGE_BYTES):
+            room_bytes -= len(found.inline)
+            made.append(found)
+            continue
+        if large:  # Only whole pages can be mapped.
+            file.resize(len(file) + -len(file) % mmap.PAGESIZE)
+        start = len(file)
+        file.append(*(parcels.pieces_of(parts, large) if large else parts))
+        made.append((start, len(file) - start))
+    values = [
+        each if isinstance(each, Value) else Value(b"", part_key(Part(key, len(file), *each)), each[1]) for each in made
+    ]
+    return tuple(values), file if len(file) else None
+
+
+def _within(sources: Sequence[tuple[Parcel, Value]], parts: Sequence[bytes], large: Sequence[Large]) -> Value | None:
+    """The row with this pickle and these objects as a part of a result; None: they are not close together in one."""
+    for parcel, value in sources:
+        if spans := parcels.places_in(parcel, large):
+            start = min(span.offset for span in spans) // mmap.PAGESIZE * mmap.PAGESIZE
+            size_bytes = max(span.offset + span.size for span in spans) - start
+            if size_bytes <= 2 * sum(span.size for span in spans):
+                rest = parcels.rest_of(b"".join(parts), [span._replace(offset=span.offset - start) for span in spans])
+                return Value(rest, part_key(Part(value.blob, len(parcel), start, size_bytes)), size_bytes, value.holder)
+    return None
+
+
+def row_of(value: Value, files: Mapping[str, Parcel]) -> bytes | Parcel | parcels.Returned:
+    """A row in the form for `parcels.load`. `files` contains its blob."""
+    if not value.blob:
+        return value.inline
+    return parcels.beside(files[value.blob], value.inline) if value.inline else files[value.blob]

@@ -1,0 +1,72 @@
+"""Runs share the slots, and a run holds few large values at a time. All times are virtual."""
+
+import pytest
+
+from meshflow.protocol.graph import DagDefinition
+from meshflow.protocol.records import State
+from meshflow.testing.sim.checks import check_all
+from meshflow.testing.sim.programs import Options, Program, define, workflow
+from meshflow.testing.sim.scenario import Scenario
+from meshflow.testing.sim.workloads import chain, flat
+from tests.sim.playing import LONG, play
+from tests.sim.test_quality import mesh
+
+COUNT = 30
+FRAME = Program(0.03, is_large=True)
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("duration_s", [0.004, 0.2])
+def test_a_small_run_does_not_wait_for_a_large_one(nodes: int, duration_s: float) -> None:
+    cluster = mesh(nodes)
+    large = cluster.submit(*flat(5000, duration_s))
+    cluster.run(0.5)
+    small = [cluster.submit(*chain(2, 0.03)) for _ in range(4)]
+    cluster.run(2.0, lambda: all(cluster.record(run).state is State.COMPLETED for run in small))
+    assert [cluster.record(run).state for run in (large, *small)] == [State.RUNNING, *[State.COMPLETED] * 4]
+
+
+def test_a_run_of_short_tasks_keeps_a_slot_beside_a_run_of_long_ones() -> None:
+    cluster = mesh(1)
+    cluster.submit(*flat(100, 2.0))
+    cluster.run(0.5)
+    short = cluster.submit(*flat(100, 0.03))
+    cluster.run(7.0)
+    assert cluster.record(short).state is State.COMPLETED
+
+
+def maps(edges: str) -> DagDefinition:
+    pairs = [(edge[0], edge[1]) for edge in edges.split()]
+    tasks = {name: Program(0.03, rows=COUNT, is_large=name != "c") for name in sorted(set(edges) - {" "})}
+    options: dict[str, Options] = {}
+    for name in tasks:
+        parents = tuple(parent for parent, child in pairs if child == name)
+        options[name] = {"splits": parents, "follows": parents}
+    return define("frames", tasks, pairs, options)
+
+
+def loops(edges: str) -> DagDefinition:
+    names = sorted(set(edges) - {" "})
+    tasks = {f"{name}{at}": Program(0.03) if name == "c" else FRAME for name in names for at in range(COUNT)}
+    return define(
+        "frames", tasks, [(f"{edge[0]}{at}", f"{edge[1]}{at}") for edge in edges.split() for at in range(COUNT)]
+    )
+
+
+@pytest.mark.parametrize("dag", [make(edges) for make in (maps, loops) for edges in ("ab bc", "ac bc")])
+def test_a_few_frames_are_held_for_each_slot_although_the_node_is_used_to_short_tasks(dag: DagDefinition) -> None:
+    cluster = mesh(1)
+    cluster.submit(*flat(300, 0.0001))
+    assert cluster.run_until_final(5.0)
+    run, most = cluster.submit(workflow("frames", [dag]), [dag]), 0
+    while not cluster.record(run).state.is_final:
+        cluster.run(0.02)
+        most = max(most, sum(map(len, cluster.world.shelves.values())))
+    check_all(cluster)
+    assert 0 < most <= 12
+
+
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 300), marks=LONG)])
+def test_the_promises_hold_for_maps_of_maps_and_their_retries(seeds: range) -> None:
+    for seed in seeds:
+        play(Scenario(seed, trouble=("usual", "rough", "none")[seed % 3], retry=True, streams=True))
