@@ -6,11 +6,17 @@ quarter of the time.
 
 import gc
 import threading
+import time
 from contextlib import ContextDecorator
 
 _OFTEN = 500_000
 """The number of new objects between two collections; Python's default is 700. A hundred thousand tasks are imported and
 sent without any collection, and such an amount of garbage, some 100 MB, is rare."""
+
+_FEW = 100
+"""Fewer new objects are not worth a collection, so an idle process makes none."""
+
+_SHARE = 0.005
 
 
 class RareCollection(ContextDecorator):
@@ -42,6 +48,21 @@ class RareCollection(ContextDecorator):
         """
         if self._inside_count:
             gc.freeze()
+
+
+class Collector:
+    """Collects garbage by time, for a process whose thresholds are so high that it would pile up for thousands of runs.
+    This takes at most `_SHARE` of the time, however many objects there are."""
+
+    def __init__(self) -> None:
+        self._due_at = 0.0
+
+    def look(self) -> None:
+        """Collect if it is time, and if there are new objects. Must be called regularly."""
+        if gc.get_count()[0] >= _FEW and time.monotonic() >= self._due_at:
+            began_s = time.thread_time()
+            gc.collect()
+            self._due_at = time.monotonic() + (time.thread_time() - began_s) / _SHARE
 
 
 rarely_collected = RareCollection()

@@ -1,11 +1,12 @@
 """The settings of Python's garbage collector, while many tasks are made and after."""
 
 import gc
+import weakref
 from collections.abc import Iterator
 
 import pytest
 
-from meshflow.rare_collection import RareCollection
+from meshflow.rare_collection import Collector, RareCollection
 
 
 @pytest.fixture(autouse=True)
@@ -51,3 +52,14 @@ def test_what_is_there_before_a_script_is_not_looked_through_again() -> None:
         assert gc.get_freeze_count() > count
     finally:
         gc.unfreeze()
+
+
+def test_a_collector_removes_garbage_far_below_the_thresholds() -> None:
+    class Circle:
+        def __init__(self) -> None:
+            self.me = self
+
+    gc.set_threshold(500_000)
+    circles = [weakref.ref(Circle()) for _ in range(1000)]
+    Collector().look()
+    assert not any(circle() for circle in circles)

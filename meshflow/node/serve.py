@@ -46,6 +46,7 @@ from meshflow.protocol import wire
 from meshflow.protocol.member import Member
 from meshflow.protocol.requests import ListNodes, RegisterNode, Request
 from meshflow.protocol.structs import Struct, field, replace
+from meshflow.rare_collection import Collector
 from meshflow.store.base import Store
 from meshflow.store.open import open_store, store_name
 from meshflow.store.remote import RemoteStore
@@ -74,7 +75,8 @@ _LARGE_BLOCK_BYTES = 4 * 1024 * 1024
 
 _GC_THRESHOLDS = 500_000, 20, 100
 """A run of 100,000 tasks consists of a million objects, and none of them ever needs the garbage collector. With
-Python's default thresholds, the collector would take a fifth of the owner's time."""
+Python's default thresholds, the collector would take a fifth of the owner's time. `Collector` removes the garbage
+of small runs."""
 
 _PRIVATE = 0o077
 """The file mode mask of a node."""
@@ -225,7 +227,7 @@ async def _serve(options: NodeOptions) -> int:
         registering = loop.create_task(_stay_registered(folder, node, moved, "" if local else options.key_file))
         await asyncio.sleep(0)
         await redis.start()
-        shell.looks += [redis.look, partial(_follow_host, shell, options, moved)]
+        shell.looks += [Collector().look, redis.look, partial(_follow_host, shell, options, moved)]
         return await _until_stopped(shell, loop, options)
     finally:
         if registering is not None:

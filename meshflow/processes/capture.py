@@ -146,6 +146,8 @@ class Capture:
         self._loop.remove_reader(stream.fileno)
         os.close(stream.fileno)
         self._streams.remove(stream)
+        if not self._streams:
+            self._settle = lambda: None  # It refers to the process, which refers to this object.
 
 
 class _Stream:

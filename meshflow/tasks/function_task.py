@@ -14,6 +14,7 @@ import operator
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import FunctionType
 from typing import Any, Generic, TypeVar, Unpack, overload
+from weakref import WeakKeyDictionary
 
 from meshflow.errors import PickleFailed, TaskReturnActionInvalid, UsageError
 from meshflow.models import annotations
@@ -405,10 +406,22 @@ def _given_names(function: Callable[..., object]) -> list[str]:
     return [name for name in _GIVEN if name in parameters and parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
 
 
-_given = functools.lru_cache(maxsize=1024)(_given_names)
+def _remembered(find: Callable[[Callable[..., object]], T]) -> Callable[[Callable[..., object]], T]:
+    """A cache that does not keep functions alive, because their closures may hold large data."""
+    known: WeakKeyDictionary[Callable[..., object], T] = WeakKeyDictionary()
+
+    def remembered(function: Callable[..., object]) -> T:
+        if function not in known:
+            known[function] = find(function)
+        return known[function]
+
+    return remembered
 
 
-@functools.lru_cache(maxsize=1024)
+_given = _remembered(_given_names)
+
+
+@_remembered
 def _keys_of(function: Callable[..., object]) -> Keys:
     return store_keys(function, "store") if "store" in _given_names(function) else ()
 

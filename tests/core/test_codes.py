@@ -35,3 +35,10 @@ def test_code_that_comes_again_is_counted_once_and_is_the_latest() -> None:
     codes.keep({"a": bytes(4)})
     codes.keep({"c": bytes(4)})
     assert [codes.find([digest]) is not None for digest in "abc"] == [True, False, True]
+
+
+def test_ever_new_small_code_does_not_pile_up() -> None:
+    codes = Codes(10**9)
+    for number in range(1000):
+        codes.keep({str(number): b"x"})
+    assert [codes.find([digest]) is not None for digest in ("0", "999")] == [False, True]

@@ -3,8 +3,9 @@
 import asyncio
 import os
 import threading
+import weakref
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
@@ -203,3 +204,17 @@ def test_what_is_printed_before_a_job_that_was_cancelled_is_dropped(printer: Pri
     printer.capture.end()
 
     assert (printer.text(1), printer.text(2)) == (b"", b"own")
+
+
+def test_a_closed_capture_does_not_keep_its_process() -> None:
+    def settle() -> None:
+        pass
+
+    readers, writers = zip(os.pipe(), os.pipe(), strict=True)
+    with closing(asyncio.new_event_loop()) as loop:
+        capture, kept = Capture(loop, *readers, 100, settle, print), weakref.ref(settle)
+        del settle
+        capture.close()
+    for writer in writers:
+        os.close(writer)
+    assert kept() is None

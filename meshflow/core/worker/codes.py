@@ -3,9 +3,14 @@
 from collections import OrderedDict
 from collections.abc import Sequence
 
+_MAX_COUNT = 256
+"""Owners send code again if it is missing. So a node that runs new code all the time need not fill `max_bytes` with
+it."""
+
 
 class Codes:
-    """Stores up to `max_bytes` of code. The latest codes are always kept, even if they are larger."""
+    """Stores up to `max_bytes` of code, and `_MAX_COUNT` codes. The latest codes are always kept, even if they are
+    larger."""
 
     def __init__(self, max_bytes: int) -> None:
         self._max_bytes = max_bytes
@@ -17,7 +22,7 @@ class Codes:
         for digest, code in codes.items():
             self._size_bytes += len(code) - len(self._codes.pop(digest, b""))
             self._codes[digest] = code
-        while self._size_bytes > self._max_bytes and len(self._codes) > len(codes):
+        while len(self._codes) > len(codes) and (self._size_bytes > self._max_bytes or len(self._codes) > _MAX_COUNT):
             _, dropped = self._codes.popitem(last=False)
             self._size_bytes -= len(dropped)
 
