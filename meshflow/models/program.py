@@ -29,6 +29,13 @@ MAIN = "__main__"
 _LOOK_S = 1.0
 """Seconds between two checks of the files, for programs that call functions thousands of times."""
 
+_TRUST_S = 60.0
+"""For this time, a check only asks whether the files of the last snapshot or their folders have changed. A new snapshot
+of a large package takes as long as hundreds of calls."""
+
+_SETTLED_S = 2.0
+"""A file that has changed within this time may change again and keep its times."""
+
 _KEPT_S = 3600.0
 
 _NAMED = FunctionType | BuiltinFunctionType | MethodType | type
@@ -167,6 +174,35 @@ def _specs() -> dict[str, ModuleSpec]:
     return {_real(file): spec for file, spec in found if spec and not is_installed(file)}
 
 
+class _Surroundings:
+    """What a snapshot was made of, as far as a quick look shows it. `began_at`: the wall clock before it was made."""
+
+    def __init__(self, found: Snapshot, began_at: float) -> None:
+        paths = dict.fromkeys(found.roots)
+        for inside, path in found.paths.items():
+            for _ in inside.split("/"):  # The file, and its folders up to its root.
+                paths[path], path = None, os.path.dirname(path)
+        self._paths = [*paths]
+        self._seen = self._look()
+        is_settled = all(changed_ns < (began_at - _SETTLED_S) * 1e9 for changed_ns, _ in self._seen[0])
+        self._until = time.monotonic() + (_TRUST_S if is_settled else 0.0)
+
+    def are_unchanged(self) -> bool:
+        """Whether a new snapshot would be the same."""
+        return time.monotonic() < self._until and self._look() == self._seen
+
+    def _look(self) -> tuple[list[tuple[int, int]], list[str], list[str], int]:
+        return [*map(_stamp, self._paths)], [*sys.path], [*sys.argv], _stamp(".")[1]
+
+
+def _stamp(path: str) -> tuple[int, int]:
+    try:
+        status = os.stat(path)
+    except OSError:
+        return 0, 0
+    return status.st_ctime_ns, status.st_ino
+
+
 class ProgramCode:
     """The files from which functions of this program import when they are called on the mesh of one client. `keep`
     saves a snapshot in the mesh, and is called again when files have changed."""
@@ -193,6 +229,7 @@ class ProgramCode:
         """The environment with which both trailers were created."""
         self._until, self._loaded_count = 0.0, 0
         """The files are checked again after this time, or when the number of imported modules has changed."""
+        self._surroundings: _Surroundings | None = None
         self._lock = threading.Lock()
 
     def profile(self, function: object) -> bytes:
@@ -233,6 +270,8 @@ class ProgramCode:
         known = self.known_trailer(function)
         if known is None:
             with self._lock:
+                if time.monotonic() > self._until and self._surroundings and self._surroundings.are_unchanged():
+                    self._until = time.monotonic() + _LOOK_S
                 known = self.known_trailer(function)
                 return self._looked_up(function) if known is None else known
         return known
@@ -279,6 +318,7 @@ class ProgramCode:
         return self._trailer
 
     def _made(self, modules: Iterable[str], circumstances: Circumstances) -> bytes:
+        began_at, self._surroundings = time.time(), None
         found, origin = _snapshot(modules, is_whole=False, held=_modules.as_loaded())
         if found is not None:
             _modules.hold(found)
@@ -289,6 +329,7 @@ class ProgramCode:
                 self._kept, self._kept_until = found.name, now + _KEPT_S
             except MeshflowError:  # Calls are made without the store, too.
                 return _told(None, circumstances)
+        self._surroundings = None if found is None else _Surroundings(found, began_at)
         return _told(origin, circumstances)
 
 

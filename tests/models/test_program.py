@@ -132,3 +132,28 @@ def test_an_edit_reaches_calls_and_workflows_when_the_program_has_it_itself(
         assert sent() == "def call(): return 20"
     finally:
         del sys.modules[NAME]
+
+
+def test_files_are_read_again_only_after_a_change(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    main = ModuleType("__main__")
+    exec(f"def call():\n    import {NAME}", vars(main))
+    monkeypatch.setitem(sys.modules, "__main__", main)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend("")
+    monkeypatch.setattr(program, "_SETTLED_S", -1.0)
+    (tmp_path / NAME).mkdir()
+    (tmp_path / NAME / "__init__.py").write_text("")
+    payload.dumps(main.call)
+    kept: list[Snapshot] = []
+    code = ProgramCode(kept.append)
+    for _ in range(2):  # The first look imports modules.
+        code._until, code._surroundings = 0.0, None
+        before = code.trailer(main.call)
+    with monkeypatch.context() as patched:
+        patched.delattr(program, "taken")
+        code._until = 0.0
+        assert code.trailer(main.call) == before
+    (tmp_path / NAME / "new.py").write_text("")
+    code._until = 0.0
+    assert code.trailer(main.call) != before
+    assert any(path.endswith("/new.py") for path in kept[-1].digests)
