@@ -22,6 +22,7 @@ QUESTIONS = (
 LONG_QUESTIONS = (
     "blobs",
     "calls",
+    "huge_results",
     "membership",
     "membership_sizes",
     "million",

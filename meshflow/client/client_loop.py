@@ -32,7 +32,7 @@ from meshflow.client.bell import Alarm
 from meshflow.client.cached_calls import CallCache, KeyedCall
 from meshflow.client.call_results import CallFailed, settle, settle_batch
 from meshflow.client.lease_door import LeaseDoor
-from meshflow.client.mesh import SHORT_ID
+from meshflow.client.mesh import SHORT_ID, NoMesh
 from meshflow.client.own_slot import OwnSlot
 from meshflow.client.printed_output import Texts
 from meshflow.client.store_asks import ANSWER_S, StoreAsks
@@ -42,9 +42,11 @@ from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import Feed, HangUp
+from meshflow.core.caller.outcomes import Held
 from meshflow.errors import PeerError, UsageError
-from meshflow.ids import NodeId, RunId
+from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.models import cells
+from meshflow.models.calls import unpack_flat
 from meshflow.models.parcels import files
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.limits import TransportSettings
@@ -56,7 +58,7 @@ from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswer
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
-from meshflow.protocol.records import RunRecord
+from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.wire import decode_message, encode_message
 
 _ASK_S = 1.0
@@ -87,7 +89,8 @@ _LOG = logging.getLogger("meshflow.calls")
 
 class ClientLoop:
     """Makes calls and waits as the client `me`, until it is closed. `members` are the last known members. `seeds`
-    returns addresses at which nodes may be found if no member answers. `max_out` is that of `CallerSettings`."""
+    returns addresses at which nodes may be found if no member answers. `max_out` is that of `CallerSettings`.
+    `fetch` gets a large result from these members, as `Fetcher.fetch`, and may be called in any thread."""
 
     def __init__(
         self,
@@ -98,6 +101,7 @@ class ClientLoop:
         settings: TransportSettings,
         max_out: int | None = None,
         names: Mapping[str, str] = MappingProxyType({}),
+        fetch: Callable[[RunId, Value, Sequence[Member]], object] = lambda *_: None,
     ) -> None:
         caller_settings = CallerSettings(max_message_bytes=settings.max_message_bytes, max_out=max_out)
         self._poll = select.poll()
@@ -111,6 +115,8 @@ class ClientLoop:
         """Whether the waits, listeners or cache need the store. Most programs only make calls."""
         self._find_keys, self._keys = keys, tuple(keys())
         self._seeds = seeds
+        self._fetch = fetch
+        self._run_id = calls_of(me)
         self._settings = settings
         self._context = open_context(settings)
         self._wakeups = Wakeups()
@@ -453,6 +459,10 @@ class ClientLoop:
             with suppress(Exception):  # The program may have replaced them by anything.
                 cells.write(stream, self._texts.text_of(chunk))
         caller.printed.clear()
+        while caller.to_fetch:
+            threading.Thread(
+                target=self._bring, args=(caller.to_fetch.pop(),), name="meshflow-fetch", daemon=True
+            ).start()
         ended, caller.ended = caller.ended, []
         for each in ended:
             if each.reason:
@@ -461,6 +471,19 @@ class ClientLoop:
                 continue
             if (made_count := settle_batch(each)) < len(each.calls):
                 caller.cut_short(each.calls, made_count)
+
+    def _bring(self, held: Held) -> None:
+        """Fetch a large result, in a thread of its own."""
+        results: list[object] = []
+        problem = ""
+        try:
+            if (found := self._fetch(self._run_id, held.value, self.living())) is not None:
+                results = [*unpack_flat(held.value.inline), found]
+        except NoMesh:  # The calls wait for the next node.
+            pass
+        except Exception as exc:  # Whatever happens, the calls must end.
+            problem = f"its result of {held.value.size_bytes} bytes cannot be fetched: {exc}"
+        self._do(lambda: self._caller.fetched(held, results, problem))
 
     # --- who is there ---
 

@@ -3,18 +3,19 @@
 import os
 import random
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from meshflow.client.mesh import Link, Mesh
 from meshflow.config.settings import Settings
 from meshflow.errors import UsageError
-from meshflow.ids import new_node_id
+from meshflow.ids import RunId, new_node_id
 from meshflow.network.address import parse_address
 from meshflow.network.folder import runtime_folder, state_path
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Member
+from meshflow.protocol.records import Value
 
 if TYPE_CHECKING:
     from meshflow.client.client_loop import ClientLoop
@@ -59,7 +60,14 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
     def call(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
         from meshflow.client.client_loop import ClientLoop
 
-        return ClientLoop(new_node_id(random.SystemRandom()), keys, addresses, members, limits(), max_out, names)
+        me = new_node_id(random.SystemRandom())
+        return ClientLoop(me, keys, addresses, members, limits(), max_out, names, fetch)
+
+    def fetch(run: RunId, value: Value, members: Sequence[Member]) -> object:
+        from meshflow.client.fetching import Fetcher
+
+        with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
+            return Fetcher(dial, members, store).fetch(run, value)
 
     return Mesh(dial, addresses, call, timeout_s=mesh.timeout_s)
 

@@ -34,7 +34,7 @@ from meshflow.core import spans
 from meshflow.errors import StopTask
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.models import bundles, parcels, payload
-from meshflow.models.calls import FORK_S, Terminated, pack_flat
+from meshflow.models.calls import FORK_S, Terminated
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
@@ -42,6 +42,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import no_items
 from meshflow.processes import cache_client, exit, lease, process_tree
 from meshflow.processes.cache_client import KeptResults, Outcome
+from meshflow.processes.call_outcome import outcome_of_calls
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
 from meshflow.processes.import_log import ImportLog
@@ -262,8 +263,7 @@ class TaskRunner:
                 lease.serve(job.door, job.attempt.task, self._callees, self._surroundings.restore)
                 outcome = Outcome(State.COMPLETED, "", b"", None)
             elif callee is not None:
-                results = callee.run(job.calls, number, self._cells)
-                outcome = Outcome(State.COMPLETED, "", pack_flat(results), None)
+                outcome = outcome_of_calls(callee.run(job.calls, number, self._cells), job)
             else:
                 outcome = self._attempt(self._load(job, name, files), job, name, number, files)
         except Terminated:
@@ -319,7 +319,11 @@ class TaskRunner:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
-        outcome = Outcome(state, reason, parcels.dump_data(action.data), limit, files=task.staged_bytes or None)
+        value = parcels.dump_data(action.data, may_move=True)
+        if isinstance(value, parcels.Moving):
+            del action, raised
+            value.copy.finish()
+        outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None)
         if key:
             cache_client.keep(client, key, job, outcome)
         return outcome
@@ -349,7 +353,8 @@ def _ended(
     number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
 ) -> tuple[TaskEnded, Parcel | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
-    small, large = (b"", outcome.value) if isinstance(outcome.value, Parcel) else (outcome.value, outcome.rows_file)
+    value = outcome.value
+    small, large = (outcome.earlier, value) if isinstance(value, Parcel) else (value, outcome.rows_file)
     told = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     return TaskEnded(number, *told, files=dict(outcome.files or {}), usage=outcome.usage), large
 

@@ -372,7 +372,7 @@ class TaskRunner:
         self._events.finished(
             Finished(attempt, ended.state, value, ended.limit, ended.reason, *times, rows, ended.files, ended.usage),
             large,
-            persist=head.job.persist,
+            persist=head.job.persist and attempt.task not in head.job.transient,
         )
         if is_spent:
             del self._placing.busy[process.number]

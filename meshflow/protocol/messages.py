@@ -152,6 +152,11 @@ class Job(Struct, tag=45):
     """The `trace` of its run."""
     profile: bytes = b""
     """What its code needs of its process (`profile.py`); empty: it is unknown."""
+    is_fetched: bool = False
+    """For calls: whether their client fetches a result that is too large for a message, which then stays on the
+    node."""
+    transient: tuple[int, ...] = ()
+    """For a chain with `persist`: the tasks to which this does not apply."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:

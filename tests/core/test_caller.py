@@ -31,7 +31,7 @@ def test_calls_are_offered_as_those_of_a_client_and_handed_out_for_credit() -> N
     assert not call.batch
     calling.grant(ANN, 1)
     attempt = Attempt(CALLS, 1, 1, 1)
-    job = Job(attempt, "square", "", "task", SQUARE.digest, (), None, None, (b"7",))
+    job = Job(attempt, "square", "", "task", SQUARE.digest, (), None, None, (b"7",), is_fetched=True)
     assert calling.pop(ANN) == [Work((job,), {SQUARE.digest: CODE}, 0)]
     assert call.batch == attempt.task
 

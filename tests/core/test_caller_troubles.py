@@ -2,15 +2,17 @@
 
 import pytest
 
-from meshflow.core.caller.call_batches import Function
-from meshflow.core.caller.outcomes import Ended
+from meshflow.core.caller.call_batches import Call, Function
+from meshflow.core.caller.outcomes import Ended, Held
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Send
 from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned
-from meshflow.protocol.records import State
+from meshflow.protocol.records import State, Value
+from meshflow.protocol.structs import replace
 from tests.core.builders import ANN, BOB, RUN
-from tests.core.calling import CALLS, GPU, ONCE, Calling, batch, done, failed, out
+from tests.core.calling import CALLS, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
 
 # --- nodes that go, and what gets lost ---
 
@@ -227,3 +229,47 @@ def test_a_call_that_was_cancelled_and_comes_back_as_not_begun_is_forgotten() ->
     calling.caller.cancel(calls)
     calling.report(ANN, Returned(attempt))
     assert calling.caller.is_idle
+
+
+def test_the_code_of_functions_without_calls_does_not_pile_up() -> None:
+    calling = Calling(ANN)
+    for number in range(20):
+        calling.grant(ANN, number + 1, number)
+        calling.caller.add([Call(Function(f"code {number}", "closure"), b"")], bytes(500_000))
+        calling.flush()
+        calling.report(ANN, *(done(job.attempt) for job in calling.jobs(ANN)))
+        assert len(calling.pop_ended()) == 1
+    assert len(calling.caller._waiting._lines) <= 3
+
+
+# --- results that stay on their node ---
+
+
+def held(function: Function = SQUARE) -> tuple[Calling, Held]:
+    """A call whose result the shell must fetch from ANN."""
+    calling, _, attempt = out(b"7", function)
+    calling.report(ANN, replace(done(attempt), value=Value(b"", "key", 10**9, ANN)))
+    assert (calling.pop_ended(), calling.caller.is_idle) == ([], False)
+    return calling, calling.caller.to_fetch.pop()
+
+
+def test_a_result_that_was_fetched_ends_its_call_and_is_dropped_by_its_node() -> None:
+    calling, large = held()
+    assert calling.caller.fetched(large, ["file"]) == [Send(ANN, BlobsDone(CALLS, ("key",)))]
+    assert (calling.pop_ended(), calling.caller.is_idle) == ([Ended(large.calls, results=("file",))], True)
+
+
+def test_a_call_whose_result_is_lost_is_made_again_unless_it_may_be_made_once() -> None:
+    (again, first), (once, second) = held(), held(ONCE)
+    again.caller.fetched(first, [])
+    again.grant(ANN, 100, 1)
+    assert [job.calls for job in again.jobs(ANN)] == [(b"7",)]
+    once.caller.fetched(second, [])
+    assert ["at most once" in each.reason for each in once.pop_ended()] == [True]
+
+
+def test_a_call_whose_result_is_on_its_way_ends_once_when_the_client_is_closed() -> None:
+    calling, large = held()
+    assert Send(ANN, BlobsDone(CALLS, ())) in calling.caller.close()
+    assert calling.caller.fetched(large, ["file"]) == []
+    assert calling.pop_ended() == [Ended(large.calls, reason="its client was closed")]

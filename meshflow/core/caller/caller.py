@@ -9,7 +9,8 @@ Invariants:
    it must be made only once.
 3. If a task process died during a batch, the calls of this batch are sent one by one. So only the call that ends
    processes fails.
-4. No message exceeds `max_message_bytes`. A larger call can only run in processes on the same host, or fails.
+4. No message exceeds `max_message_bytes`. A larger call can only run in processes on the same host, or fails. A
+   larger result stays on its node until the shell has fetched it.
 """
 
 import math
@@ -19,7 +20,7 @@ from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import Feed, HangUp, LeaseSupply
 from meshflow.core.caller.leases import Reach
-from meshflow.core.caller.outcomes import Ended, stranded, too_large
+from meshflow.core.caller.outcomes import Ended, Held, stranded, too_large
 from meshflow.core.caller.shared_files import SINCE_BUILD, packed
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
@@ -27,6 +28,7 @@ from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.handouts import Handouts
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import (
@@ -64,6 +66,8 @@ class Caller:
     def __init__(self, me: NodeId, settings: CallerSettings, door: str, reach: Reach) -> None:
         self.ended: list[Ended] = []
         """Results for the shell, which removes them."""
+        self.to_fetch: list[Held] = []
+        """Large results for the shell, which removes them, and calls `fetched` for each."""
         self.printed: list[WriteOutput] = []
         """Output of calls for the shell, which removes it."""
         self._run: RunId = calls_of(me)
@@ -75,6 +79,7 @@ class Caller:
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
         self._leases = self.leasing.leases
         self._batches: dict[int, tuple[Call, ...]] = {}
+        self._fetching: dict[str, Held] = {}
         self._seen: dict[NodeId, int] = {}
         """The number of the last report of each node that this client works with; 0 before the first one."""
         self._asked_at = -math.inf
@@ -86,7 +91,7 @@ class Caller:
     @property
     def is_idle(self) -> bool:
         """Whether no call is waiting, and no node has any."""
-        return self._waiting.is_empty and not self._batches and not len(self._leases)
+        return self._waiting.is_empty and not self._batches and not len(self._leases) and not self._fetching
 
     @property
     def counts(self) -> tuple[int, int]:
@@ -102,6 +107,8 @@ class Caller:
 
     def add(self, calls: Sequence[Call], code: bytes) -> None:
         """Send these calls, which all belong to one function. `code` is the pickled function."""
+        if all(len(each.calls) <= 1 for each in self.ended):  # Otherwise a batch may still be cut short.
+            self._waiting.forget_idle()
         function = calls[0].function
         room_bytes = self._room_bytes - len(code)
         large = [call for call in calls if len(call.data) > room_bytes]
@@ -118,6 +125,18 @@ class Caller:
         waited."""
         self._waiting.line(calls[0].function).was_cut(made_count)
         self._waiting.again(calls[made_count:])
+
+    def fetched(self, held: Held, results: Sequence[object], problem: str = "") -> list[Effect]:
+        """The shell has these results. If there are none, the calls fail with the `problem`; without one, the value is
+        lost."""
+        if self._fetching.pop(held.value.blob, None) is None:
+            return []
+        self._waiting.line(held.calls[0].function).out_count -= 1
+        if results or problem:
+            self.ended.append(Ended(held.calls, results=tuple(results), reason=problem))
+        else:
+            self._lose(held.calls, "its result was lost with its node")
+        return [Send(held.value.holder, BlobsDone(self._run, (held.value.blob,)))]
 
     def cancel(self, calls: Sequence[Call]) -> list[Effect]:
         """Remove waiting calls, and end running ones that were sent separately; they do not appear in `ended`. A
@@ -186,7 +205,7 @@ class Caller:
         for node in self._handouts.nodes:
             if node not in alive:
                 for number, _ in self._handouts.at(node):
-                    self._lose(number, "its node is gone")
+                    self._lose(self._take(number), "its node is gone")
         self.ended += [stranded(call) for call in self._waiting.take_stranded()]
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
@@ -248,7 +267,12 @@ class Caller:
         calls = self._take(report.attempt.task)
         if report.state is State.COMPLETED:
             self._waiting.line(calls[0].function).took(max(0.0, report.ended_at - report.started_at), len(calls))
-            self.ended.append(Ended(calls, report.value.inline))
+            if report.value.blob:
+                held = self._fetching[report.value.blob] = Held(calls, report.value)
+                self.to_fetch.append(held)
+                self._waiting.line(calls[0].function).out_count += 1
+            else:
+                self.ended.append(Ended(calls, report.value.inline))
         else:
             self._fail(calls, report)
 
@@ -256,7 +280,7 @@ class Caller:
         mine = [attempt for attempt in listed if attempt.run == self._run]
         self._handouts.heard(sender, now)
         for number in self._handouts.missing(sender, mine, _EPOCH, now):
-            self._lose(number, "its node does not know of it")
+            self._lose(self._take(number), "its node does not know of it")
         stale = tuple(attempt for attempt in mine if not self._handouts.is_current(attempt, sender))
         # This also shows that the client is alive. It may have nothing else to send for hours.
         effects: list[Effect] = [Send(sender, ReportsAck(self._run, self._seen[sender] + 1))]
@@ -270,12 +294,14 @@ class Caller:
     def close(self) -> list[Effect]:
         """The client leaves: nodes end its calls and forget it. All open calls end now."""
         out = [call for number in (*self._batches, *self._leases) for call in self._take(number)]
+        out += [call for held in self._fetching.values() for call in held.calls]
+        fetching, self._fetching = self._fetching, {}
         left = tuple(call for call in (*out, *self._waiting.take_all()) if not call.is_cancelled)
         if left:
             self.ended.append(Ended(left, reason="its client was closed"))
         goodbyes: list[Effect] = [Send(node, Offer({}, is_caller=True)) for node in self._seen]
         self._seen.clear()
-        return goodbyes
+        return [*(Send(held.value.holder, BlobsDone(self._run, ())) for held in fetching.values()), *goodbyes]
 
     # --- moving on ---
 
@@ -349,7 +375,7 @@ class Caller:
             size_bytes += more_bytes
             codes |= new_codes
             what = attempt, function.name, "", function.queue, sent.digest, (), None
-            jobs.append(Job(*what, function.timeout_s, sent.arguments))
+            jobs.append(Job(*what, function.timeout_s, sent.arguments, is_fetched=True))
         if jobs:
             messages.append(Send(to, Work(tuple(jobs), codes, backlog)))
         return messages
@@ -365,9 +391,9 @@ class Caller:
         self._waiting.line(calls[0].function).out_count -= 1
         return calls
 
-    def _lose(self, number: int, why: str) -> None:
+    def _lose(self, calls: Sequence[Call], why: str) -> None:
         again: list[Call] = []
-        for call in self._take(number):
+        for call in calls:
             call.loss_count += 1
             if call.is_cancelled:
                 continue

@@ -2,6 +2,7 @@
 
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
+from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
 
@@ -16,6 +17,14 @@ class Ended(Struct):
     """The results from a lease, which are here instead of in `value`."""
     reason: str = ""
     """The reason why there are no results."""
+
+
+class Held(Struct):
+    """The results of some calls, of which the last one is too large for a message, and must be fetched."""
+
+    calls: tuple[Call, ...]
+    value: Value
+    """Its blob is the last result, and the earlier ones are inline."""
 
 
 def too_large(call: Call, code: bytes, room_bytes: int) -> Ended:

@@ -24,6 +24,9 @@ _MAX_IDLE_LINES = 1024
 """The maximum number of functions without any calls whose speed is remembered. A program that creates a closure for
 each call has as many functions as calls."""
 
+_MAX_IDLE_BYTES = 1024 * 1024
+"""The same limit for the code of these functions, which includes the data in their closures."""
+
 _NEAR = " of this host"
 
 
@@ -38,6 +41,7 @@ class WaitingCalls:
         self._settings = settings
         self._lines: dict[Function, Line] = {}
         self._max_lines = _MAX_IDLE_LINES
+        self._room_bytes = _MAX_IDLE_BYTES
         self._touched: dict[Function, None] = {}
         """Functions with changes since the last `queue_up`."""
         self._turns = Turns()
@@ -92,6 +96,16 @@ class WaitingCalls:
                 call.function = function
         self._open(function, code).waiting.extend(calls)
         self._touch(function)
+
+    def forget_idle(self) -> None:
+        """Forget the functions without calls, if there are too many."""
+        if len(self._lines) >= self._max_lines or self._room_bytes < 0:
+            for each in [each for each, line in self._lines.items() if line.is_idle and each not in self._touched]:
+                del self._lines[each]
+                self._turns.leave(each)
+                self._in_line.leave(each)
+            self._max_lines = len(self._lines) + _MAX_IDLE_LINES
+            self._room_bytes = _MAX_IDLE_BYTES + sum(len(line.code) for line in self._lines.values())
 
     def again(self, calls: Sequence[Call]) -> None:
         """Put these calls at the front again, except cancelled ones."""
@@ -232,12 +246,7 @@ class WaitingCalls:
     def _open(self, function: Function, code: bytes) -> Line:
         line = self._lines.get(function)
         if line is None:
-            if len(self._lines) >= self._max_lines:
-                for each in [each for each, line in self._lines.items() if line.is_idle and each not in self._touched]:
-                    del self._lines[each]
-                    self._turns.leave(each)
-                    self._in_line.leave(each)
-                self._max_lines = len(self._lines) + _MAX_IDLE_LINES
+            self._room_bytes -= len(code)
             line = self._lines[function] = Line(function, code)
         return line
 

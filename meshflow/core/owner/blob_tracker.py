@@ -5,7 +5,7 @@ Invariants:
 1. A node is told to delete a blob only when the log shows that nobody needs it any more.
 2. At the end of the run, every node that has had its blobs is told to delete the remaining ones.
 3. If a run ends without completing, the values that a retry needs are first saved in the store. No node delays this for
-   longer than `keep_s`, and dead nodes do not delay it.
+   longer than `keep_s` and the time to write the values in parts, and dead nodes do not delay it.
 """
 
 import math
@@ -18,6 +18,7 @@ from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Input
+from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import Stop, Value
 from meshflow.protocol.structs import replace
 
@@ -26,6 +27,9 @@ _MAX_KEYS = 4096
 
 _ASK_S = 3.0
 """Seconds after which a node that has not answered is asked again."""
+
+_SLOW_BYTES_PER_S = 10_000_000
+"""The speed at which a slow store takes a value."""
 
 _FEW = 32
 """A run with at most this number of tasks stays on one node if possible, because each further node needs a process for
@@ -125,9 +129,11 @@ class BlobTracker:
         `members` have them. Must be called until `is_kept`."""
         if self._wanted is None:
             self._wanted = {}
+            self._until = now + self._keep_s
             for value in worth_keeping(self._fold) if self._fold.stop is not Stop.NONE else ():
                 self._wanted.setdefault(value.holder, {})[value.blob] = None
-            self._until = now + self._keep_s
+                if value.size_bytes > MAX_WHOLE_BYTES:
+                    self._until += value.size_bytes / _SLOW_BYTES_PER_S
             self._ask_at = now
         is_late = now >= self._until
         self._wanted = {node: keys for node, keys in self._wanted.items() if node in members and not is_late}

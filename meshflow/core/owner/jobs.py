@@ -10,6 +10,7 @@ from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import RunRecord, Value
 
@@ -84,4 +85,10 @@ class Jobs:
             more_names=tuple([names[each] for each in more]),
             more_payloads=tuple([shapes[each].payload for each in more]) if is_chain else (),
             trace=self._trace,
+            transient=tuple([each for each in pack if _is_transient(shapes[each])]) if is_chain and persist else (),
         )
+
+
+def _is_transient(spec: TaskSpec) -> bool:
+    """Whether a large result of the task may stay on its node."""
+    return not spec.persist and not spec.at_most_once and spec.splits is None
