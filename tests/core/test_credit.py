@@ -122,7 +122,7 @@ def test_without_a_free_slot_only_what_is_worth_waiting_for_is_granted() -> None
     made.offered(ANN, 1)
     made.offered(BOB, 3)
     made.grant(-1, 6, 0.0)
-    assert (made.totals(ANN), made.totals(BOB)) == ((1, 0), (2, 0)), "with BOB's jobs, no slot would be free for ANN"
+    assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (2, 0))
 
 
 def test_what_lies_ahead_is_granted_when_a_quarter_of_it_has_room() -> None:
@@ -255,3 +255,14 @@ def test_credit_that_was_not_told_yet_is_not_taken_back_as_unused() -> None:
     assert made.totals(ANN) == (1, 0)
     made.grant(1, 0, 1.005)
     assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (1, 0))
+
+
+def test_an_owner_with_one_job_gets_credit_after_a_while_if_another_keeps_the_slots_busy() -> None:
+    made = Credit(linger_s=0.005)
+    made.offered(ANN, 1)
+    made.offered(BOB, 3000)
+    made.grant(-1, 6, 0.0)
+    made.arrived(BOB, made.totals(BOB)[0], 3000)
+    assert made.totals(ANN) == (0, 0)
+    made.grant(-1, 6, 0.03)
+    assert made.totals(ANN) == (1, 0)

@@ -9,8 +9,8 @@ Invariants:
    the credit that it needs.
 2. An owner gets credit for more than the free slots only if it has more than one job for each node, and only for these
    additional jobs, because a job must not wait for a busy slot while another slot is free. But while another owner has
-   that many, no slot becomes free, so each owner gets such credit for all its jobs. It is granted in steps of at least
-   a quarter.
+   that many, no slot becomes free. So an owner that no node has served for some round trips then gets such credit for
+   all its jobs. It is granted in steps of at least a quarter.
 3. Only owners that have offered work have an entry here, until they are gone. The work for a message does not grow with
    their number.
 
@@ -24,6 +24,9 @@ from collections.abc import Iterator
 from meshflow.ids import NodeId
 from meshflow.protocol.structs import Struct
 
+_PATIENCE = 4
+"""After this multiple of `linger_s`, a free slot of another node would have taken an owner's job."""
+
 
 class _Owner(Struct, frozen=False):
     granted: int = 0
@@ -31,6 +34,8 @@ class _Owner(Struct, frozen=False):
     share: int = 0
     """The number of jobs that wait at this owner for each node, rounded up. If it is not 0, the owner needs credit. It
     becomes 0 when the owner gets some."""
+    hungry_at: float = math.inf
+    """The time since which it needs credit."""
     turn: int = 0
     """The position of the owner in the order for extra credit that remains after an equal division. An owner that got
     some moves to the end."""
@@ -108,6 +113,7 @@ class Credit:
             self._hungry.setdefault(owner, entry)
         else:
             self._hungry.pop(owner, None)
+            entry.hungry_at = math.inf
 
     def may_wait(self, owner: NodeId, count: int = 1) -> bool:
         """Whether an arrived job with this number of tasks, for which no slot is free, was meant to wait here, at least
@@ -172,7 +178,9 @@ class Credit:
                 count += 1
                 self._turn += 1
                 entry.turn = self._turn
-            wanted = entry.share - (count if crowding and crowding != [owner] else max(1, count))
+            entry.hungry_at = min(entry.hungry_at, now)
+            is_crowded_out = crowding not in ([], [owner]) and now - entry.hungry_at >= _PATIENCE * self._linger_s
+            wanted = entry.share - (count if is_crowded_out else max(1, count))
             more = max(0, min(wanted, -(-ahead // (len(line) - index))))
             ahead -= more
             self._ahead += more
