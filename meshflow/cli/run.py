@@ -45,12 +45,28 @@ def run(
         ctx.ensure_object(dict)["config"] = config
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
         loaded = load_config()
+        if profile := _guess(loaded, workflow):  # The node imports the packages at the same time as the script does.
+            mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile)])
         submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue)
         from meshflow.client.resolver import queues_of
 
         mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0)])
         code = _follow(mesh, loaded, submission, output, timeout)
     ctx.exit(code)
+
+
+def _guess(config: "Config", workflow: str) -> bytes:
+    """The profile that the script will probably have; empty: it imports no packages, or is not a script."""
+    from meshflow.config.config import workflow_folders
+    from meshflow.errors import WorkflowNotFound
+    from meshflow.models.profiling import guess
+    from meshflow.models.script import find_script
+
+    try:
+        profile = guess(find_script(workflow, workflow_folders(config.settings)).resolve())
+    except WorkflowNotFound:
+        return b""
+    return profile.encoded() if profile.modules else b""
 
 
 def _follow(

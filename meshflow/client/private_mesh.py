@@ -76,6 +76,8 @@ class NodePlan(Struct):
     queues: tuple[str, ...]
     slots: int = 0
     """The number of slots; 0: one per processor core."""
+    profile: bytes = b""
+    """The profile of its first run, if it is known."""
 
 
 class PrivateMesh:
@@ -121,19 +123,26 @@ class PrivateMesh:
 
     def start(self, config: "Config", plans: Sequence[NodePlan], libraries: Sequence[str] = ()) -> None:
         """Start nodes; `connect` waits until they are ready. `config` contains the library folders for them, and
-        `libraries` further ones."""
+        `libraries` further ones. A node that was started in this way before, and has no work yet, is replaced if it
+        lacks a queue."""
         given = config.settings
         content = {
             "libraries": [*given.libraries, *libraries],
             "workflows": list(given.workflows),
-            "node": {"preload": list(given.node.preload)},
+            "node": {"preload": list(given.node.preload), "templates": given.node.templates},
             "mesh": {"name": _NAME},
             "limits": asdict(given.limits),
         }
         self._settings.write_text(json.dumps(content), encoding="utf-8")  # JSON is also valid YAML.
-        if self._inherited != _inherited():  # A script has been imported since, and has changed this for its tasks.
+        inherited, self._inherited = self._inherited, _inherited()
+        is_changed = inherited != self._inherited  # A script has been imported, and has changed this for its tasks.
+        if is_changed:
             self._end_early()
         for plan in plans:
+            if plan.name in self._nodes:
+                if not is_changed and {*plan.queues} <= {*self._plans[plan.name].queues}:
+                    continue
+                self._end_at_once(self._nodes.pop(plan.name))
             self._plans[plan.name] = plan
             self._start(plan)
 
@@ -183,9 +192,12 @@ class PrivateMesh:
     def _end_early(self) -> None:
         """End the early node at once. It has not started any work."""
         if self._early is not None:
-            kill_trees([self._early.pid])
-            self._let_go(self._early)
+            self._end_at_once(self._early)
             self._early = None
+
+    def _end_at_once(self, process: "subprocess.Popen[bytes]") -> None:
+        kill_trees([process.pid])
+        self._let_go(process)
 
     def _start(self, plan: NodePlan) -> None:
         process, self._early = self._early or self._launch(), None
@@ -193,7 +205,7 @@ class PrivateMesh:
         self._nodes[plan.name] = process
         assert process.stdin is not None
         with suppress(BrokenPipeError):  # It has ended. `connect` will notice this.
-            process.stdin.write(json.dumps([plan.name, plan.queues, plan.slots]).encode() + b"\n")
+            process.stdin.write(json.dumps([plan.name, plan.queues, plan.slots, plan.profile.hex()]).encode() + b"\n")
             process.stdin.flush()
         self._ready_until[plan.name] = time.monotonic() + _READY_S
 

@@ -31,12 +31,14 @@ def main() -> None:
             from meshflow.config.config import Config
             from meshflow.logger import install
             from meshflow.node.serve import serve
+            from meshflow.protocol.profile import profile_of
+            from meshflow.protocol.structs import replace
             from meshflow.workers import node_options
 
             line = sys.stdin.readline()
             if not line:
                 return  # The other process no longer needs this node.
-            name, queues, slots = json.loads(line)
+            name, queues, slots, profile = json.loads(line)
             if not queues:
                 raise UsageError(f"the plan of node {name!r} names no queue")
             end_with_input()
@@ -44,7 +46,8 @@ def main() -> None:
             options = node_options(
                 Config.from_file(None), name=name, queues=tuple(queues), slots=slots, on_ready=announce, quiet=True
             )
-            code = serve(options)
+            executor = replace(options.executor, expected=profile_of(bytes.fromhex(profile)))
+            code = serve(replace(options, executor=executor))
     except MeshflowError as problem:
         sys.exit(f"error: {problem}")
     os._exit(code)  # Everything is closed. Python would remove every module first, while the user waits.

@@ -12,12 +12,15 @@ files may change the environment, the profile has no kind, so that nodes learn n
 
 import io
 import linecache
+import os
 import re
 import sys
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
+from importlib.machinery import PathFinder
+from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
@@ -38,6 +41,8 @@ _PREPARATION = re.compile(
     re.M,
 )
 """A line that changes what a later import does."""
+_CONSTANT = re.compile(r"""os\.environ(?:\[["'](\w+)["']\] *=|\.setdefault\(["'](\w+)["'],) *["']([^"'\\]*)["']""")
+"""Such a line that sets a variable to a constant."""
 _PREPARING_NAMES = frozenset(("environ", "environb", "putenv", "unsetenv", "load_dotenv"))
 """The same for code whose text is unknown."""
 
@@ -133,22 +138,33 @@ def digest(*parts: object) -> str:
     return blake2b(ascii(parts).encode(), digest_size=_DIGEST_BYTES).hexdigest()
 
 
-def first_imports(text: str) -> list[str]:
-    """The names that a script imports before it does anything else."""
-    import ast
+def guess(script: Path) -> Profile:
+    """The part of a script's profile that its text shows, before it is run. A wrong guess only wastes an import."""
+    modules: dict[str, None] = {}
+    variables: dict[bytes, bytes | None] = {}
+    files = [str(script)]
+    for file in files:
+        source = _source_at.__wrapped__(file, "")
+        constants = filter(None, map(_CONSTANT.match, source.preparations))
+        variables |= {os.fsencode(each[1] or each[2]): os.fsencode(each[3]) for each in constants}
+        for name in source.at_top:
+            origin = _origin_of(name, [str(script.parent), *sys.path])
+            if is_installed(origin) and not _is_everywhere(name):
+                modules[name] = None
+            elif origin.endswith(".py") and not is_installed(origin) and origin not in files:
+                files.append(origin)
+    return Profile(tuple(modules), {name: text for name, text in variables.items() if os.environb.get(name) != text})
 
-    names: list[str] = []
-    for statement in ast.parse(text).body:
-        match statement:
-            case ast.Import():
-                names += [each.name for each in statement.names]
-            case ast.ImportFrom(module=str(module), level=0):
-                names += [module, *(f"{module}.{each.name}" for each in statement.names)]
-            case ast.Expr(value=ast.Constant()):
-                pass
-            case _:
-                break
-    return names
+
+def _origin_of(name: str, folders: Iterable[str]) -> str:
+    """The file of a module, found without any import; empty: there is none."""
+    origin = ""
+    for part in name.split("."):
+        spec = PathFinder.find_spec(part, list(folders))
+        if spec is None:
+            return ""
+        origin, folders = spec.origin or "", spec.submodule_search_locations or ()
+    return origin
 
 
 def _own_sources(names: list[str], snapshot: Snapshot | None) -> Iterable[tuple[_Source, bool]]:
@@ -192,10 +208,14 @@ def _source(text: str) -> _Source:
     )
 
 
+def _is_everywhere(name: str) -> bool:
+    top = name.partition(".")[0]
+    return top == "meshflow" or top in sys.stdlib_module_names
+
+
 def _is_package(name: str) -> bool:
     """Whether this is an imported module of an installed package."""
-    top = name.partition(".")[0]
-    if name not in sys.modules or top == "meshflow" or top in sys.stdlib_module_names:
+    if name not in sys.modules or _is_everywhere(name):
         return False
     origin = getattr(spec_of(sys.modules[name]), "origin", None)
     return isinstance(origin, str) and is_installed(origin)

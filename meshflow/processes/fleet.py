@@ -77,6 +77,8 @@ class ExecutorSettings(Struct):
     """Installed modules that all task processes have."""
     templates: int = 6
     """The number of kinds of runs for which a template with their packages is kept; 0: each process imports them."""
+    expected: Profile = NO_PROFILE
+    """The profile of the first run, if it is known. Its template is made at the start."""
     keep_s: float = 600.0
     """A template, and a process of warm runs, ends when nothing has needed it for this time."""
 
@@ -103,7 +105,7 @@ class Fleet:
         self._templates = Templates(self._launcher, settings.preload, settings.templates, loop, self, self._cool)
         self._links: dict[int, TemplateLink] = {}
         """The template of each process."""
-        self._expected = NO_PROFILE
+        self._expected = settings.expected
         """The profile of the last run. The next one will probably be similar."""
         self._outdated_number = 0
         """Processes up to this number may have imported a package that has changed since."""
