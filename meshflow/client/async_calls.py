@@ -186,8 +186,12 @@ class Bridge:
         if self._program is None:
             return Prepared(options, function), None
         count, known = self._program.module_count(), self._program.known_trailer(function)
-        prepared = Prepared(options, function, known or b"", count)
+        prepared = Prepared(options, function, known or b"", count, self.profile(function))
         return prepared, self._trailer(function) if known is None else None
+
+    def profile(self, function: object) -> bytes:
+        """The profile of the program's calls."""
+        return b"" if self._program is None else self._program.profile(function)
 
     def lacking(self, prepared: Prepared) -> Trailer | None:
         """The modules that the latest call must bring with it, if one of its arguments belongs to a module that was not
@@ -360,7 +364,9 @@ class AsyncCalling:
         since_ns = traced_since()
         prepared, trailer = self._bridge.prepare(self._options, function)
         if trailer is not None:
-            prepared = Prepared(self._options, function, await trailer, prepared.module_count)
+            prepared = Prepared(
+                self._options, function, await trailer, prepared.module_count, self._bridge.profile(function)
+            )
         made: list[AsyncFuture[T]] = []
         rows = zip(*iterables, strict=False)
         try:

@@ -109,10 +109,15 @@ class Prepared:
     __slots__ = ("_function", "_held", "_key", "code", "module_count")
 
     def __init__(
-        self, options: CallOptions, function: Callable[..., object], trailer: bytes = b"", module_count: int = 0
+        self,
+        options: CallOptions,
+        function: Callable[..., object],
+        trailer: bytes = b"",
+        module_count: int = 0,
+        profile: bytes = b"",
     ) -> None:
         """`trailer` describes the modules that the function imports (`program.py`). It is not older than
-        `module_count`.
+        `module_count`. `profile` is that of the program.
 
         Raises:
         TypeError: it cannot be called, or only within an event loop. UsageError: it is a workflow, which is no call.
@@ -127,7 +132,7 @@ class Prepared:
             digest = here(digest)
         self._held = None if managed_count == managed.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
-        self._function = _described(digest, name, options)
+        self._function = _described(digest, name, options, profile)
         self._key = key_of(call_key, function) if options.cache else None
 
     def call(self, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None = None) -> Call:
@@ -177,9 +182,9 @@ class Prepared:
 
 
 @lru_cache  # Two options are compared quickly if they are the same object.
-def _described(digest: str, name: str, options: CallOptions) -> Function:
+def _described(digest: str, name: str, options: CallOptions, profile: bytes) -> Function:
     queue, priority, timeout_s = options.queue, options.priority, options.timeout_s
-    return Function(digest, name, queue, priority, timeout_s, at_most_once=options.at_most_once)
+    return Function(digest, name, queue, priority, timeout_s, at_most_once=options.at_most_once, profile=profile)
 
 
 def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
@@ -332,7 +337,7 @@ class Calls:
         if self._program is None:
             return Prepared(options, function)
         count = self._program.module_count()
-        return Prepared(options, function, self._program.trailer(function), count)
+        return Prepared(options, function, self._program.trailer(function), count, self._program.profile(function))
 
     def _complete(self, prepared: Prepared, call: Call) -> Call:
         """Add modules to a call, if one of its arguments belongs to a module that was not sent before. Returns the

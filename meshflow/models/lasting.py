@@ -80,6 +80,9 @@ class Reduced:
         self._reduced = reduced
 
     def __reduce__(self) -> tuple[Any, ...]:
+        make, arguments, *more = self._reduced
+        if getattr(make, "__name__", "") == "__newobj__":  # For this name, `pickle` expects an object of that class.
+            return operator.call, (make, *arguments), *more
         return self._reduced
 
 

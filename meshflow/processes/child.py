@@ -45,6 +45,7 @@ from meshflow.processes.cache_client import KeptResults, Outcome
 from meshflow.processes.call_outcome import outcome_of_calls
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
+from meshflow.processes.hot_pages import HotPages
 from meshflow.processes.import_log import ImportLog
 from meshflow.processes.inputs import give_row, input_of, rows_of, with_plain_row
 from meshflow.processes.meter import BUSY_S, Meter
@@ -81,9 +82,9 @@ node_link: NodeLink | None = None
 """The connection to the node, in a process that runs tasks."""
 
 
-def main(birth: Birth, runner: "TaskRunner", rehearsal: bytes) -> None:
+def main(birth: Birth, runner: "TaskRunner", rehearsal: bytes, pages: HotPages | None = None) -> None:
     """Run tasks until the node closes the connection, with the `runner` of the template. If there is time, run its
-    `rehearsal` first."""
+    `rehearsal` first, and copy the `pages` that tasks will need."""
     global is_task_process, node_link
     is_task_process = True
     endpoints = birth.endpoints
@@ -103,13 +104,20 @@ def main(birth: Birth, runner: "TaskRunner", rehearsal: bytes) -> None:
         link = node_link = NodeLink(jobs, talk, progress)
         module_count = len(sys.modules)
         runner.join(link, progress)
-        if not select.select([jobs], [], [], 0)[0]:
+        if not _is_readable(jobs):
             runner.rehearse(rehearsal)
-        runner.serve()
+            if pages is not None:
+                pages.copy(lambda: _is_readable(jobs))
+        if runner.serve() and pages is not None:
+            pages.note()
         runner.forget()
         exit.leave(module_count)
     except Terminated:
         _end_terminated()
+
+
+def _is_readable(jobs: socket.socket) -> bool:
+    return bool(select.select([jobs], [], [], 0)[0])
 
 
 def _raise_terminated(number: int, frame: FrameType | None) -> NoReturn:
@@ -179,12 +187,13 @@ class TaskRunner:
         self._pid = os.getpid()
         self._surroundings.begin()
 
-    def serve(self) -> None:
-        """Run the arriving tasks until the node closes the connection.
+    def serve(self) -> bool:
+        """Run the arriving tasks until the node closes the connection. Returns whether there were any.
 
         Raises:
             Terminated: the process must end.
         """
+        frame = None
         for frame, files in self._link.tasks():
             if not self._take(frame):
                 self._link.refuse(frame.number)
@@ -200,8 +209,9 @@ class TaskRunner:
                 del files, value  # Release large values before the next task.
             if is_last:
                 self._link.wait_for_hang_up()
-                return
+                break
             self._surroundings.restore()
+        return frame is not None
 
     def rehearse(self, packet: bytes) -> None:
         """Run a task that does nothing, and forget it."""

@@ -34,10 +34,13 @@ class ImportLog(MetaPathFinder):
     def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
         """Called by `importlib`."""
         if self.profile and not circumstances.is_package_importing():
-            expected = {**self._variables, **profile_of(self.profile).variables, **circumstances.of_packages}
+            expected = {**self._variables, **profile_of(self.profile).variables}
             now = circumstances.environment()
             changed = [name for name in {*expected, *now} if expected.get(name) != now.get(name)]
-            self.imports[fullname] = all(name.startswith(_OWN) for name in changed)
+            foreign = [name for name in changed if not name.startswith(_OWN)]
+            self.imports[fullname] = all(
+                circumstances.of_packages.get(name, False) == now.get(name) for name in foreign
+            )
 
     def take(self) -> Imported | None:
         """The report of the imports since the last call; None: there is nothing to learn."""

@@ -43,9 +43,10 @@ from typing import NamedTuple
 
 from meshflow.ids import RunId
 from meshflow.models import bundles, circumstances
-from meshflow.processes import child, code_folder, out_of_memory, preload, process_tree, segments, traces
+from meshflow.processes import child, code_folder, entry_points, out_of_memory, preload, process_tree, segments, traces
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.exit import ALONE
+from meshflow.processes.hot_pages import HotPages
 from meshflow.processes.node_line import NodeLink
 from meshflow.processes.orders import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
 from meshflow.processes.pipes import RunTask, pack
@@ -93,6 +94,7 @@ def main(control_fileno: int) -> None:
     code_folder.remember()
     gc.collect()
     control, victims = socket.socket(fileno=control_fileno), out_of_memory.Victims()
+    pages = None
     while True:
         runner, packet = rehearse(node_name)
         # The existing objects are never garbage. Collecting them in each fork would only copy their memory.
@@ -103,8 +105,9 @@ def main(control_fileno: int) -> None:
             case NewTemplate() as new:
                 control = socket.socket(fileno=new.control)
                 _import(new.imports, control)
+                pages = HotPages()
             case Birth() as birth:
-                return child.main(birth, runner, packet)
+                return child.main(birth, runner, packet, pages)
 
 
 def _import(fileno: int, control: socket.socket) -> None:
@@ -119,6 +122,7 @@ def _import(fileno: int, control: socket.socket) -> None:
     gc.disable()
     try:
         with preload.as_in_run(imports.variables, imports.folder):
+            entry_points.remember()
             preloading = preload.Preloading()
             for name in imports.modules:
                 say("importing", name)

@@ -52,6 +52,8 @@ class Function(Struct):
     """Whether its arguments are too large for a message, so that only processes of this host can run the call."""
     at_most_once: bool = False
     """Whether a call fails if its node is gone and may have started it. Otherwise, it is repeated."""
+    profile: bytes = b""
+    """See `Job.profile`."""
     depth: int = 0
     """The number of calls in a row that have made its large arguments, up to `MAX_DEPTH`."""
 

@@ -355,7 +355,8 @@ class Caller:
             if self.leasing.may_serve(to, function):
                 self._leases.ask(number, to, function.queue)
                 self._handouts.put(attempt, to, now)
-                jobs.append(Job(attempt, function.name, "", function.queue, "", (), None, door=self.leasing.door))
+                what = attempt, function.name, "", function.queue, "", (), None
+                jobs.append(Job(*what, door=self.leasing.door, profile=function.profile))
                 continue
             calls = tuple(line.take(self._waiting.slots.get(function.queue, 0)))
             if not calls:
@@ -375,7 +376,7 @@ class Caller:
             size_bytes += more_bytes
             codes |= new_codes
             what = attempt, function.name, "", function.queue, sent.digest, (), None
-            jobs.append(Job(*what, function.timeout_s, sent.arguments, is_fetched=True))
+            jobs.append(Job(*what, function.timeout_s, sent.arguments, is_fetched=True, profile=function.profile))
         if jobs:
             messages.append(Send(to, Work(tuple(jobs), codes, backlog)))
         return messages

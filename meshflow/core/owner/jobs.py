@@ -85,6 +85,7 @@ class Jobs:
             more_names=tuple([names[each] for each in more]),
             more_payloads=tuple([shapes[each].payload for each in more]) if is_chain else (),
             trace=self._trace,
+            profile=run.spec.profile,
             transient=tuple([each for each in pack if _is_transient(shapes[each])]) if is_chain and persist else (),
         )
 
