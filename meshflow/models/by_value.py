@@ -80,9 +80,10 @@ def reduce_annotated(value: Any, reduce: Callable[[Any], Any]) -> Any:
     would lose those of a class, and fail for those of a function that name a type which only type checkers import."""
     if isinstance(value, type):
         reduced = reduce(value)
-        if isinstance(reduced, tuple) and len(reduced) > 2 and (own := annotations.own(value)):
-            reduced[2][0].pop("__annotations_cache__", None)
-            reduced[2][0]["__annotations__"] = own
+        if isinstance(reduced, tuple) and len(reduced) > 2:
+            reduced[2][0].pop("__annotations_cache__", None)  # It is only there after the annotations were read.
+            if own := annotations.own(value):
+                reduced[2][0]["__annotations__"] = own
         return reduced
     try:
         return reduce(value)
