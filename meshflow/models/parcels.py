@@ -32,14 +32,14 @@ from meshflow.models.memory_files import MemoryFiles, reopen
 from meshflow.models.payload import Large
 from meshflow.models.sent import SentFiles
 from meshflow.models.task_data import MultiTaskData, put_together
-from meshflow.system.forked_copy import ForkedCopy
+from meshflow.system.move import Move
 from meshflow.values.parcel import Parcel, filed
 
 LARGE_BYTES = 64 * 1024
 """Below this size, copying costs less than a file."""
 
 HUGE_BYTES = 256 * 1024 * 1024
-"""From this size, a second copy of a result matters more than the time for a fork."""
+"""From this size, a second copy of a result matters more than the time to avoid it."""
 
 _MAX_OPEN = 256
 """The maximum number of parcels that a process has at the same time, and of its mappings. Each of them has a file
@@ -80,10 +80,10 @@ class Moving(Parcel):
         OSError: there is no descriptor or memory for it.
     """
 
-    def __init__(self, pieces: Sequence[Large]) -> None:
+    def __init__(self, pieces: Sequence[Large], value: object) -> None:
         file = filed([])
         super().__init__(file.fileno, sum(map(len, pieces)), whole=file)
-        self.copy = ForkedCopy(self.fileno, pieces)
+        self.copy = Move(self.fileno, pieces, value)
 
 
 class Returned:
@@ -237,8 +237,8 @@ def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
     """
     simple = payload.dump_simple_data(data)
     if simple is None:
-        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), _lent, may_move)
-    return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed, may_move)
+        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), _lent, data if may_move else None)
+    return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed, data if may_move else None)
 
 
 def _lent(pieces: Sequence[Large]) -> Parcel:
@@ -261,19 +261,19 @@ def dump_result(value: object, arguments: object, may_move: bool = False) -> byt
             with suppress(OSError):  # No descriptors are left.
                 file = Parcel(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
                 return Returned(file, b"".join(parts), spans)
-    return _packed(parts, large, files.give, may_move)
+    return _packed(parts, large, files.give, value if may_move else None)
 
 
 def _packed(
-    parts: Sequence[bytes], large: Sequence[Large], fill: Callable[[Sequence[Large]], Parcel], may_move: bool = False
+    parts: Sequence[bytes], large: Sequence[Large], fill: Callable[[Sequence[Large]], Parcel], movable: object = None
 ) -> bytes | Parcel:
     if len(parts) == 1 and not large and len(parts[0]) <= LARGE_BYTES:
         return parts[0]
     if not large and sum(map(len, parts)) <= LARGE_BYTES:
         return b"".join(parts)
     pieces = pieces_of(parts, large)
-    if may_move and sum(map(len, pieces)) >= HUGE_BYTES:
-        return Moving(pieces)
+    if movable is not None and sum(map(len, pieces)) >= HUGE_BYTES:
+        return Moving(pieces, movable)
     if Parcel.open_count < _MAX_OPEN:
         with suppress(OSError):  # No descriptors are left.
             return fill(pieces)

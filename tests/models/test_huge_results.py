@@ -4,6 +4,7 @@ import mmap
 import os
 import signal
 import warnings
+import weakref
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -13,50 +14,74 @@ import pytest
 
 from meshflow.models import parcels, payload
 from meshflow.models.parcels import HUGE_BYTES, Moving, Returned, Unwritten
-from meshflow.system.forked_copy import ForkedCopy
+from meshflow.system.move import Move
 from meshflow.values.parcel import Parcel, filed
 
 MB = 1024 * 1024
 
 
-def begun(pieces: Sequence[bytes | memoryview]) -> tuple[Parcel, ForkedCopy]:
+def begun(pieces: Sequence[bytes | memoryview], value: object = None) -> tuple[Parcel, Move]:
     file = filed([])
-    return file.part(0, sum(map(len, pieces))), ForkedCopy(file.fileno, pieces)
+    return file.part(0, sum(map(len, pieces))), Move(file.fileno, pieces, value)
 
 
 def children() -> set[int]:
     return set(map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_text().split()))
 
 
-def test_pieces_that_overlap_and_are_still_held_are_copied_and_stay_as_they_were() -> None:
-    held = np.arange(3 * MB)
-    before, view = held.tobytes(), memoryview(held).cast("B")
+@pytest.mark.parametrize("kind", [np.array, bytes, bytearray])
+@pytest.mark.parametrize("is_held", [False, True])
+def test_pieces_that_overlap_are_copied_and_what_is_held_stays_as_it_was(kind: Any, is_held: bool) -> None:
+    before = np.arange(3 * MB).tobytes()
+    view = memoryview(kind(memoryview(before)))
+    held = view[MB:] if is_held else None
     pieces: list[bytes | memoryview] = [b"head", view[5:], b"", view, view[9 * MB + 1 : 17 * MB], before, view[:7]]
-    file, copy = begun(pieces)
-    copy.finish()
-    assert file.flatten() == b"".join(pieces)
-    assert held.tobytes() == before
+    file, move = begun(pieces)
+    expected = b"".join(pieces)
+    del view, pieces
+    move.finish()
+    assert file.flatten() == expected
+    assert held is None or held == before[MB:]
+
+
+def test_an_array_needs_no_fork() -> None:
+    before, array = children(), np.ones(2 * MB)
+    _, move = begun([memoryview(array[5:]).cast("B")], {"array": array})
+    assert children() == before
+    move.finish()
+
+
+@pytest.mark.parametrize("way", ["method", "callback"])
+def test_a_finalizer_does_not_change_the_result(way: str) -> None:
+    array = np.ones(2 * MB)
+    value = type("Wiping", (), {"__del__": lambda _: array.fill(0)} if way == "method" else {})()
+    if way == "callback":
+        weakref.finalize(value, array.fill, 0)
+    file, move = begun([memoryview(array).cast("B")], [value])
+    del value
+    move.finish()
+    assert (np.frombuffer(file.flatten()).min(), array.max()) == (1, 0)
 
 
 @pytest.mark.parametrize("memory", ["private", "shared", "kept out of forks"])
 def test_the_file_has_the_data_as_it_was_at_the_beginning(memory: str) -> None:
-    with mmap.mmap(-1, MB, mmap.MAP_SHARED if memory == "shared" else mmap.MAP_PRIVATE) as mapped:
-        mapped[:] = b"a" * MB
+    with mmap.mmap(-1, 9 * MB, mmap.MAP_SHARED if memory == "shared" else mmap.MAP_PRIVATE) as mapped:
+        mapped[:] = b"a" * 9 * MB
         if memory == "kept out of forks":
             mapped.madvise(mmap.MADV_DONTFORK)
-        file, copy = begun([memoryview(mapped)])
-        mapped[:] = b"b" * MB
-        copy.finish()
-        assert (file.flatten(), mapped[:]) == (b"a" * MB, b"b" * MB)
+        file, move = begun([memoryview(mapped)])
+        mapped[:] = b"b" * 9 * MB
+        move.finish()
+        assert (file.flatten(), mapped[:]) == (b"a" * 9 * MB, b"b" * 9 * MB)
 
 
 def test_if_the_copying_process_is_killed_there_is_no_result() -> None:
     before = children()
-    _, copy = begun([b"a" * MB])
+    _, move = begun([memoryview(bytearray(9 * MB))])
     (pid,) = children() - before
     os.kill(pid, signal.SIGKILL)
     with pytest.raises(MemoryError, match="was killed"):
-        copy.finish()
+        move.finish()
     assert children() == before
 
 

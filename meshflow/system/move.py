@@ -1,0 +1,272 @@
+"""Moves large data of this process into a file in memory, without holding the data and its copy at the same time.
+
+The caller drops its references to the data. The data is then written piece by piece, and the pages of each piece are
+released, but only where this cannot affect anybody:
+
+- An array of NumPy or an object of type `bytes` owns its memory, so its reference count shows that nobody else has it.
+- Other libraries share memory in ways that Python does not see. For their data a process is forked first, which writes
+  it and gives up its own share of each page. The kernel frees a page only if this process has freed it too.
+
+Invariants:
+1. Memory that the program can still reach is never changed.
+2. The file gets the data as it was before the references were dropped. So memory that is shared with other processes is
+   written at once, and a value with finalizers always goes through a fork.
+
+Source: fork(2); madvise(2), MADV_DONTNEED.
+"""
+
+import gc
+import math
+import mmap
+import os
+import signal
+import socket
+import sys
+import warnings
+import weakref
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from functools import cache
+from itertools import groupby
+from types import FunctionType, ModuleType
+from typing import Any, NamedTuple, NoReturn
+
+from meshflow.system.buffers import start_of
+
+_WINDOW_BYTES = 8 * 1024 * 1024
+"""The amount of memory that is written and then released. It is a multiple of the size of huge pages."""
+
+_READY_S = 10.0
+"""A forked process that is not ready after this time waits for a lock of a thread that it does not have."""
+
+_MAX_OBJECTS = 100_000
+"""A value of more objects is not searched for finalizers."""
+
+_READY, _GO, _DONE = b"r", b"g", b"\x00"
+
+
+class _Chunk(NamedTuple):
+    """Data that lies within one window of the address space."""
+
+    address: int
+    offset: int
+    """Its place in the file."""
+    data: memoryview
+
+
+class Move:
+    """Writes `pieces` into an empty file, one after the other. The caller drops its references to them and to the
+    `value` to which they belong, and then calls `finish`.
+
+    Raises:
+        OSError: there is no memory for the file.
+    """
+
+    def __init__(self, fileno: int, pieces: Sequence[bytes | memoryview], value: object) -> None:
+        self._fileno = fileno
+        self._owned: dict[int, tuple[list[object], list[_Chunk]]] = {}
+        """The objects that own their memory, each alone in a list, and their chunks."""
+        os.ftruncate(fileno, sum(map(len, pieces)))
+        private, is_inert, offset = _PrivateMemory(), _is_inert(value), 0
+        others: list[_Chunk] = []
+        for piece in pieces:
+            owner = _owner_of(piece) if is_inert else None
+            later = others if owner is None else self._owned.setdefault(id(owner), ([owner], []))[1]
+            for chunk in _chunks(piece, offset):
+                if chunk in private:
+                    later.append(chunk)
+                else:
+                    _write(fileno, [chunk])
+            offset += len(piece)
+        _madvise()  # The forked process must not need the lock of the dynamic linker.
+        self._fork = _Fork(fileno, others)
+
+    def finish(self) -> None:
+        """Wait until the file is complete.
+
+        Raises:
+            MemoryError, OSError: it cannot be completed.
+        """
+        _release_unused()
+        self._fork.finish()
+        alone = [object()]
+        while self._owned:
+            held, chunks = self._owned.popitem()[1]
+            if sys.getrefcount(held[0]) == sys.getrefcount(alone[0]) and not weakref.getweakrefcount(held[0]):
+                _write_and_release(self._fileno, chunks)
+            else:
+                _write(self._fileno, chunks)
+
+
+def _owner_of(piece: bytes | memoryview) -> object:
+    """The array or bytes that the memory of a piece belongs to; None: it belongs to something else."""
+    owner: Any = piece.obj if isinstance(piece, memoryview) else piece
+    array: Any = getattr(sys.modules.get("numpy"), "ndarray", ())
+    while isinstance(owner, array) and owner.base is not None:
+        owner = owner.base
+    return owner if type(owner) is bytes or (type(owner) is array and owner.flags.owndata) else None
+
+
+def _is_inert(value: object) -> bool:
+    """Whether it is certain that no code runs when this value is dropped."""
+    ahead: list[Any] = [value]
+    seen: set[int] = set()
+    while ahead:
+        each = ahead.pop()
+        if id(each) in seen or isinstance(each, type | ModuleType | FunctionType):
+            continue
+        seen.add(id(each))
+        if hasattr(type(each), "__del__") or any(
+            type(ref) is not weakref.ref or ref.__callback__ for ref in weakref.getweakrefs(each)
+        ):
+            return False
+        if len(seen) + (len(each) if type(each) in (list, tuple, dict, set) else 0) > _MAX_OBJECTS:
+            return False
+        ahead += gc.get_referents(each)
+    return True
+
+
+class _Fork:
+    """A process that writes chunks. If they are few, or if no process can be forked, they are written at once."""
+
+    def __init__(self, fileno: int, chunks: list[_Chunk]) -> None:
+        self._pid = 0
+        if sum(len(chunk.data) for chunk in chunks) > _WINDOW_BYTES:
+            with suppress(OSError):  # There is no memory or descriptor for it, or it is not ready in time.
+                self._start(fileno, chunks)
+        if not self._pid:
+            _write(fileno, chunks)
+
+    def _start(self, fileno: int, chunks: list[_Chunk]) -> None:
+        self._talk, theirs = socket.socketpair()
+        is_ready = False
+        try:
+            with theirs, warnings.catch_warnings(action="ignore"):  # They are about threads, which it does not need.
+                self._pid = os.fork()
+                if not self._pid:
+                    self._talk.close()
+                    _copy(theirs, fileno, chunks)
+            self._talk.settimeout(_READY_S)
+            is_ready = self._talk.recv(1) == _READY
+            self._talk.settimeout(None)
+        finally:
+            if not is_ready:
+                self._end(must_kill=True)
+
+    def finish(self) -> None:
+        """Wait until the file is complete.
+
+        Raises:
+            MemoryError: it cannot be completed.
+        """
+        if not self._pid:
+            return
+        answer = b""
+        try:
+            with suppress(OSError):
+                self._talk.sendall(_GO, socket.MSG_NOSIGNAL)
+                answer = self._talk.recv(1)
+        finally:
+            self._end(must_kill=not answer)
+        if answer != _DONE:
+            why = os.strerror(answer[0]) if answer else "the process that wrote it was killed"
+            raise MemoryError(f"the result cannot be written to a file in memory: {why}")
+
+    def _end(self, *, must_kill: bool) -> None:
+        pid, self._pid = self._pid, 0
+        self._talk.close()
+        with suppress(OSError):  # The user's code may wait for all processes, or let the kernel do it.
+            if pid and must_kill and not os.waitpid(pid, os.WNOHANG)[0]:
+                os.kill(pid, signal.SIGKILL)
+            if pid:
+                os.waitpid(pid, 0)
+
+
+def _copy(talk: socket.socket, fileno: int, chunks: list[_Chunk]) -> NoReturn:
+    """The forked process."""
+    try:
+        gc.disable()  # Finalizers belong to the other process.
+        private = _PrivateMemory()
+        if all(chunk in private for chunk in chunks):  # Drivers keep some memory out of forks.
+            talk.sendall(_READY)
+        else:
+            os._exit(0)
+        if talk.recv(1) == _GO:
+            _write_and_release(fileno, chunks)
+            talk.sendall(_DONE)
+    except OSError as problem:
+        talk.sendall(bytes([problem.errno or 255]))
+    finally:
+        os._exit(0)
+
+
+def _chunks(piece: bytes | memoryview, offset: int) -> Iterator[_Chunk]:
+    """The chunks of a piece that belongs at this offset. They do not refer to the piece, nor keep it alive."""
+    import ctypes
+
+    address = start_of(piece)
+    end = address + len(piece)
+    while address < end:
+        start = address - address % _WINDOW_BYTES
+        window = memoryview((ctypes.c_char * _WINDOW_BYTES).from_address(start)).cast("B")
+        data = window[address - start : end - start]
+        yield _Chunk(address, offset, data)
+        address, offset = address + len(data), offset + len(data)
+
+
+def _write_and_release(fileno: int, chunks: list[_Chunk]) -> None:
+    """Chunks may overlap, so all those of a window are written before any is released."""
+    chunks.sort(key=lambda chunk: chunk.address)
+    for _, found in groupby(chunks, lambda chunk: chunk.address // _WINDOW_BYTES):
+        _write(fileno, window := list(found))
+        for address, _, data in window:
+            skipped = -address % mmap.PAGESIZE
+            page_count = max(0, len(data) - skipped) // mmap.PAGESIZE
+            _madvise()(address + skipped, page_count * mmap.PAGESIZE, mmap.MADV_DONTNEED)
+
+
+@cache
+def _madvise() -> Callable[[int, int, int], int]:
+    import ctypes
+
+    return ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int)(
+        ("madvise", ctypes.CDLL(None))
+    )
+
+
+def _write(fileno: int, chunks: Sequence[_Chunk]) -> None:
+    for _, offset, data in chunks:
+        count = 0
+        while count < len(data):
+            count += os.pwrite(fileno, data[count:], offset + count)
+
+
+class _PrivateMemory:
+    """The memory of this process that no other process can change: its own pages, and private mappings of values."""
+
+    def __init__(self) -> None:
+        self._ranges: list[tuple[int, int]] = []
+        with suppress(OSError), open("/proc/self/maps", "rb") as lines:
+            for line in lines:
+                addresses, rights, _, _, inode, *_ = line.split()
+                if rights.endswith(b"p") and (inode == b"0" or b"/memfd:meshflow-value" in line):
+                    start, end = (int(each, 16) for each in addresses.split(b"-"))
+                    if self._ranges and self._ranges[-1][1] == start:
+                        start = self._ranges.pop()[0]
+                    self._ranges.append((start, end))
+
+    def __contains__(self, chunk: _Chunk) -> bool:
+        place = bisect_right(self._ranges, (chunk.address, math.inf))
+        return place > 0 and chunk.address + len(chunk.data) <= self._ranges[place - 1][1]
+
+
+def _release_unused() -> None:
+    """Return unused memory to the kernel. Allocators keep some for later, and cycles of references keep their data."""
+    import ctypes
+
+    gc.collect()
+    with suppress(AttributeError):  # It is not imported.
+        sys.modules.get("pyarrow").default_memory_pool().release_unused()  # type: ignore[union-attr]
+    with suppress(AttributeError):  # Only glibc has it.
+        ctypes.CDLL(None).malloc_trim(0)
