@@ -6,9 +6,8 @@ was the victim, and a task process is killed by hand later.
 """
 
 import mmap
-import os
-from collections.abc import Iterator
-from contextlib import suppress
+
+from meshflow.system.control_groups import groups, host_bytes, limit_bytes, read
 
 _MIB = 1024 * 1024
 
@@ -38,8 +37,8 @@ def is_short(root: str = "/") -> bool:
     host = _numbers(root, "proc/meminfo")
     if host.get("MemAvailable:", 1) < _SHORT * host.get("MemTotal:", 0):
         return True
-    for folder in _groups(root):
-        limit = _read(folder, "memory.max") or _read(folder, "memory.limit_in_bytes")
+    for folder in groups(root):
+        limit = read(folder, "memory.max") or read(folder, "memory.limit_in_bytes")
         if limit.isdigit():
             used = _numbers(folder, "memory.stat")
             used_bytes = sum(used.get(name, 0) for name in ("anon", "total_rss"))
@@ -50,16 +49,14 @@ def is_short(root: str = "/") -> bool:
 
 def describe(peak_mib: int, root: str = "/") -> str:
     """The end of a victim that has used this much memory at most."""
-    host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    texts = [_read(folder, name) for folder in _groups(root) for name in ("memory.max", "memory.limit_in_bytes")]
-    limit_bytes = min([host_bytes, *(int(text) for text in texts if text.isdigit())])
-    whose = "the host has" if limit_bytes == host_bytes else "the limit of the node's control group is"
-    return f"ran out of memory and was killed: its peak was {peak_mib:,} MiB, and {whose} {limit_bytes // _MIB:,} MiB"
+    most_bytes = limit_bytes(root)
+    whose = "the host has" if most_bytes == host_bytes() else "the limit of the node's control group is"
+    return f"ran out of memory and was killed: its peak was {peak_mib:,} MiB, and {whose} {most_bytes // _MIB:,} MiB"
 
 
 def _count(root: str) -> int:
     """The victims of the nearest group that counts them, or else of the host; 0 if nothing can be read."""
-    places = [(folder, name) for folder in _groups(root) for name in ("memory.events", "memory.oom_control")]
+    places = [(folder, name) for folder in groups(root) for name in ("memory.events", "memory.oom_control")]
     for place in (*places, (root, "proc/vmstat")):
         if (count := _numbers(*place).get("oom_kill")) is not None:
             return count
@@ -68,21 +65,5 @@ def _count(root: str) -> int:
 
 def _numbers(folder: str, name: str) -> dict[str, int]:
     """The lines of a file that begin with a name and a number."""
-    lines = map(str.split, _read(folder, name).splitlines())
+    lines = map(str.split, read(folder, name).splitlines())
     return {words[0]: int(words[1]) for words in lines if len(words) > 1 and words[1].isdigit()}
-
-
-def _groups(root: str) -> Iterator[str]:
-    """The folders of this process's control group for memory and of those above it, in both versions of cgroups."""
-    for line in _read(root, "proc/self/cgroup").splitlines():
-        controllers, _, path = line.partition(":")[2].partition(":")
-        if not controllers or "memory" in controllers.split(","):
-            names = [name for name in path.split("/") if name]
-            for depth in range(len(names), -1, -1):
-                yield os.path.join(root, "sys/fs/cgroup", controllers, *names[:depth])
-
-
-def _read(folder: str, name: str) -> str:
-    with suppress(OSError), open(os.path.join(folder, name), "rb") as file:
-        return os.fsdecode(file.read()).strip()
-    return ""

@@ -17,7 +17,6 @@ import os
 import tempfile
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from pathlib import Path
 from weakref import WeakSet
 
@@ -25,6 +24,7 @@ from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct, field
+from meshflow.system.control_groups import limit_bytes
 from meshflow.values.parcel import Parcel
 
 _MAX_FILES = 512
@@ -34,9 +34,6 @@ one file."""
 _FILE_BYTES = 64 * 1024 * 1024
 """When a file on disk has this size, no further values are added. Its space is released when all its values have been
 dropped."""
-
-_MEMORY_LIMITS = "/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"
-"""The files with the memory limit of a container or service, for both versions of control groups."""
 
 _PIECE_BYTES = 1024 * 1024
 
@@ -55,11 +52,7 @@ class _Blob(Struct, frozen=False, eq=False):
 
 def affordable_bytes() -> int:
     """A quarter of the memory that is available to this process."""
-    limits = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
-    for path in _MEMORY_LIMITS:
-        with suppress(OSError, ValueError):  # The file does not exist, or contains `max`.
-            limits.append(int(Path(path).read_text("ascii")))
-    return min(limits) // 4
+    return limit_bytes() // 4
 
 
 class Shelf:
