@@ -25,8 +25,8 @@ Pickle: TypeAlias = "bytes | Parcel"
 Fetch: TypeAlias = "Callable[[RunId, Value, str], Pickle | None]"
 """`Mesh.fetch`, for results that are too large for a message."""
 
-_FETCHED_BYTES = 32 * 1024 * 1024
-"""Smaller results are read in a message, because each fetched one needs a descriptor."""
+_FETCHED_BYTES = 60 * 1024 * 1024
+"""Smaller results are read in a message, which needs no descriptor and no further port."""
 
 Want = Callable[[RunId, Value], None]
 """Asks the node that holds a value of the dag run to save it in the store."""

@@ -9,7 +9,7 @@ from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State
 from meshflow.values.parcel import Parcel, filed
 
-_MAX_SENT_BYTES = 32 * 1024 * 1024
+_MAX_SENT_BYTES = 60 * 1024 * 1024
 """A larger result is not sent in a message if its client can fetch it."""
 
 
