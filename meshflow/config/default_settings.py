@@ -57,7 +57,7 @@ limits:
   max_message_bytes: 67108864     # 64 MiB; the same on all nodes and clients
   max_queued_messages: 10000      # messages that wait for one peer
   max_connections: 4096           # connections to a node at the same time
-  max_value_bytes: 536870912      # largest result of a task, pickled; 0: no limit
+  max_value_bytes: 0              # largest result of a task, pickled; 0: no limit
   max_shelf_bytes: 0              # memory for large results on a node; 0: a quarter of the memory
   max_output_bytes: 10485760      # 10 MiB; output that is kept of one attempt
 

@@ -169,7 +169,7 @@ class LimitSettings(Struct):
     """The number of connections that a node accepts at the same time."""
     max_value_bytes: Annotated[
         int, _Rule(least=64 * 1024, may_be_zero=True, why="up to 64 KiB travel with a task; 0 means no limit")
-    ] = 512 * 1024 * 1024
+    ] = 0
     """The size of the largest value that a task passes on, pickled. 0: only memory and disks limit it."""
     max_shelf_bytes: int = 0
     """The memory for the large results on a node; further results are on its disk. 0: a quarter of the memory."""

@@ -64,7 +64,7 @@ class ExecutorSettings(Struct):
     reason. A new process needs some milliseconds, and must import the modules of its tasks again."""
     max_output_bytes: int = 10 * 1024 * 1024
     """The maximum output of one attempt in the store, both streams together. Further output is dropped."""
-    max_value_bytes: int = 512 * 1024 * 1024
+    max_value_bytes: int = 0
     """The largest result of a task, pickled. An attempt with a larger one fails. It is also the limit of `payload` and
     of the stores."""
     max_code_bytes: int = 64 * 1024 * 1024

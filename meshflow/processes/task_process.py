@@ -44,7 +44,7 @@ from meshflow.system import linux
 from meshflow.values.parcel import Parcel
 
 _MAX_FRAME_BYTES = 1024 * 1024 * 1024
-"""Twice the maximum result of a task (`payload.MAX_PAYLOAD_BYTES`)."""
+"""Twice the largest pickle that is sent in a frame (`payload.MAX_PAYLOAD_BYTES`). Large results come in files."""
 
 _GATHER_S = 0.012
 """Messages of a process with further jobs may wait for this time, in seconds, because waking up takes a node more time

@@ -1,16 +1,21 @@
 """Results that are larger than a message, or than a blob, on real meshes."""
 
+import subprocess
+import sys
 import zlib
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
+from benchmarks import huge_results
 from meshflow.client.client import Client
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import State
 from tests.sim.playing import LONG
-from tests.system.real_mesh import RealMesh, finish
+from tests.system.conftest import FIRST
+from tests.system.network import ADDRESSES
+from tests.system.real_mesh import RealMesh, eventually, finish
 
 pytestmark = pytest.mark.system
 
@@ -39,6 +44,13 @@ def check(values):
 @workflow
 def flow():
     return {result}
+"""
+
+PROGRAM = """
+import zlib, meshflow, numpy
+
+with meshflow.Client() as client:
+    print(zlib.crc32(client.submit(numpy.arange, {size} // 8).result()))
 """
 
 
@@ -88,6 +100,40 @@ def test_a_call_result_in_parts_is_cached(client: Client) -> None:
     second = calling.submit(make, 20_000_000)
     assert zlib.crc32(second.result()) == checksum(20_000_000)
     assert second.is_cached
+
+
+def test_a_call_without_a_lease_returns_more_than_a_message(client: Client) -> None:
+    sizes = [8, BEYOND_MESSAGE, 16]
+    futures = client.options(timeout_s=600).map(maker(), sizes)
+    assert [zlib.crc32(each) for each in client.gather(futures)] == [checksum(each) for each in sizes]
+
+
+def test_a_result_beyond_a_blob_reaches_the_next_task_without_the_store(mesh: RealMesh) -> None:
+    run = started(mesh).submit(flow(mesh, BEYOND_BLOB))
+    assert run.result() == checksum(BEYOND_BLOB)
+    assert sum(path.stat().st_size for path in (mesh.folder / "state").rglob("store.*")) < BEYOND_MESSAGE
+
+
+@pytest.mark.parametrize("way", ["task to task", "call to call"])
+def test_a_huge_array_is_in_memory_once(way: str) -> None:
+    memory, _ = huge_results.measure(0.3, ways=[way]).figures
+    assert memory.median < 1.5
+
+
+@LONG
+def test_results_in_parts_travel_between_hosts(pair: tuple[RealMesh, RealMesh]) -> None:
+    first, second = pair
+    program = first.write("program.py", PROGRAM.format(size=BEYOND_BLOB))
+    command = [*first.command[: first.command.index(sys.executable) + 1], str(program)]
+    called = subprocess.run(command, env=first.environment, capture_output=True, text=True, check=False)
+    assert called.stdout.split() == [str(checksum(BEYOND_BLOB))], called.stderr
+    run = first.cli("submit", str(flow(first, BEYOND_BLOB, queue="there"))).stdout.strip()
+    eventually(lambda: "completed" in first.cli("status", run).stdout, "the value is made")
+    second.stop("second")
+    key = str(second.folder / "mesh.key")
+    second.start("reader", ("there",), 1, "--bind", ADDRESSES[1], "--join", FIRST, "--key-file", key)
+    assert first.cli("result", run).stdout.split() == [str(checksum(BEYOND_BLOB))]
+    assert made_count(first) == 1
 
 
 @LONG
