@@ -15,12 +15,13 @@ from meshflow.client.run_view import RunView
 from meshflow.client.subscriptions import Following, Listening
 from meshflow.client.unserved_queues import Lookout
 from meshflow.client.wait import Waiter
+from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
-from meshflow.protocol.records import RunRecord, State, Stop
-from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadOutput
+from meshflow.protocol.records import RunEnded, RunRecord, State, Stop, TaskEnded
+from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadLog, ReadOutput
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
     from meshflow.client.session import Session
     from meshflow.core.reasons import Reason
     from meshflow.models.datastore import DataStoreDocument
+
+_FEW_TASKS = 256
 
 
 class RunHandle:
@@ -244,6 +247,8 @@ class RunHandle:
 
         if task is None:
             self.wait()
+            if dag is None and (small := self._small_result()) is not None:
+                return value_of(load_data(small))
         view = self.view()
         if task is None:
             dag, task = result_task(view, dag)
@@ -256,6 +261,23 @@ class RunHandle:
         while found:  # Each pickle is released as soon as its value exists.
             add_item(items, load_data(found.pop()))
         return value_of(items)
+
+    def _small_result(self) -> bytes | None:
+        """The pickled result of a completed run with one small dag that this program has submitted, if it is in the
+        first answer of the store. A view of the run would take several requests. None: it is not so easy."""
+        if len(self._definitions or ()) != 1 or self._record.state is not State.COMPLETED:
+            return None
+        (spec,) = (definition.spec for definition in (self._definitions or {}).values())
+        if not spec.result or not self._record.total == len(spec.tasks) <= _FEW_TASKS:  # There may be more dag runs.
+            return None
+        (place,) = (place for place, each in enumerate(spec.tasks) if each.name == spec.result)
+        batches = self._client.ask(ReadLog(dag_run_id(self.id, f"{spec.name}:1")))
+        assert isinstance(batches, tuple)
+        entries = [*singly([entry for batch in batches for entry in batch.entries])]
+        ends = [each for each in entries if isinstance(each, TaskEnded) and each.task == place]
+        if len(ends) != 1 or spec.tasks[place].splits is not None or not isinstance(entries[-1], RunEnded):
+            return None
+        return ends[0].value.inline or None if ends[0].state is State.COMPLETED else None
 
     def files(self) -> "list[RunFile]":
         """The files that the completed steps of the run have made on volumes, each with its task."""

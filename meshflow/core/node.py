@@ -68,6 +68,7 @@ from meshflow.protocol.messages import (
 )
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.requests import CreateRun
+from meshflow.protocol.structs import replace
 
 
 class Machine(Protocol):
@@ -255,7 +256,8 @@ class Node:
             case StoreAsk(number=number) if refusal := message.why_refused(self.membership.me):
                 return [Send(sender, StoreAnswers(number, (), refusal))]
             case StoreAsk(number=number, requests=(CreateRun() as create,)) if born := self._runs.bear(create, now):
-                return [self._asks.ask(Bearing(sender, number, create.record.run), *born)]
+                ask = self._asks.ask(Bearing(sender, number, create.record.run), *born.requests)
+                return [replace(ask, then=born.then)]
             case StoreAsk(number=number, requests=requests):
                 return [self._asks.ask(Relaying(sender, number), *requests)]
             case Watch():
@@ -283,7 +285,7 @@ class Node:
             case Relaying(to=to, number=number):
                 return [Send(to, StoreAnswers(number, tuple(answers)))]
             case Bearing(to=to, number=number, run=run):
-                return [Send(to, StoreAnswers(number, tuple(answers[:1]))), *self._runs.born(run, answers, now)]
+                return [Send(to, StoreAnswers(number, tuple(answers[:1]))), *self._runs.born(run, answers, now, to)]
             case Locating(run=run):
                 record = answers[0] if isinstance(answers[0], RunRecord) else None
                 effects = self._worker.located(run, record) + self._runs.located(run, record)

@@ -14,6 +14,7 @@ Invariants:
 """
 
 import os
+import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -132,6 +133,8 @@ class Bundle:
                 refuse_byte_code(self._code, self._python)
             if (self._environment or self._folder) and entering.provider is not None:
                 os.environ.update(self._environment)  # The process takes both back after the task.
+                if "TZ" in self._environment:
+                    time.tzset()
                 with suppress(OSError):  # It may be on another host.
                     os.chdir(self._folder or ".")
             entered = enter(self._origin)

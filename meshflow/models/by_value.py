@@ -107,6 +107,17 @@ def reduce_module(module: ModuleType) -> tuple[Any, ...] | None:
     return None
 
 
+_GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
+"""The generators behind `random.random` and `numpy.random.normal`, by the names of their classes."""
+
+
+def reduce_generator(value: object) -> tuple[Any, ...] | None:
+    """Pickles the global random generator of Python or NumPy by its name. Functions that are imported from their
+    modules and SciPy's distributions refer to it, and each copy would give the same numbers. None: it is neither."""
+    module, name = _GENERATORS.get(type(value).__name__, ("", ""))
+    return (getattr, (sys.modules[module], name)) if name and variable(sys.modules.get(module), name) is value else None
+
+
 def is_dispatching(value: object) -> bool:
     """Whether `functools.singledispatch` has created this function."""
     return isinstance(value, FunctionType) and value.__code__ is _DISPATCHING

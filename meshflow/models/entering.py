@@ -316,7 +316,9 @@ class _Finder(MetaPathFinder):
         spec = PathFinder.find_spec(fullname, self._roots if path is None else path, target)
         if spec is None or spec.loader is None:  # A folder without `__init__.py` counts only if there is nothing else.
             return None
-        if type(spec.loader) is SourceFileLoader and spec.loader.path.startswith(self._entered.folder):
+        if not str(spec.origin).startswith(self._entered.folder):  # It is in an installed package.
+            return None
+        if type(spec.loader) is SourceFileLoader:
             spec.loader = _Loader(fullname, spec.loader.path, self._entered)
         return spec
 

@@ -288,6 +288,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return make, (*arguments[:_FILE_AT], file, *arguments[_FILE_AT + 1 :])
         if beside.modules and self.names_beside and beside.defines(obj):
             return beside.reduced(obj, _definition)
+        if generator := by_value.reduce_generator(obj):
+            return generator
         if managed.is_managed(obj):
             return managed.reduced(obj)
         if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := by_value.reduce_module(obj)):

@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from importlib.machinery import ModuleSpec
+from operator import is_
 from pathlib import Path
 from types import BuiltinFunctionType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import NamedTuple
@@ -49,10 +50,20 @@ def snapshot(functions: Iterable[object], modules: Iterable[str] = ()) -> tuple[
     """The files from which these functions of the program import, and the files of `modules`; and the information about
     them for task processes. Files that the program itself uses are in the state in which they were first read."""
     of = [str(getattr(function, "__module__", None) or "") for function in functions]
+    key = (*of, *sorted(modules), len(payload.mentioned), *map(id, _specs().values()))
+    if (last := _last.get(key)) is not None and last[0].are_unchanged():
+        return last[1:3]
+    began_at = time.time()
     found, origin = _snapshot([*of, *sorted(modules)], is_whole=True, held=_modules.as_loaded(is_used=True))
     if found is not None:
         _modules.hold(found, is_used=True)
+        _last.clear()
+        _last[key] = _Surroundings(found, began_at), found, origin, _specs()
     return found, origin
+
+
+_last: "dict[tuple[object, ...], tuple[_Surroundings, Snapshot, Origin, object]]" = {}
+"""The last result of `snapshot`, because programs submit again and again; with the objects whose ids are in its key."""
 
 
 def _snapshot(
@@ -170,8 +181,16 @@ def _is_current(spec: ModuleSpec) -> bool:
 
 def _specs() -> dict[str, ModuleSpec]:
     """The specs with which Python has found the program's own modules, by their files."""
-    found = [(file, spec_of(module)) for module in [*sys.modules.values()] if (file := file_of(module))]
-    return {_real(file): spec for file, spec in found if spec and not is_installed(file)}
+    global _sorted
+    loaded, (known, own) = [*sys.modules.values()], _sorted
+    if len(loaded) != len(known) or not all(map(is_, loaded, known)):  # With pandas and SciPy there are thousands.
+        own = [module for module in loaded if (file := file_of(module)) and not is_installed(file)]
+        _sorted = loaded, own
+    return {_real(file_of(module)): spec for module in own if (spec := spec_of(module))}
+
+
+_sorted: tuple[list[ModuleType], list[ModuleType]] = [], []
+"""All modules at the last call of `_specs`, and the program's own among them."""
 
 
 class _Surroundings:

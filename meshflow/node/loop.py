@@ -123,7 +123,7 @@ class NodeLoop:
         self._is_closed = False
         """Whether the loop is closed. Turns that were scheduled before have no effect."""
         self._reads_after_flush: dict[tuple[Attempt, int], GetField] = {}
-        self._asked: list[tuple[Sequence[Request], Reply, Refuse | None]] = []
+        self._asked: list[tuple[Sequence[Request], Reply, Refuse | None, Sequence[Request]]] = []
         """The requests of the core to the store in this turn. They are sent together, for one commit."""
         self._fetching: dict[Attempt, None] = {}
         """The attempts whose large inputs are still being fetched."""
@@ -259,8 +259,8 @@ class NodeLoop:
                         self.node.unreached(to)
                 case SendTo(address=address, message=message):
                     self.transport.send_to(address, message)
-                case Ask(token=token, requests=requests):
-                    self._ask(token, requests)
+                case Ask(token=token, requests=requests, then=then):
+                    self._ask(token, requests, then)
                 case Start(job=job, codes=codes):
                     self._start(job, codes)
                 case Resize(slots=slots):
@@ -292,7 +292,7 @@ class NodeLoop:
         self._perform(self.node.inventory.kept(number))
         self._wake()
 
-    def _ask(self, token: int, requests: Sequence[Request]) -> None:
+    def _ask(self, token: int, requests: Sequence[Request], then: Sequence[Request]) -> None:
         def reply(answers: list[Answer]) -> None:
             self._perform(self.node.answered(token, answers, self._now()))
             if self.see_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
@@ -303,7 +303,7 @@ class NodeLoop:
             self._perform(self.node.refused(token, problem, self._now()))
             self._wake()
 
-        self._asked.append((requests, reply, refuse if self.node.is_for_client(token) else None))
+        self._asked.append((requests, reply, refuse if self.node.is_for_client(token) else None, then))
 
     def _hand_in(self) -> None:
         if self._asked:

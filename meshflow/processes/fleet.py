@@ -170,7 +170,7 @@ class Fleet:
                     return process
             template, self._expected = self._templates.of(profile), profile
             ready = self._ready_of(template)
-            process = ready[-1] if ready else self._spawn(template)
+            process = ready[0] if ready else self._spawn(template)
         except OSError:
             for process in list(self._idle):  # These processes use the missing descriptors or memory.
                 self._retire(process, _RETIRE_S)

@@ -27,7 +27,7 @@ from typing import Any, NoReturn
 from meshflow.models.loaded_modules import spec_of
 from meshflow.models.snapshot import is_installed
 from meshflow.processes import process_tree
-from meshflow.processes.stamps import Stamp, stamp
+from meshflow.processes.stamps import CHANGING, Stamp, stamp
 
 _HARMLESS_THREADS = ("jemalloc_bg_thd", "polars-ooc-clea")
 """Threads that only tidy up, by the names that the kernel shows. pyarrow and polars start them."""
@@ -89,8 +89,9 @@ class Preloading:
         self._check()
         return ""
 
-    def finish(self) -> tuple[list[Stamp], list[Stamp]]:
-        """The state of the files from which the modules came: of those that any upgrade changes, and of all others."""
+    def finish(self) -> tuple[list[Stamp], list[str]]:
+        """The state of the few files that any upgrade changes, also one on another host; and the folders of all
+        modules."""
         files = {name: file for name, module in self._new().items() if (file := _file_of(module))}
         settings = [path for path in self._read if not path.startswith(_NO_SETTINGS) and not is_installed(path)]
         if files and (bit_generator := getattr(sys.modules.get("numpy.random"), "BitGenerator", None)):
@@ -98,9 +99,9 @@ class Preloading:
             seeds = [getattr(getattr(each, "seed_seq", None), "entropy", None) for each in made]
             _generators.extend(each for each, seed in zip(made, seeds, strict=True) if _is_by_chance(seed))
         folders = [stamp(entry) for entry in sys.path if is_installed(os.path.join(entry, ""))]
-        tops = [stamp(file, self._began_ns) for name, file in files.items() if "." not in name]
-        others = [stamp(file, self._began_ns) for name, file in files.items() if "." in name]
-        return [*folders, *tops, *map(stamp, settings)], others
+        stamps = {name: stamp(file, self._began_ns) for name, file in files.items()}
+        few = [each for name, each in stamps.items() if "." not in name or each[1] == CHANGING]
+        return [*folders, *few, *map(stamp, settings)], sorted({*map(os.path.dirname, files.values())})
 
     def _new(self) -> dict[str, Any]:
         return {name: module for name, module in sys.modules.copy().items() if name not in self._known}

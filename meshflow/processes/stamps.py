@@ -6,13 +6,14 @@ from collections.abc import Iterable, Sequence
 Stamp = tuple[str, int]
 """A path, and the time of its last change in nanoseconds; 0: there is no such file."""
 
-_CHANGING = -1
+CHANGING = -1
+"""In place of the time: the file has changed while it was read."""
 
 
 def stamp(path: str, read_ns: int | None = None) -> Stamp:
     """The state of a file. If it has changed after the time `read_ns`, the stamp is outdated from the beginning."""
     changed_ns = _changed_ns(path)
-    return path, _CHANGING if read_ns is not None and changed_ns > read_ns else changed_ns
+    return path, CHANGING if read_ns is not None and changed_ns > read_ns else changed_ns
 
 
 def are_current(stamps: Iterable[Sequence[object]]) -> bool:

@@ -23,6 +23,7 @@ from meshflow.processes.orders import FIRST_TEMPLATE, Imports
 from meshflow.processes.stamps import Stamp, are_current
 from meshflow.protocol import wire
 from meshflow.protocol.profile import NO_PROFILE, Profile
+from meshflow.system.folder_watch import FolderWatch
 from meshflow.values.parcel import filed
 
 _MAX_KINDS = 256
@@ -34,9 +35,6 @@ _MAX_DEPTH = 8
 
 _MAX_REFUSALS = 4
 """After this number, a template goes without all later modules too. Each refusal repeats the imports before it."""
-
-_ALL_FILES_S = 1.0
-"""A few files of a template are checked for each run. All its thousands are checked at most this often."""
 
 _numbers = count(FIRST_TEMPLATE)
 
@@ -64,8 +62,7 @@ class ForkedTemplate(TemplateLink):
         self._importing = ""
         self._refusal_count = 0
         self._stamps: list[Stamp] = []
-        self._more_stamps: list[Stamp] = []
-        self._checked_at = 0.0
+        self._watch: FolderWatch | None = None
         self._fork()
 
     @property
@@ -75,11 +72,13 @@ class ForkedTemplate(TemplateLink):
 
     def is_current(self) -> bool:
         """Whether the files from which it has imported are unchanged."""
-        if (now := self._loop.time()) > self._checked_at + _ALL_FILES_S:
-            if not are_current(self._more_stamps):
-                return False
-            self._checked_at = now
-        return are_current(self._stamps)
+        return are_current(self._stamps) and not (self._watch and self._watch.has_changed())
+
+    def drop(self) -> None:
+        """Close the connection, and stop watching its files."""
+        super().drop()
+        if self._watch is not None:
+            self._watch.close()
 
     def close(self) -> None:
         """End it. Programs that its tasks left running continue."""
@@ -110,8 +109,8 @@ class ForkedTemplate(TemplateLink):
                     self._importing = name
                 case ["left out", reason] if self.imports.is_setting:
                     print(f"node.preload: {self._importing!r} is left out: {reason}", file=sys.stderr, flush=True)
-                case ["ready", stamps, more_stamps]:
-                    self._stamps, self._more_stamps, self._checked_at = stamps, more_stamps, self._loop.time()
+                case ["ready", stamps, folders]:
+                    self._stamps, self._watch = stamps, FolderWatch(folders) if folders else None
                     self._become_ready()
 
     def _lose_template(self) -> None:

@@ -28,6 +28,9 @@ class Ask(Struct):
 
     token: int
     requests: tuple[Request, ...]
+    then: tuple[Request, ...] = ()
+    """The requests that would come next. A store may perform them in the same commit, in order, as long as each Append
+    and CreateRun so far was answered with True. Their answers follow the others."""
 
 
 class Start(Struct):

@@ -1,9 +1,9 @@
 """The interface of all stores. A common test suite (`tests/store/`) checks each of them."""
 
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from typing import Protocol, TypeVar
 
-from meshflow.protocol.requests import Answer, Request
+from meshflow.protocol.requests import Answer, Append, CreateRun, Request
 
 T = TypeVar("T")
 
@@ -43,3 +43,17 @@ def perform_steps(store: Store, steps: Generator[Sequence[Request], Sequence[Ans
     except StopIteration as end:
         result: T = end.value
         return result
+
+
+def continued(
+    perform: Callable[[Request], Answer], requests: Sequence[Request], then: Sequence[Request]
+) -> list[Answer]:
+    """The answers to `requests`, and to those of `then` that may be performed (`effects.Ask`)."""
+    answers: list[Answer] = []
+    may_go_on = True
+    for place, request in enumerate((*requests, *then)):
+        if place >= len(requests) and not may_go_on:
+            break
+        answers.append(perform(request))
+        may_go_on = may_go_on and (answers[-1] is True or not isinstance(request, Append | CreateRun))
+    return answers

@@ -50,6 +50,7 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.protocol.structs import replace
+from meshflow.store.base import continued
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.rules import (
     PROGRESS,
@@ -73,6 +74,8 @@ BUSY_S = 10.0
 
 _SPARE_BYTES = 256 * 1024 * 1024
 """The room on the disk that values in parts must leave, so that the logs of runs can still be written."""
+
+_Ask = tuple[Sequence[Request], Sequence[Request]]
 
 _READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
 
@@ -111,12 +114,16 @@ class SqliteStore:
             StoreUnavailable: the disk or another process prevents it, or the file was removed.
             StoreError: the file is damaged, another file has replaced it, or a name or number is not allowed in stores.
         """
-        is_read = all(isinstance(request, _READS) for request in requests)
+        return self.perform_asks([(requests, ())])[0]
+
+    def perform_asks(self, asks: Sequence[_Ask]) -> list[list[Answer]]:
+        """The same for several lists of requests, each with the requests that may follow it (`effects.Ask`)."""
+        is_read = all(isinstance(request, _READS) for ask in asks for requests in ask for request in requests)
         try:
             if is_read:
-                return self._open_session().perform("BEGIN", requests)
+                return self._open_session().perform("BEGIN", asks)
             with self._turns.mine():
-                return self._open_session().perform("BEGIN IMMEDIATE", requests)
+                return self._open_session().perform("BEGIN IMMEDIATE", asks)
         except BaseException as problem:
             # After any error, closing ends the transaction. The next batch begins with the current state of the file.
             self.close()
@@ -191,9 +198,9 @@ class _Session:
         with suppress(sqlite3.Error):
             self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
-    def perform(self, begin: str, requests: Sequence[Request]) -> list[Answer]:
+    def perform(self, begin: str, asks: Sequence[_Ask]) -> list[list[Answer]]:
         self._connection.execute(begin)
-        answers = [self._perform(request) for request in requests]
+        answers = [continued(self._perform, *ask) for ask in asks]
         self._documents.write_back()
         self._connection.execute("COMMIT")
         self._documents.forget()

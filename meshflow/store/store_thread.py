@@ -13,6 +13,7 @@ import asyncio
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
 
 from meshflow.errors import MeshflowError, StoreRefusal, UsageError
 from meshflow.event_log import log_problem
@@ -62,6 +63,8 @@ class _Asked(Struct):
     requests: Sequence[Request]
     reply: Reply
     refuse: Refuse | None
+    then: Sequence[Request] = ()
+    """See `effects.Ask`."""
 
 
 def _is_needed(request: Request) -> bool:
@@ -70,6 +73,14 @@ def _is_needed(request: Request) -> bool:
     if isinstance(request, Append):
         return not all(isinstance(entry, Claimed) for entry in request.batch.entries)
     return not isinstance(request, _NOT_NEEDED)
+
+
+def _answers(store: Store, group: Sequence[_Asked]) -> list[list[Answer]]:
+    """The answers for each of these. Only a store with transactions saves time by going on with further requests."""
+    if any(asked.then for asked in group) and (perform_asks := getattr(store, "perform_asks", None)):
+        return list(perform_asks([(asked.requests, asked.then) for asked in group]))
+    answers = iter(store.perform([request for asked in group for request in asked.requests]))
+    return [list(islice(answers, len(asked.requests))) for asked in group]
 
 
 class Storage:
@@ -95,9 +106,9 @@ class Storage:
     def ask(self, requests: Sequence[Request], reply: Reply, refuse: Refuse | None = None) -> None:
         """Send `requests` to the store. `reply` gets the answers. Without `refuse`, the requests are repeated until
         they succeed."""
-        self.ask_all([(requests, reply, refuse)])
+        self.ask_all([(requests, reply, refuse, ())])
 
-    def ask_all(self, asks: Iterable[tuple[Sequence[Request], Reply, Refuse | None]]) -> None:
+    def ask_all(self, asks: Iterable[tuple[Sequence[Request], Reply, Refuse | None, Sequence[Request]]]) -> None:
         """Send several requests together, so that they share one commit."""
         with self._has_work:
             self._queue += [_Asked(*each) for each in asks]
@@ -160,14 +171,14 @@ class Storage:
         try:
             if self._store is None:
                 self._store = self._open_store()
-            answers = self._store.perform([request for asked in group for request in asked.requests])
+            answers = _answers(self._store, group)
         except (UsageError, TooLargeForMesh, StoreRefusal) as problem:
             if len(group) > 1:
                 return self._commit_each(group)
             if isinstance(problem, StoreRefusal) and str(problem) != self._last_refusal:
                 self._last_refusal = str(problem)
                 log_problem(f"a request to the store was given up: {problem}")
-            answers = [Refused(str(problem))] * len(group[0].requests)
+            answers = [[Refused(str(problem))] * len(group[0].requests)]
         except MeshflowError as problem:
             return group, str(problem)
         except Exception as problem:  # Any error: without this thread, the node would wait forever.
@@ -194,9 +205,9 @@ class Storage:
 
     def _call(
         self,
-        callback: Callable[[list[_Asked], list[Answer]], None] | Callable[[list[_Asked], str], None],
+        callback: Callable[[list[_Asked], list[list[Answer]]], None] | Callable[[list[_Asked], str], None],
         group: list[_Asked],
-        outcome: list[Answer] | str,
+        outcome: list[list[Answer]] | str,
     ) -> None:
         try:
             self._loop.call_soon_threadsafe(callback, group, outcome)  # type: ignore[arg-type]
@@ -206,12 +217,9 @@ class Storage:
 
     # --- in the loop's thread ---
 
-    def _answer(self, group: list[_Asked], answers: list[Answer]) -> None:
+    def _answer(self, group: list[_Asked], answers: list[list[Answer]]) -> None:
         self._on_state("")
-        start = 0
-        for asked in group:
-            mine = answers[start : start + len(asked.requests)]
-            start += len(asked.requests)
+        for asked, mine in zip(group, answers, strict=True):
             asked.reply(mine)
 
     def _refuse(self, group: list[_Asked], problem: str) -> None:

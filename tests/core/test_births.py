@@ -8,8 +8,10 @@ import pytest
 from meshflow.core.owner.births import birth_of
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
-from meshflow.protocol.records import Batch, Claimed, DagStarted, State, Stop
+from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.records import Batch, Claimed, DagStarted, RunEnded, State, Stop
 from meshflow.protocol.requests import Append, CreateRun, LoadRun, ReadLog, Request, SetFields
+from meshflow.store.base import continued
 from tests.core.builders import ANN, ME, RUN, WF, dag, finished, member, workflow_record
 from tests.core.noding import Noding
 from tests.core.owning import Blueprints
@@ -124,3 +126,46 @@ def test_timings_are_not_written_into_a_document_that_is_about_to_be_removed(sta
     assert any(isinstance(request, SetFields) and "log.d:1" in request.items for request in requests) == has_timings
     noding.settle()
     assert noding.store.perform([LoadRun(WF)])[0].state is state
+
+
+def commit(noding: Noding) -> None:
+    """A store with transactions performs the only Ask, with the requests that follow it."""
+    (ask,) = noding.asks
+    noding.asks.clear()
+    answers = continued(lambda request: noding.store.perform([request])[0], ask.requests, ask.then)
+    noding.do(noding.node.answered(ask.token, answers, 0.0))
+    noding.do(noding.node.flush(0.0))
+
+
+def about_to_end() -> Noding:
+    noding = handed_over(blueprints=Blueprints(dag("a")))
+    commit(noding)
+    noding.handle(CLIENT, RunOpen(WF))
+    assert noding.asks == []
+    noding.node.reported(finished(noding.starts[0].job.attempt, State.COMPLETED), 0.0)
+    noding.do(noding.node.flush(0.0))
+    return noding
+
+
+def test_a_run_of_one_dag_begins_and_ends_with_one_commit_each() -> None:
+    noding = about_to_end()
+    commit(noding)
+
+    assert (noding.asks, noding.node.status.owned) == ([], ())
+    records = noding.store.perform([LoadRun(WF), LoadRun(RUN)])
+    assert [(each.state, each.done) for each in records] == [(State.COMPLETED, 1)] * 2
+    logs = noding.store.perform([ReadLog(WF), ReadLog(RUN)])
+    assert [log[-1].entries[-1] for log in logs] == [RunEnded(State.COMPLETED, "")] * 2
+
+
+@pytest.mark.parametrize("answer", [commit, Noding.answer])
+def test_a_workflow_run_does_not_end_if_its_dag_run_was_taken_over(answer: Any) -> None:
+    noding = about_to_end()
+    assert noding.store.perform([Append(Batch(RUN, 1, "ann's", (Claimed(ANN, 2),)))]) == [True]
+    answer(noding)
+
+    assert noding.store.perform([LoadRun(WF)])[0].state is State.RUNNING
+    assert len(noding.store.perform([ReadLog(WF)])[0]) == 1
+    noding.settle()
+    (record,) = noding.store.perform([LoadRun(WF)])
+    assert (record.state, record.epoch) == (State.COMPLETED, 2), "it is claimed again, with the state of its log"

@@ -87,6 +87,19 @@ def test_what_tasks_import_is_learned_also_after_a_package_that_sets_variables(l
     assert lab.count() == 2
 
 
+def test_so_is_a_part_of_a_package(lab):
+    (lab.site / lab.name).mkdir()
+    for name in ("__init__.py", "part.py"):
+        (lab.site / lab.name / name).touch()
+    lab.script("import sys, LIB", "was_there = hasattr(sys.modules['LIB'], 'part')\nimport LIB.part\nreturn was_there")
+    assert [lab.run() for _ in range(2)] == [False, True]
+
+
+def test_the_time_zone_of_a_script_is_that_of_its_tasks(lab):
+    lab.script("import time\nos.environ['TZ'] = 'LAB-11'", "return time.strftime('%Z')")
+    assert lab.run() == "LAB"
+
+
 def test_variables_of_the_script_tell_templates_apart(lab):
     lab.install("import os\ngain = os.environ.get('GAIN')")
     for gain in ("1", "2", None, "1"):
@@ -124,6 +137,15 @@ def test_the_next_run_after_an_upgrade_gets_the_new_version(lab, warm):
         lab.install(f"version = {version}")
         assert lab.run(warm=warm) == lab.run(warm=warm) == version
     assert lab.count() == 2
+
+
+def test_so_does_one_after_an_edit_deep_in_a_package(lab):
+    (lab.site / lab.name).mkdir()
+    (lab.site / lab.name / "__init__.py").write_text("from .inside import gain")
+    lab.script("", "import LIB\nreturn LIB.gain")
+    for gain in (1, 22):
+        (lab.site / lab.name / "inside.py").write_text(f"gain = {gain}")
+        assert lab.run() == lab.run() == gain
 
 
 def test_so_does_one_after_a_change_of_a_file_that_the_import_reads(lab):
@@ -188,6 +210,13 @@ def test_each_process_draws_its_own_random_numbers_unless_a_package_chose_a_seed
     assert lab.count() == 1
     assert all(one != other for one, other in zip(free, other_free, strict=True))
     assert seeded == other_seeded
+
+
+def test_random_functions_that_were_imported_by_name_do_not_repeat_themselves(lab):
+    pytest.importorskip("numpy")
+    top = "from random import gauss, random\nfrom numpy.random import normal"
+    lab.script(top, "return random(), gauss(0, 1), normal()", flow="work.map(range(4))")
+    assert len({number for numbers in lab.run() for number in numbers}) == 12
 
 
 def test_calls_of_a_program_that_starts_again_import_nothing_again(lab, mesh: RealMesh):

@@ -1,7 +1,7 @@
 """A workflow run that the node which receives it from a client owns from the first moment.
 
-Its record, its claim and its first log entries are one commit. Otherwise a node must find the run, read it, claim it
-and start it, and each of these steps waits for the store.
+Its record, its claim and its first log entries are one commit, in the embedded store with the records of its dag runs.
+Otherwise a node must find the run, read it, claim it and start it, and each of these steps waits for the store.
 
 Invariants:
 1. The record is written first, and names the owner. So a node that finds the run sees that it already has an owner.
@@ -16,12 +16,13 @@ from collections.abc import Callable
 
 from meshflow.core.owner.claims import Load
 from meshflow.core.owner.definitions import Definitions, definition_of
+from meshflow.core.run.provenance import instant
 from meshflow.core.run.workflowrun import WorkflowRun
 from meshflow.errors import PeerError
-from meshflow.ids import NodeId, RunId, dag_run_id, workflow_of
+from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import Batch, Claimed, Entry, RunRecord, State, Stop
-from meshflow.protocol.requests import Append, CreateRun, Request
+from meshflow.protocol.requests import Append, CreateRun, Request, SetFields
 from meshflow.protocol.structs import Struct, replace
 
 FIRST_EPOCH = 1
@@ -35,6 +36,8 @@ class Birth(Struct):
     `dags`."""
     workflow: Load
     dags: tuple[Load, ...]
+    then: tuple[Request, ...]
+    """What may be written in the same commit if all of them succeed: the records of the dag runs, and the start."""
 
 
 def birth_of(
@@ -67,7 +70,32 @@ def birth_of(
         Append(batch),
         *(Append(load.batches[0]) for load in dags),
     )
-    return Birth(requests, Load(record.run, record, batches=[batch], definition=spec), tuple(dags))
+    for load in dags:
+        load.record = owned(dag_record(record, fold, dag_run_name(load.run), wall_at), me, wall_at)
+    then: tuple[Request, ...] = (
+        *(CreateRun(load.record, {}) for load in dags if load.record),
+        note_start(record.run, wall_at),
+    )
+    return Birth(requests, Load(record.run, record, batches=[batch], definition=spec), tuple(dags), then)
+
+
+def dag_record(workflow: RunRecord, fold: WorkflowRun, name: str, wall_at: float) -> RunRecord:
+    """The initial record of a dag run."""
+    return RunRecord(
+        run=dag_run_id(workflow.run, name),
+        name=name,
+        workflow=workflow.workflow,
+        queue=fold.queue_of(name),
+        parent=workflow.run,
+        created_at=wall_at,
+        data=fold.dags[name].data,
+        trace=workflow.trace,
+    )
+
+
+def note_start(run: RunId, wall_at: float) -> SetFields:
+    """The request that writes the start of a workflow run into its document."""
+    return SetFields(run, "meta", {"start_time": instant(wall_at)})
 
 
 def owned(record: RunRecord, me: NodeId, wall_at: float) -> RunRecord:

@@ -7,6 +7,8 @@ Invariants:
 1. This node has a run here exactly while it believes that it is the owner. After a refused append, the run is removed
    at once, with everything that waited in it.
 2. A flush looks only at runs that were touched or are due.
+3. If this node manages a workflow run and its last dag run, both ends are decided at once, so that they can be one
+   commit. The end of the workflow run is only written after that of the dag run. If that is refused, both are lost.
 """
 
 import math
@@ -33,14 +35,14 @@ from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol.asks import Appending, Asks, Claiming, Closing, Creating, Loading, Looking, Purpose, Scanning
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsKept
-from meshflow.protocol.effects import Effect, Emit, Send
+from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Owned, Reports, RunOpen, Signal, SignalAnswer
 from meshflow.protocol.records import Batch, RunEnded, RunRecord, State, Stop, StopAsked
-from meshflow.protocol.requests import CreateRun, LoadRun, Refused, Request, UpdateRun
+from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
 from meshflow.protocol.structs import replace
 
 _FEW = 8
@@ -75,6 +77,8 @@ class Owner:
         self._definitions = definitions
         self._births: dict[RunId, Birth] = {}
         """Runs of clients that the store does not contain yet."""
+        self._endings: dict[RunId, list[Ask]] = {}
+        """For the dag runs of invariant 3: the last append, and the requests that follow it."""
         self._members: Sequence[Member] = ()
         self._dags: dict[RunId, DagOwner] = {}
         self._relays: dict[RunId, Relay] = {}
@@ -134,6 +138,9 @@ class Owner:
 
     def run_open(self, sender: NodeId, run: RunId) -> list[Effect]:
         """A message from `sender` mentions a run that needs attention."""
+        if (workflow := self._workflows.get(run)) is not None and workflow.submitter == sender:
+            workflow.submitter = None  # It only says that the run exists.
+            return []
         self._hinted_by[run] = sender
         if self._asks.is_asking(Looking(run)):
             self._look_again[run] = sender  # the data that is being read may be older than the hint
@@ -215,8 +222,8 @@ class Owner:
 
     # --- runs of clients ---
 
-    def bear(self, create: CreateRun, now: float) -> tuple[Request, ...]:
-        """The requests that create a submitted run which this node owns from the beginning. Empty: this node should not
+    def bear(self, create: CreateRun, now: float) -> Birth | None:
+        """The requests that create a submitted run which this node owns from the beginning. None: this node should not
         own it."""
 
         def takes(run: RunId, queue: str, is_first: bool) -> bool:
@@ -225,38 +232,36 @@ class Owner:
 
         run = create.record.run
         if run in self._births or run in self._workflows:  # The client asks again.
-            return ()
+            return None
         birth = birth_of(create, self.me, self._definitions, takes, self._wall.at(now))
-        if birth is None:
-            return ()
-        self._births[run] = birth
-        return birth.requests
+        if birth is not None:
+            self._births[run] = birth
+        return birth
 
     def stillborn(self, run: RunId) -> None:
         """The store could not be reached to create a run. If the run was created nevertheless, it will be found
         later."""
         del self._births[run]
 
-    def born(self, run: RunId, answers: Sequence[object], now: float) -> list[Effect]:
+    def born(self, run: RunId, answers: Sequence[object], now: float, client: NodeId | None = None) -> list[Effect]:
         """The store has answered the requests of `bear`: start managing the run if it is ours. If another node has
         created or claimed it, it is a normal run."""
         birth = self._births.pop(run)
         if answers[0] is not True or answers[1] is not True:
             return [] if isinstance(answers[0], Refused) else self.run_open(self.me, run)
         self.published += [load.batches[0] for load in (birth.workflow, *birth.dags)]
-        dags = {
-            dag_run_name(load.run): load for load, mine in zip(birth.dags, answers[2:], strict=True) if mine is True
-        }
-        effects = self._drive_born(birth.workflow, now, tuple(dags))
-        for name, load in dags.items():
-            load.record = self._workflows[run].dag_record(name, self._wall.at(now))
-            effects += self._drive_born(load, now)
-        return effects
+        dags = [load for load, is_mine in zip(birth.dags, answers[2:], strict=False) if is_mine is True]
+        is_written = len(answers) == len(birth.requests) + len(birth.then)
+        effects = self._drive_born(birth.workflow, now, [dag_run_name(load.run) for load in dags], is_written)
+        self._workflows[run].submitter = client
+        return effects + [effect for load in dags for effect in self._drive_born(load, now)]
 
-    def _drive_born(self, load: Load, now: float, claimed: Sequence[str] = ()) -> list[Effect]:
+    def _drive_born(
+        self, load: Load, now: float, claimed: Sequence[str] = (), is_written: bool = False
+    ) -> list[Effect]:
         assert load.record is not None, load.run
         log = RunLog(load.run, self.me, FIRST_EPOCH, load.next_seq, self._asks)
-        return self._drive(load, load.record, log, now, claimed)
+        return self._drive(load, load.record, log, now, claimed, is_written)
 
     # --- what the store says ---
 
@@ -271,6 +276,8 @@ class Owner:
                 return self._claims.loaded(run, answers, self._wall.at(now))
             case Claiming(run=run):
                 return self._claimed(run, answers[0] is True, now)
+            case Appending(run=run) if run in self._endings:
+                return self._ended(run, answers, now)
             case Appending(run=run):
                 return self._appended(run, answers, now)
             case Creating(run=run, name=name):
@@ -373,7 +380,13 @@ class Owner:
         return self._drive(load, record, log, now)
 
     def _drive(
-        self, load: Load, record: RunRecord, log: RunLog, now: float, claimed: Sequence[str] = ()
+        self,
+        load: Load,
+        record: RunRecord,
+        log: RunLog,
+        now: float,
+        claimed: Sequence[str] = (),
+        is_written: bool = False,
     ) -> list[Effect]:
         """Start managing a run that this node has claimed, together with those of its dag runs that it has claimed."""
         self._agenda.touch(load.run)
@@ -386,7 +399,7 @@ class Owner:
             fold.apply(entry)
         owner = self._workflows[load.run] = WorkflowOwner(record, fold, log, self._asks)
         members = [member.id for member in self._members]
-        return [told, *owner.begin(members, log.epoch > FIRST_EPOCH, self._wall.at(now), claimed)]
+        return [told, *owner.begin(members, log.epoch > FIRST_EPOCH, self._wall.at(now), claimed, is_written)]
 
     def _begin_dag(
         self, load: Load, definition: DagDefinition, record: RunRecord, log: RunLog, now: float
@@ -434,7 +447,33 @@ class Owner:
     def _lose(self, run: RunId, epoch: int) -> list[Effect]:
         """Another node now manages this run, or has ended it."""
         self._drop(run)
-        return [Emit(RunLost(run, epoch))]
+        effects: list[Effect] = [Emit(RunLost(run, epoch))]
+        if (asks := self._endings.pop(run, None)) and (parent := self._workflows.get(workflow_of(run))):
+            for ask in asks[1:]:  # The state of the workflow run is ahead of its log (invariant 3).
+                self._asks.take(ask.token)
+            effects += self._lose(parent.run, parent.log.epoch) + self.run_open(self.me, parent.run)
+        return effects
+
+    def _end_together(self, dag: DagOwner, parent: WorkflowOwner, last: Ask, wall_at: float) -> Ask:
+        """End the workflow run with its dag run, whose last batch is in `last`."""
+        parent.dag_ended(dag_run_name(dag.run), *dag.fold.outcome(), dag.fold.total_count, dag.fold.done_count)
+        dag.log.follow_with(parent.flush(wall_at))
+        later = [*dag.log.next_asks, *parent.log.next_asks]
+        self._endings[dag.run] = [last, *later]
+        return replace(last, then=tuple(request for ask in later for request in ask.requests))
+
+    def _ended(self, run: RunId, answers: Sequence[object], now: float) -> list[Effect]:
+        """The store has answered the Ask of `_end_together`. What it has performed already is not asked again."""
+        last, *later = self._endings[run]
+        effects = self._appended(run, answers[: len(last.requests)], now)
+        self._endings.pop(run, None)
+        rest = answers[len(last.requests) :]
+        for ask in later:
+            mine, rest = rest[: len(ask.requests)], rest[len(ask.requests) :]
+            if mine and ask in effects and (purpose := self._asks.take(ask.token)) is not None:
+                effects.remove(ask)
+                effects += self.answered(purpose, mine, now)
+        return effects
 
     def _drop(self, run: RunId) -> None:
         dag = self._dags.pop(run, None)
@@ -500,7 +539,12 @@ class Owner:
         relay = self._relays[run]
         parent = self._workflows.get(dag.parent) if dag.fold.is_done and relay.parent_owner == self.me else None
         is_last = parent is not None and parent.fold.clears_after(dag_run_name(run))
-        effects = dag.flush(now, wall_at, is_last=is_last) + relay.flush(run in self._closed, now)
+        effects = dag.flush(now, wall_at, is_last=is_last)
+        if parent is not None and effects and isinstance(last := effects[-1], Ask) and dag.log.is_ending:
+            is_clean = dag.fold.ended is State.COMPLETED and parent.ends_with(dag_run_name(run))
+            if is_clean and relay.skip_end():
+                effects[-1] = self._end_together(dag, parent, last, wall_at)
+        effects += relay.flush(run in self._closed, now)
         if relay.is_done and dag.log.is_idle:
             self._drop(run)
             return effects

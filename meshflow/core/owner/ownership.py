@@ -19,7 +19,7 @@ from collections.abc import Sequence
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.asks import Appending, Asks, Closing
 from meshflow.protocol.effects import Ask, Effect
-from meshflow.protocol.records import Batch, Entry
+from meshflow.protocol.records import Batch, Entry, RunEnded
 from meshflow.protocol.requests import Append, Request
 from meshflow.protocol.structs import Struct, field
 
@@ -116,6 +116,21 @@ class RunLog:
             return [self._asks.ask(Appending(self.run), *requests)]
         self._in_flight = None
         return pending.then
+
+    @property
+    def next_asks(self) -> list[Ask]:
+        """The requests that wait for the batch which is being written."""
+        return [each for each in self._in_flight.then if isinstance(each, Ask)] if self._in_flight else []
+
+    @property
+    def is_ending(self) -> bool:
+        """Whether the batch that is being written is the last one."""
+        return self._batch is not None and any(isinstance(each, RunEnded) for each in self._batch.entries[-1:])
+
+    def follow_with(self, effects: Sequence[Effect]) -> None:
+        """Let further effects wait for the batch that is being written."""
+        assert self._in_flight is not None, self.run
+        self._in_flight.then += effects
 
     def last_words(self, *requests: Request) -> Ask:
         """The requests that are written after the log contains the end of the run. Pass them to `add` as effects that

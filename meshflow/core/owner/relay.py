@@ -60,6 +60,11 @@ class Relay:
         """Whether the workflow run has acknowledged the end of the dag run."""
         return self._has_told_end and not self._pending
 
+    def skip_end(self) -> bool:
+        """Do not report the end, because the workflow run knows it. False: other signals must be answered first."""
+        self._has_told_end |= not self._pending
+        return not self._pending
+
     def from_task(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
         """Process a request of a task to its run."""
         fold = self.dag.fold

@@ -11,7 +11,7 @@ Invariants:
 import math
 from collections.abc import Collection, Sequence
 
-from meshflow.core.owner.births import owned
+from meshflow.core.owner.births import dag_record, note_start, owned
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
 from meshflow.core.run.outcome import is_outcome
@@ -54,6 +54,8 @@ class WorkflowOwner:
         self.fold = fold
         self.log = log
         self.name = record.name
+        self.submitter: NodeId | None = None
+        """The client that has handed the run to this node, until it has announced the run; None: there is none."""
         self._record = record
         self._asks = asks
         self._joins: dict[str, _Join] = {}
@@ -68,17 +70,26 @@ class WorkflowOwner:
     # --- taking charge ---
 
     def begin(
-        self, members: Sequence[NodeId], is_takeover: bool, wall_at: float, claimed: Collection[str] = ()
+        self,
+        members: Sequence[NodeId],
+        is_takeover: bool,
+        wall_at: float,
+        claimed: Collection[str] = (),
+        is_written: bool = False,
     ) -> list[Effect]:
-        """Continue the run from the state of the fold. `claimed`: dag runs whose logs this node has already claimed."""
+        """Continue the run from the state of the fold. `claimed`: dag runs whose logs this node has already claimed.
+        `is_written`: the store has their records too, and the start of this run."""
         effects: list[Effect] = []
         self._claimed = dict.fromkeys(claimed)
         if is_takeover:
             effects += [Send(member, Owned(self.run, self.log.epoch)) for member in members]
-        self.log.add(requests=[SetFields(self.run, "meta", {"start_time": instant(self._started_at)})])
+        if is_written:
+            self._created = dict.fromkeys(claimed)
+        else:
+            self.log.add(requests=[note_start(self.run, self._started_at)])
         if self._record.stop is not Stop.NONE:
             effects += self.ask_stop(self._record.stop, self._record.stop_reason)
-        effects += [self._create(name, wall_at) for name in self.fold.open_dags]
+        effects += [self._create(name, wall_at) for name in self.fold.open_dags if name not in self._created]
         for started in self.fold.missing_autostart():
             self._start(started, wall_at)
         if not self.fold.spec.autostart:
@@ -100,16 +111,7 @@ class WorkflowOwner:
 
     def dag_record(self, name: str, wall_at: float) -> RunRecord:
         """The initial record of a dag run."""
-        record = RunRecord(
-            run=dag_run_id(self.run, name),
-            name=name,
-            workflow=self._record.workflow,
-            queue=self.fold.queue_of(name),
-            parent=self.run,
-            created_at=wall_at,
-            data=self.fold.dags[name].data,
-            trace=self._record.trace,
-        )
+        record = dag_record(self._record, self.fold, name, wall_at)
         return owned(record, self.log.me, wall_at) if name in self._claimed else record
 
     def created(self, name: str) -> list[Effect]:
@@ -223,6 +225,11 @@ class WorkflowOwner:
         self._answer_joins()
         if state in (State.FAILED, State.ABORTED):
             self.stop_in(Stop.STOP, state, reason)
+
+    def ends_with(self, name: str) -> bool:
+        """Whether nothing is left to do or to write but the end of this dag run."""
+        is_last = self.fold.open_dags == (name,) and name in self._created
+        return is_last and self.fold.stop is Stop.NONE and not self._joins and self.log.is_idle
 
     def dag_owned(self, name: str, owner: NodeId) -> None:
         """`owner` manages dag run `name`."""

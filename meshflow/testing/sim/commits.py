@@ -17,6 +17,7 @@ from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Ask
 from meshflow.protocol.requests import Request
+from meshflow.store.base import continued
 from meshflow.testing.sim.world import Life, World
 
 _RETRY_S = 0.1
@@ -113,24 +114,32 @@ class Commits:
         requests: list[Request] = [request for ask in asks for request in ask.requests]
         if trouble.reply_loss and rng.random() < trouble.reply_loss:
             applied_count = len(requests) if rng.random() < 0.5 else rng.randrange(len(requests))
-            self._world.store.perform(requests[:applied_count])
+            if applied_count < len(requests):
+                self._world.store.perform(requests[:applied_count])
+            else:
+                for ask in asks:
+                    self._perform(ask)
             self._again(asks)
             return
         try:
-            answers = self._world.store.perform(requests)
+            answers = [self._perform(ask) for ask in asks]
         except StoreUnavailable:
             self._again(asks)
             return
         self._after(0.25, lambda: self._life.do(lambda: self._tell(asks, answers)))
 
-    def _tell(self, asks: list[Ask], answers: list[object]) -> None:
+    def _perform(self, ask: Ask) -> list[object]:
+        """Perform an Ask. Some stores go on with the requests that follow it, and some do not."""
+        store = self._world.store
+        if ask.then and ask.token % 3:
+            return continued(lambda request: store.perform([request])[0], ask.requests, ask.then)
+        return store.perform(ask.requests)
+
+    def _tell(self, asks: list[Ask], answers: list[list[object]]) -> None:
         self._is_busy = False
-        start = 0
-        for ask in asks:
-            end = start + len(ask.requests)
+        for ask, mine in zip(asks, answers, strict=True):
             if ask.token in self._replies:
-                self._replies[ask.token](answers[start:end])
+                self._replies[ask.token](mine)
             else:
-                self._answered(ask, answers[start:end])
-            start = end
+                self._answered(ask, mine)
         self._begin()
