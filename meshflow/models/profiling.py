@@ -37,13 +37,13 @@ _IMPORT = re.compile(r"^([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+import[ \t]*(\([^)]*|
 _WORD = re.compile(r"\w+")
 _PREPARATION = re.compile(
     r"^([ \t]*)[^#\n]*?(?:\benvironb?(?:\[.*\][ \t]*\+?=(?!=)|[ \t]*\|=|\.(?:update|setdefault|pop|clear)\b)"
-    r"|\bdel\b.*\benviron|\b(?:putenv|unsetenv|load_dotenv|sys\.path\.insert)\(|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
+    r"|\bdel\b.*\benviron|\b(?:putenv|unsetenv|load_dotenv|chdir|sys\.path\.insert)\(|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
     re.M,
 )
 """A line that changes what a later import does."""
 _CONSTANT = re.compile(r"""os\.environ(?:\[["'](\w+)["']\] *=|\.setdefault\(["'](\w+)["'],) *["']([^"'\\]*)["']""")
 """Such a line that sets a variable to a constant."""
-_PREPARING_NAMES = frozenset(("environ", "environb", "putenv", "unsetenv", "load_dotenv"))
+_PREPARING_NAMES = frozenset(("environ", "environb", "putenv", "unsetenv", "load_dotenv", "chdir"))
 """The same for code whose text is unknown."""
 
 
@@ -210,7 +210,7 @@ def _source(text: str) -> _Source:
 
 def _is_everywhere(name: str) -> bool:
     top = name.partition(".")[0]
-    return top == "meshflow" or top in sys.stdlib_module_names
+    return top in ("meshflow", "cloudpickle") or top in sys.stdlib_module_names
 
 
 def _is_package(name: str) -> bool:

@@ -24,6 +24,7 @@ from meshflow.models.circumstances import Circumstances, changed, environment
 from meshflow.models.entering import Entered, Origin, enter
 from meshflow.models.loaded_modules import file_of, spec_of
 from meshflow.models.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
+from meshflow.protocol.structs import replace
 
 MAIN = "__main__"
 
@@ -263,7 +264,10 @@ class ProgramCode:
             found = None
             if script:
                 found, _ = _snapshot([_module_of(function)], is_whole=False, held=_modules.as_loaded())
-            self._profile = profiling.profile(references, name() if script else "", changed(), snapshot=found).encoded()
+            made = profiling.profile(references, name() if script else "", changed(), snapshot=found)
+            with suppress(FileNotFoundError):  # The folder has been removed.
+                made = replace(made, folder=os.getcwdb())
+            self._profile = made.encoded()
         return self._profile
 
     def known_trailer(self, function: object) -> bytes | None:

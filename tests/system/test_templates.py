@@ -123,6 +123,12 @@ def test_an_import_does_not_overtake_the_task_that_prepares_it(lab):
     assert [lab.run(n) for n in (0, 1, 0, 1)] == ["single", "double"] * 2
 
 
+def test_nor_one_that_changes_its_folder(lab):
+    lab.install("import os\nfolder = os.getcwd()")
+    lab.script("", f"os.chdir({str(lab.folder)!r})\nimport LIB\nreturn LIB.folder")
+    assert lab.run() == lab.run() == str(lab.folder)
+
+
 def test_nor_one_that_lets_a_package_prepare_it(lab):
     lab.install("import os\nprecision = os.environ.get('PRECISION', 'single')")
     (lab.site / f"{lab.name}_setup.py").write_text("import os\ndef double():\n    os.environ['PRECISION'] = 'double'")
