@@ -84,8 +84,8 @@ def measure(size_gb: float = 3.0, kinds: Sequence[str] = ("numpy",), ways: Seque
     for kind in kinds:
         for way in ways:
             peak_bytes, seconds = _measure(WAYS[way], kind, count)
-            figures.append(Figure(f"memory, {way} ({kind})", "times its size", (peak_bytes / (8 * count),), "< 1.2"))
-            figures.append(Figure(f"time, {way} ({kind})", "s", (seconds,)))
+            figures.append(Figure(f"memory: {way}, {kind}", "times its size", (peak_bytes / (8 * count),), "< 1.2"))
+            figures.append(Figure(f"time: {way}, {kind}", "s", (seconds,)))
     return Report(f"{_QUESTION} ({size_gb:g} GB)", tuple(figures))
 
 
