@@ -258,11 +258,12 @@ def test_credit_that_was_not_told_yet_is_not_taken_back_as_unused() -> None:
 
 
 def test_an_owner_with_one_job_gets_credit_after_a_while_if_another_keeps_the_slots_busy() -> None:
-    made = Credit(linger_s=0.005)
+    made, granted = Credit(linger_s=0.005), []
     made.offered(ANN, 1)
     made.offered(BOB, 3000)
-    made.grant(-1, 6, 0.0)
-    made.arrived(BOB, made.totals(BOB)[0], 3000)
-    assert made.totals(ANN) == (0, 0)
-    made.grant(-1, 6, 0.03)
-    assert made.totals(ANN) == (1, 0)
+    for _ in range(13):
+        made.grant(-1, 6, 0.0)
+        total, received = made.totals(BOB)
+        made.arrived(BOB, total - received, 3000)
+        granted.append(made.totals(ANN)[0])
+    assert granted == [0] * 12 + [1]

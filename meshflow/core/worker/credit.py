@@ -8,9 +8,9 @@ Invariants:
    the owner that was the last to send work, so that its next job needs no offer. An offer of another owner withdraws
    the credit that it needs.
 2. An owner gets credit for more than the free slots only if it has more than one job for each node, and only for these
-   additional jobs, because a job must not wait for a busy slot while another slot is free. But while another owner has
-   that many, no slot becomes free. So an owner that no node has served for some round trips then gets such credit for
-   all its jobs. It is granted in steps of at least a quarter.
+   additional jobs, because a job must not wait for a busy slot while another slot is free. But while others get such credit
+   again and again, no slot becomes free, so an owner that was passed over `_MAX_PASSED` times gets it for all its jobs.
+   It is granted in steps of at least a quarter.
 3. Only owners that have offered work have an entry here, until they are gone. The work for a message does not grow with
    their number.
 
@@ -24,8 +24,8 @@ from collections.abc import Iterator
 from meshflow.ids import NodeId
 from meshflow.protocol.structs import Struct
 
-_PATIENCE = 4
-"""After this multiple of `linger_s`, a free slot of another node would have taken an owner's job."""
+_MAX_PASSED = 12
+"""With fewer, a short backlog of another owner would send jobs to busy slots. With more, a small run waits longer."""
 
 
 class _Owner(Struct, frozen=False):
@@ -34,8 +34,8 @@ class _Owner(Struct, frozen=False):
     share: int = 0
     """The number of jobs that wait at this owner for each node, rounded up. If it is not 0, the owner needs credit. It
     becomes 0 when the owner gets some."""
-    hungry_at: float = math.inf
-    """The time since which it needs credit."""
+    passed_count: int = 0
+    """How often others have got credit since it began to need some."""
     turn: int = 0
     """The position of the owner in the order for extra credit that remains after an equal division. An owner that got
     some moves to the end."""
@@ -59,8 +59,8 @@ class Credit:
         """The owners with unused credit."""
         self._untold: dict[NodeId, _Owner] = {}
         """The owners to which their totals must be sent."""
-        self._busy: dict[NodeId, int] = {}
-        """Owners with more waiting jobs than the nodes with room have accepted, with their latest shares."""
+        self._busy: dict[NodeId, None] = {}
+        """Owners with more waiting jobs than the nodes with room have accepted, according to the latest news."""
         self._ahead = 0
         """The part of the unused credit that was granted beyond the free slots, at most."""
         self._turn = 0
@@ -103,7 +103,7 @@ class Credit:
 
     def _hear(self, owner: NodeId, share: int) -> None:
         if share > 0:
-            self._busy[owner] = share
+            self._busy[owner] = None
         else:
             self._busy.pop(owner, None)
 
@@ -113,7 +113,7 @@ class Credit:
             self._hungry.setdefault(owner, entry)
         else:
             self._hungry.pop(owner, None)
-            entry.hungry_at = math.inf
+            entry.passed_count = 0
 
     def may_wait(self, owner: NodeId, count: int = 1) -> bool:
         """Whether an arrived job with this number of tasks, for which no slot is free, was meant to wait here, at least
@@ -171,21 +171,20 @@ class Credit:
     def _deal(self, spare: int, ahead: int, now: float) -> None:
         line = sorted(self._hungry.items(), key=lambda item: (item[0] in self._lent, item[1].turn))
         share, odd = divmod(spare, len(line))
-        crowding = [owner for owner, waiting in self._busy.items() if waiting > 1] if ahead else []
         for index, (owner, entry) in enumerate(line):
             count = share
             if index < odd:
                 count += 1
                 self._turn += 1
                 entry.turn = self._turn
-            entry.hungry_at = min(entry.hungry_at, now)
-            is_crowded_out = crowding not in ([], [owner]) and now - entry.hungry_at >= _PATIENCE * self._linger_s
-            wanted = entry.share - (count if is_crowded_out else max(1, count))
+            wanted = entry.share - (count if entry.passed_count >= _MAX_PASSED else max(1, count))
             more = max(0, min(wanted, -(-ahead // (len(line) - index))))
             ahead -= more
             self._ahead += more
             if count + more:
                 self._give(owner, entry, count + more, now)
+        for entry in self._hungry.values() if len(self._hungry) < len(line) else ():
+            entry.passed_count += 1
 
     def _withdraw(self, count: int, now: float) -> int:
         """Withdraw up to `count` of the credit that owners have not used for `linger_s`. They have no work, even if
