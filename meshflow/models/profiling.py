@@ -37,10 +37,12 @@ _IMPORT = re.compile(r"^([ \t]*)(?:from[ \t]+([\w.]+)[ \t]+import[ \t]*(\([^)]*|
 _WORD = re.compile(r"\w+")
 _PREPARATION = re.compile(
     r"^([ \t]*)[^#\n]*?(?:\benvironb?(?:\[.*\][ \t]*\+?=(?!=)|[ \t]*\|=|\.(?:update|setdefault|pop|clear)\b)"
-    r"|\bdel\b.*\benviron|\b(?:putenv|unsetenv|load_dotenv|chdir|sys\.path\.insert)\(|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
-    re.M,
+    r"|\bdel\b.*\benviron|\b(?:putenv|unsetenv|load_dotenv|chdir|sys\.path\.insert)\("
+    r"|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
 )
 """A line that changes what a later import does."""
+_SUSPECT = re.compile(r"env|chdir|sys\.")
+"""Each such line contains this, which is found much sooner."""
 _CONSTANT = re.compile(r"""os\.environ(?:\[["'](\w+)["']\] *=|\.setdefault\(["'](\w+)["'],) *["']([^"'\\]*)["']""")
 """Such a line that sets a variable to a constant."""
 _PREPARING_NAMES = frozenset(("environ", "environb", "putenv", "unsetenv", "load_dotenv", "chdir"))
@@ -199,7 +201,7 @@ def _source(text: str) -> _Source:
         names = [package, *(f"{package}.{each}" for each in _WORD.findall(objects))] if package else []
         for name in (*names, *(each.split()[0] for each in modules.split(",") if each.strip())):
             imports[name] = imports.get(name, False) or not indent
-    lines = list(_PREPARATION.finditer(text))
+    lines = list(filter(None, map(_PREPARATION.match, filter(_SUSPECT.search, text.split("\n")))))
     return _Source(
         tuple(name for name, is_at_top in imports.items() if is_at_top),
         tuple(imports),
