@@ -8,9 +8,9 @@ Invariants:
    the owner that was the last to send work, so that its next job needs no offer. An offer of another owner withdraws
    the credit that it needs.
 2. An owner gets credit for more than the free slots only if it has more than one job for each node, and only for these
-   additional jobs, because a job must not wait for a busy slot while another slot is free. But while others get such credit
-   again and again, no slot becomes free, so an owner that was passed over `_MAX_PASSED` times gets it for all its jobs.
-   It is granted in steps of at least a quarter.
+   additional jobs, because a job must not wait for a busy slot while another slot is free. But while others get such
+   credit again and again, no slot becomes free, so an owner that was passed over `_MAX_PASSED` times gets it for all
+   its jobs. It is granted in steps of at least a quarter.
 3. Only owners that have offered work have an entry here, until they are gone. The work for a message does not grow with
    their number.
 
