@@ -51,7 +51,7 @@ LIBRARIES := astropy h5py jax matplotlib numba polars pyarrow torch xarray
 
 libraries: $(VENV)/.test ## Install torch, jax and seven other large libraries into .venv, and run a workflow with each
 	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(LIBRARIES)
-	@MESHFLOW_LIBRARIES=1 $(BIN)/python -m pytest tests/libraries
+	@MESHFLOW_TEST_LIBRARIES=1 $(BIN)/python -m pytest tests/libraries
 
 system: $(VENV)/.test ## Run only the tests that start real processes
 	@$(BIN)/python -m pytest $(PARALLEL) -m system

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
 from meshflow.models.alike import apart, series
 from meshflow.models.made_of import described
+from meshflow.models.store_use import Keys
 from meshflow.models.task import BaseTask
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec, check_graph, compact
 
@@ -112,9 +113,10 @@ class Dag:
             self._check(graph)
             self._is_checked = True
 
-    def spec(self, payloads: Sequence[str] = (), *, persist: bool = False) -> DagSpec:
+    def spec(self, payloads: Sequence[str] = (), *, persist: bool = False, is_whole: bool = False) -> DagSpec:
         """The dag as the mesh sees it; `payloads` are the digests of the tasks' payloads, in the order of `tasks`.
-        `persist`: whether the results of all tasks are kept, also large ones.
+        `persist`: whether the results of all tasks are kept, also large ones. `is_whole`: equal digests mean equal
+        code, because the payloads name all files that it uses.
 
         Raises:
             DirectedAcyclicGraphUndefined: `define` was not called.
@@ -126,7 +128,12 @@ class Dag:
         result = self.result_task or (names[min(set(range(len(names))) - parents)] if is_one_last else "")
         rows = _series(graph.tasks, names, payloads)
         tasks = [graph.tasks[places[0]] for places in rows]
-        made_of, store_keys = described(tasks) if payloads else ([""] * len(tasks), [None] * len(tasks))
+        if payloads and is_whole:
+            made_of, store_keys = _described_once(tasks, [(payloads[each[0]], names[each[0]]) for each in rows])
+        elif payloads:
+            made_of, store_keys = described(tasks)
+        else:
+            made_of, store_keys = [""] * len(tasks), [None] * len(tasks)
         shapes: list[TaskSpec] = []
         for places, task, fingerprint, keys in zip(rows, tasks, made_of, store_keys, strict=True):
             options, place = task.job_options, places[0]
@@ -210,6 +217,23 @@ class Dag:
     def _check(self, graph: _Graph) -> None:
         mapped = [task.name for task in graph.tasks if task.splits is not None]
         check_graph(self._name, [task.name for task in graph.tasks], mapped, graph.edges)
+
+
+_MAX_DESCRIBED = 1024
+
+_described: dict[tuple[str, str], tuple[str, Keys]] = {}
+"""The descriptions of the tasks that were packed last, by the digest of the payload and the name."""
+
+
+def _described_once(tasks: Sequence[BaseTask], keys: Sequence[tuple[str, str]]) -> tuple[list[str], list[Keys]]:
+    """As `described`, which is most of the work of packing. A program may submit the same tasks again and again."""
+    global _described
+    known = {key: found for key in keys if (found := _described.get(key))}
+    new = {key: task for key, task in zip(keys, tasks, strict=True) if key not in known}
+    known |= zip(new, zip(*described([*new.values()]), strict=True), strict=True)
+    if len(known) <= _MAX_DESCRIBED:
+        _described = known if len(_described) > _MAX_DESCRIBED else _described | known
+    return [known[key][0] for key in keys], [known[key][1] for key in keys]
 
 
 def _series(tasks: Sequence[BaseTask], names: Sequence[str], payloads: Sequence[str]) -> list[range]:

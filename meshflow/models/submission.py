@@ -144,7 +144,7 @@ def _definition(workflow_name: str, dag: Dag, max_bytes: int, persist: bool, cod
     digests, payloads = pack_tasks(
         dag.tasks, max_bytes=max_bytes, origin=code.origin, environment=code.environment, references=references
     )
-    spec = dag.spec(digests, persist=persist)
+    spec = dag.spec(digests, persist=persist, is_whole=code.snapshot is not None and not code.snapshot.left_out)
     return DagDefinition(replace(spec, profile=_profile(workflow_name, references, code)), payloads)
 
 

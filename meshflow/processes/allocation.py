@@ -32,6 +32,8 @@ class Allocator:
         self._fleet = fleet
         self._refuse = refuse
         self._slots: float = math.inf
+        self._checked_run = ""
+        """The last dag run whose job was to wait in a busy process, which a warm run may have started long ago."""
         self._is_closed = False
         self._is_settling = False  # While a process is being settled, it must not get new jobs.
 
@@ -117,6 +119,9 @@ class Allocator:
             return self._fleet.take(run, assigned.profile) if is_possible else None
         if len(self.busy) > self._slots:
             return None
+        if assigned.job.attempt.run != self._checked_run:
+            self._checked_run = assigned.job.attempt.run
+            self._fleet.check(run, assigned.profile)
         next_process, count = None, _MAX_QUEUED + 1
         for process in self.busy.values():
             if process.run != run or process.is_ending or self._fleet.is_worn(process):

@@ -24,6 +24,7 @@ from meshflow.processes import out_of_memory
 from meshflow.processes.assignment import WARM
 from meshflow.processes.capture import Capture
 from meshflow.processes.launcher import Launcher, TemplateLink
+from meshflow.processes.stamps import are_current
 from meshflow.processes.task_process import TaskProcess, TaskProcessEvents
 from meshflow.processes.templates import Templates
 from meshflow.protocol.profile import NO_PROFILE, Profile
@@ -155,6 +156,14 @@ class Fleet:
         """A job with this profile has imported further modules; see `Templates.learn`."""
         self._templates.learn(profile.kind, modules, is_spoiled)
 
+    def check(self, run: RunId, profile: Profile) -> None:
+        """Give up the processes of warm runs if a file has changed from which those of this tenant have imported."""
+        if profile.warm:
+            self._templates.check(profile)
+            own = [each for each in self._processes.values() if each.run == run and not self.is_worn(each)]
+            if not all(each.is_ending or are_current(each.stamps.items()) for each in own):
+                self._cool()
+
     def take(self, run: RunId, profile: Profile = NO_PROFILE) -> TaskProcess:
         """A process for a job of the tenant `run`. The caller must return it with `put_back`.
 
@@ -162,8 +171,7 @@ class Fleet:
             OSError: there is no process, and a new one cannot be created.
         """
         try:
-            if profile.warm:
-                self._templates.check(profile)
+            self.check(run, profile)
             for process in reversed(self._idle):
                 if process.run == run:
                     self._idle.remove(process)
@@ -186,7 +194,7 @@ class Fleet:
         """The process has no tasks now. It is kept for its run, or replaced if it has reached its maximum number of
         tasks."""
         is_warm = process.run.startswith(WARM)
-        if self.is_worn(process) or (is_warm and process.number <= self._outdated_number):
+        if self.is_worn(process):
             self.replace(process)
             return
         if not process.task_count and len(self._ready) < self._warm_count:  # All its jobs were taken back.
@@ -202,8 +210,9 @@ class Fleet:
         self._make_ready_soon()
 
     def is_worn(self, process: TaskProcess) -> bool:
-        """Whether a process has reached its maximum number of tasks."""
-        return process.task_count == self._settings.max_tasks_per_process
+        """Whether a process has reached its maximum number of tasks, or is warm and must not be used again."""
+        is_outdated = process.number <= self._outdated_number and process.run.startswith(WARM)
+        return is_outdated or process.task_count == self._settings.max_tasks_per_process
 
     def replace(self, process: TaskProcess, *, has_left: bool = False) -> None:
         """End a process that has no tasks. Programs that its tasks left running continue. `has_left`: these may include

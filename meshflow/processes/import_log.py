@@ -9,10 +9,11 @@ from collections.abc import Sequence
 from importlib.abc import MetaPathFinder
 from types import ModuleType
 
-from meshflow.models import circumstances
+from meshflow.models import circumstances, entering
 from meshflow.models.loaded_modules import spec_of
 from meshflow.models.snapshot import is_installed
 from meshflow.processes.pipes import Imported
+from meshflow.processes.stamps import Stamp, stamp
 from meshflow.protocol.profile import profile_of
 
 _OWN = (b"MESHFLOW_", b"TRACEPARENT")
@@ -28,6 +29,7 @@ class ImportLog(MetaPathFinder):
         self.imports: dict[str, bool] = {}
         """The modules that were looked for since the last `take`, and whether the environment was as expected."""
         self._variables = dict(circumstances.environment())
+        self._stamped = {*sys.modules}
         self._folders = tuple(f"{entry}/" for entry in sys.path)
         sys.meta_path[:] = [self, *(each for each in sys.meta_path if not isinstance(each, ImportLog))]
 
@@ -47,7 +49,21 @@ class ImportLog(MetaPathFinder):
         imports, self.imports = self.imports, {}
         names = [name for name in imports if self._is_installed(name)]
         packages = [name for name in names if name.partition(".")[0] not in sys.stdlib_module_names]
-        return Imported(tuple(names), not all(map(imports.get, packages))) if names else None
+        stamps = self._new_stamps() if profile_of(self.profile).warm else ()
+        return Imported(tuple(names), not all(map(imports.get, packages)), stamps) if names or stamps else None
+
+    def _new_stamps(self) -> tuple[Stamp, ...]:
+        """The files that must not change while the process is warm: of packages the top one, of other code all."""
+        files = {
+            name: getattr(spec_of(sys.modules.get(name)), "origin", None) for name in {*sys.modules} - self._stamped
+        }
+        self._stamped |= files.keys()
+        snapshots = (entering.entered.folder,) if entering.entered else ()
+        return tuple(
+            stamp(file)
+            for name, file in files.items()
+            if isinstance(file, str) and not file.startswith(snapshots) and not ("." in name and is_installed(file))
+        )
 
     def _is_installed(self, name: str) -> bool:
         """Whether a module was imported from where a template would find it."""

@@ -126,6 +126,8 @@ class Imported(Struct):
     modules: tuple[str, ...]
     is_spoiled: bool
     """Whether it had changed its environment before."""
+    stamps: tuple[tuple[str, int], ...] = ()
+    """In a warm run: the state of the files of new modules that are not part of its snapshot (`stamps.py`)."""
 
 
 Frame = RunTask | Answered | StopAsked | TaskEnded | Signalled | StoreAsked | TasksCompleted | NotBegun | Imported

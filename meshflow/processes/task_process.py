@@ -113,6 +113,8 @@ class TaskProcess:
         self.has_ended_any = False
         """Whether any task has ended in this process, successfully or not. A process that has not reached this point is
         not worth replacing."""
+        self.stamps: dict[str, int] = {}
+        """For a process of warm runs: the state of files from which it has imported."""
         self.idle_since = 0.0
         self.idle_until = 0.0
         """The time at which the process ends, if it gets no task before."""

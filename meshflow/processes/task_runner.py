@@ -326,7 +326,8 @@ class TaskRunner:
                 self._tasks_completed(process, frame)
             case NotBegun(number=number):
                 self._not_begun(process, number)
-            case Imported(modules, is_spoiled) if head is not None:
+            case Imported(modules, is_spoiled, stamps) if head is not None:
+                process.stamps.update(stamps)
                 self._fleet.learn(head.profile, modules, is_spoiled)
             case Signalled(number, call, action, encoded, data):
                 arguments = wire.decode_value(encoded)

@@ -157,6 +157,13 @@ def _change_random(module: Any) -> None:
     _undoing(module, lambda: seed, "seed", "setstate", "set_state")
 
 
+def _change_torch(torch: Any) -> None:
+    set_type, set_grad = torch.set_default_dtype, torch.set_grad_enabled
+    _undoing(torch, lambda: torch.seed, "manual_seed")
+    _undoing(torch, lambda: partial(set_type, torch.get_default_dtype()), "set_default_dtype")
+    _undoing(set_grad, lambda: partial(set_grad, torch.is_grad_enabled()), "__init__")
+
+
 def _note_levels() -> Callable[[], object]:
     loggers = [logging.root, *logging.root.manager.loggerDict.values()]
     levels = [(each, each.level) for each in loggers if isinstance(each, logging.Logger)]
@@ -212,6 +219,7 @@ def watch() -> None:
     _undoing(logging.Logger, _note_levels, "setLevel")
     when_imported("asyncio", _change_asyncio)
     when_imported("matplotlib", _change_matplotlib)
+    when_imported("torch", _change_torch)
     when_imported("numpy", _change_numpy)
     when_imported("numpy.random", _change_random)
     warnings.simplefilter = _noting_filter(warnings.simplefilter)

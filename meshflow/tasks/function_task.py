@@ -360,9 +360,8 @@ class TaskFunction(Generic[T]):
         return bound, parents
 
     def _bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> inspect.BoundArguments:
-        given = _given_names(self.function)
-        whole = annotations.signature(self.function)
-        signature = whole.replace(parameters=[each for each in whole.parameters.values() if each.name not in given])
+        given = _given(self.function)
+        signature = _signature(self.function)
         for name in given:
             if name in keywords:
                 raise UsageError(f"task {self.name!r} is given {name!r} where it runs; leave it out of the call")
@@ -418,7 +417,14 @@ def _remembered(find: Callable[[Callable[..., object]], T]) -> Callable[[Callabl
     return remembered
 
 
+def _open_signature(function: Callable[..., object]) -> inspect.Signature:
+    """The parameters that a call of the task may give."""
+    whole, given = annotations.signature(function), _given(function)
+    return whole.replace(parameters=[each for each in whole.parameters.values() if each.name not in given])
+
+
 _given = _remembered(_given_names)
+_signature = _remembered(_open_signature)
 
 
 @_remembered

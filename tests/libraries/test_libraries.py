@@ -12,7 +12,7 @@ from tests.system.real_mesh import RealMesh
 
 pytestmark = [
     pytest.mark.system,
-    pytest.mark.skipif(not os.environ.get("MESHFLOW_LIBRARIES"), reason="needs large libraries: make libraries"),
+    pytest.mark.skipif(not os.environ.get("MESHFLOW_TEST_LIBRARIES"), reason="needs large libraries: make libraries"),
 ]
 
 SCRIPTS = sorted(Path(__file__).with_name("workflows").glob("with_*.py"))
@@ -42,3 +42,39 @@ def test_a_script_is_submitted_by_the_command_and_then_by_itself(mesh: RealMesh,
         [sys.executable, script], env=mesh.environment, capture_output=True, text=True, timeout=IMPORTING_S
     )
     assert program.stdout == "run is right\ncalls are right\n", program.stderr
+
+
+WARM = """
+import jax, numba, numpy, torch
+from meshflow import task, workflow
+
+@numba.njit
+def total(values):
+    return values.sum()
+
+@jax.jit
+def double(values):
+    print("traced")
+    return 2 * values
+
+@task
+def use():
+    print("found", len(total.signatures), torch.get_default_dtype(), torch.is_grad_enabled(), torch.rand(1).item())
+    assert total(numpy.asarray(double(numpy.ones(3)))) == 6
+    torch.manual_seed(0)
+    torch.set_default_dtype(torch.float64)
+    torch.set_grad_enabled(False)
+
+@workflow(warm=True)
+def warm():
+    use()
+"""
+
+
+def test_warm_runs_keep_compiled_code_but_not_the_settings_of_torch(mesh: RealMesh) -> None:
+    script = mesh.write("warm.py", WARM)
+    said = [mesh.cli("submit", str(script), "--follow", timeout=IMPORTING_S).stdout for _ in range(3)]
+    found = [text.partition("found ")[2].split()[:4] for text in said]
+    assert ["traced" in text for text in said] == [True, False, False]
+    assert [each[:3] for each in found] == [[count, "torch.float32", "True"] for count in "011"]
+    assert len({each[3] for each in found}) == 3

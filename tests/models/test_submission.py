@@ -177,3 +177,25 @@ def test_ten_thousand_tasks_are_packed_in_well_under_a_second(load: Load) -> Non
     submission = pack(workflow)
     assert time.process_time() - started < 1.0
     assert len(submission.dags["d"].spec.tasks) == 10_002
+
+
+def test_only_tasks_that_have_changed_are_described_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "optics.py").write_text("gain = 1")
+    (script := tmp_path / "scan.py").write_text(
+        "import optics\nfrom meshflow import task, workflow\n@task\ndef one(n): return n\n"
+        "@task\ndef two(n): return optics.gain\n@workflow\ndef scan(n: int): two(one(n))"
+    )
+    seen, described = [], meshflow.models.dag.described
+    monkeypatch.setattr("meshflow.models.dag.described", lambda tasks: seen.append(len(tasks)) or described(tasks))
+
+    def fingerprints(n: int) -> list[str]:
+        packed = pack(Workflow.from_name(str(script), arguments={"n": n}))
+        return [task.made_of for task in packed.dags["scan"].spec.tasks]
+
+    first, same, other = fingerprints(1), fingerprints(1), fingerprints(2)
+    (tmp_path / "optics.py").write_text("gain = 22")
+    edited = fingerprints(1)
+    assert seen == [2, 0, 1, 2]
+    assert first == same == [edited[0], other[1]]
+    assert other[0] != first[0]
+    assert edited[1] != first[1]

@@ -285,6 +285,18 @@ def test_warm_runs_load_a_model_once_until_the_code_is_edited(lab, decorator, op
     assert lab.count() == 2
 
 
+def test_an_edit_of_code_that_only_a_package_imports_ends_warm_runs(lab, mesh: RealMesh):
+    (editable := lab.site.parent / f"{lab.name}-editable").mkdir()
+    lab.install("from LIB_plugin import gain")
+    lab.script("", "import LIB\nprint('gain', LIB.gain)")
+    mesh.environment["PYTHONPATH"] += f"{os.pathsep}{lab.site}{os.pathsep}{editable}"
+    mesh.start("a")
+    mesh.await_ready()
+    for gain in (1, 22):
+        (editable / f"{lab.name}_plugin.py").write_text(f"gain = {gain}")
+        assert f"gain {gain}" in mesh.cli("submit", "--warm", "--follow", str(lab.folder / "flow.py")).stdout
+
+
 def test_a_warm_run_with_other_values_loads_its_own(lab):
     source = lab.folder / "gain"
     lab.script(MODEL.replace("GAIN = 3", f"GAIN = int(__import__('pathlib').Path({str(source)!r}).read_text())"), USE)
