@@ -85,9 +85,15 @@ class MemoryFiles:
             kept.refill(pieces)
         theirs = Parcel(reopen(kept.fileno, access), size)
         self._kept.append(kept)
-        while len(self._kept) > _MAX_COUNT or sum(map(len, tuple(self._kept))) > self._max_bytes:
+        while self._has_too_many():
             self._drop()
         return theirs
+
+    def _has_too_many(self) -> bool:
+        """Only a few files may use the second half of the room, so that frames hold little memory for each process."""
+        kept = tuple(self._kept)
+        max_bytes = self._max_bytes if len(kept) <= _MAX_COUNT // 2 else self._max_bytes // 2
+        return len(kept) > _MAX_COUNT or sum(map(len, kept)) > max_bytes
 
     def clear(self) -> None:
         """Release all files. If another process uses one, its memory is freed when that process releases it."""

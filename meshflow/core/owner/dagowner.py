@@ -78,6 +78,9 @@ _ENTRY_BYTES = 96
 _MANY = 64
 """If at least this number of attempts is running, acknowledgements may be collected (`receipts.py`)."""
 
+_FREED_BYTES = 4 * 1024 * 1024
+"""Entries are not collected if nodes can delete this much once the log has them."""
+
 _MAX_NUMBER = 2**62
 """The limit for the numbers of attempts that peers report. Numbers that continue from here still fit into 64 bits."""
 
@@ -489,7 +492,7 @@ class DagOwner:
     def _gathers_until(self) -> float:
         """The time until which the log collects entries, because an append for each of many short tasks would cost more
         than the tasks."""
-        is_awaited = self.fold.is_done or self.log.is_urgent
+        is_awaited = self.fold.is_done or self.log.is_urgent or self.fold.unneeded_bytes >= _FREED_BYTES
         return -math.inf if is_awaited else self._appended_at + self._settings.gather_s
 
     def deadline(self) -> float:

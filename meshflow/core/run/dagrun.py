@@ -498,6 +498,11 @@ class DagRun:
                     if not self._heirs[parent] and not self._unserved[parent]:
                         unneeded += [each for each in self._ended_of(parent) if not self._is_wanted(each)]
 
+    @property
+    def unneeded_bytes(self) -> int:
+        """The size of the values that `take_unneeded` looks at."""
+        return sum(value.size_bytes for value in self._unneeded)
+
     def take_unneeded(self) -> list[Value]:
         """The values on nodes that are no longer needed. Each is returned only once."""
         unneeded, self._unneeded = self._unneeded, []
