@@ -16,7 +16,7 @@ import os
 import re
 import sys
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from hashlib import blake2b
 from importlib.machinery import PathFinder
@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 
 from meshflow.models import beside
 from meshflow.models.lasting import LastingPickler
-from meshflow.models.loaded_modules import spec_of, variable
+from meshflow.models.loaded_modules import file_of, spec_of, variable
 from meshflow.models.payload import PROTOCOL
 from meshflow.models.snapshot import Snapshot, is_installed
 from meshflow.protocol.profile import Profile
@@ -111,7 +111,7 @@ def profile(
     nothing from it. `snapshot` has the user's modules, which must be imported now. All imports of the file `script`
     count; of other files with code that is sent by value, only those that the code uses."""
     modules = {each: None for each in references.modules if each.partition(".")[0] != "meshflow"}
-    at_top: dict[str, None] = {}
+    first: list[str] = []
     reached = list(modules)
     sources: list[_Source] = []
     for file, names in {**dict.fromkeys([script] if script else [], ()), **references.names}.items():
@@ -123,14 +123,21 @@ def profile(
             name = ""
         sources.append(source := _source(text))
         used = {*names, *(each.partition(".")[0] for each in (*names, *modules))}
-        at_top |= {each: None for each in source.at_top if file == script or each.partition(".")[0] in used}
+        first += [each for each in source.at_top if file == script or each.partition(".")[0] in used]
         reached += source.imports
+    versions = {} if snapshot is None else {path: snapshot.digests[inside] for inside, path in snapshot.paths.items()}
+
+    def loaded_source(name: str) -> _Source | None:
+        file = file_of(sys.modules.get(name))
+        return _source_at(file, versions[file]) if file in versions and file.endswith(".py") else None
+
+    at_top = _in_order([*first, *modules], loaded_source)
     for source, is_loaded in _own_sources(reached, snapshot):
         sources.append(source)
         at_top |= dict.fromkeys(source.at_top if is_loaded else ())
-    named = [each for each in at_top if _is_package(each)]
+    named = [each for each in at_top if (each in first or each not in modules) and _is_package(each)]
     within = tuple(f"{each}." for each in named)
-    named += [each for each in modules if each not in at_top and not each.startswith(within) and _is_package(each)]
+    named += [each for each in modules if each not in named and not each.startswith(within) and _is_package(each)]
     is_learning = bool(name) and not any(source.prepares_later for source in sources)
     return Profile(tuple(named), dict(variables), kind=digest(name, sources) if is_learning else "")
 
@@ -142,20 +149,35 @@ def digest(*parts: object) -> str:
 
 def guess(script: Path) -> Profile:
     """The part of a script's profile that its text shows, before it is run. A wrong guess only wastes an import."""
-    modules: dict[str, None] = {}
-    variables: dict[bytes, bytes | None] = {}
-    files = [str(script)]
-    for file in files:
-        source = _source_at.__wrapped__(file, "")
-        constants = filter(None, map(_CONSTANT.match, source.preparations))
-        variables |= {os.fsencode(each[1] or each[2]): os.fsencode(each[3]) for each in constants}
-        for name in source.at_top:
-            origin = _origin_of(name, [str(script.parent), *sys.path])
-            if is_installed(origin) and not _is_everywhere(name):
-                modules[name] = None
-            elif origin.endswith(".py") and not is_installed(origin) and origin not in files:
-                files.append(origin)
+    folders, sources = [str(script.parent), *sys.path], [_source_at.__wrapped__(str(script), "")]
+
+    def own_source(name: str) -> _Source | None:
+        if not (origin := _origin_of(name, folders)).endswith(".py") or is_installed(origin) or _is_everywhere(name):
+            return None
+        sources.append(_source_at.__wrapped__(origin, ""))
+        return sources[-1]
+
+    names = _in_order(sources[0].at_top, own_source)
+    modules = [name for name in names if not _is_everywhere(name) and is_installed(_origin_of(name, folders))]
+    constants = filter(None, (_CONSTANT.match(line) for source in sources for line in source.preparations))
+    variables = {os.fsencode(each[1] or each[2]): os.fsencode(each[3]) for each in constants}
     return Profile(tuple(modules), {name: text for name, text in variables.items() if os.environb.get(name) != text})
+
+
+def _in_order(names: Iterable[str], own_source: Callable[[str], _Source | None]) -> dict[str, None]:
+    """These names, and those that the user's modules among them import, in the order in which Python imports them."""
+    found: dict[str, None] = {}
+    ahead = [*names][::-1]
+    while ahead:
+        if (name := ahead.pop()) in found:
+            continue
+        above = name.rpartition(".")[0]
+        if above and above not in found and own_source(above) is not None:
+            ahead += name, above
+            continue
+        found[name] = None
+        ahead += reversed(source.at_top) if (source := own_source(name)) else ()
+    return found
 
 
 def _origin_of(name: str, folders: Iterable[str]) -> str:

@@ -1,11 +1,11 @@
 """The templates of a node: which modules each has imported, which one serves a job, and when they end.
 
-The *root* has only MeshFlow. Every other template is forked from the one that has most of its modules, and imports the
+The *root* has only MeshFlow. Every other template is forked from the one that has its first modules, and imports the
 rest (`preload.py`). A job needs the modules of its profile, and those that jobs of its kind have imported before.
 
 Invariants:
-1. A job gets no module that it does not need, and none that was imported with other variables than its own. Only the
-   modules of `node.preload` are in all templates, with the variables of the node.
+1. A job gets no module that it does not need, and none that was imported in another order or with other variables than
+   its own. Only the modules of `node.preload` are in all templates, with the variables of the node.
 2. A template whose files have changed gets no new processes.
 3. A template ends after its last process and the last template that was forked from it, never before.
 """
@@ -53,7 +53,7 @@ class ForkedTemplate(TemplateLink):
         self.ancestors: tuple[ForkedTemplate, ...] = (
             (parent, *parent.ancestors) if isinstance(parent, ForkedTemplate) else ()
         )
-        self.modules: frozenset[str] = frozenset(imports.modules).union(*(each.modules for each in self.ancestors))
+        self.modules: tuple[str, ...] = (*(self.ancestors[0].modules if self.ancestors else ()), *imports.modules)
         """All modules that were asked of it and its ancestors, including those that were left out."""
         self.imports = imports
         self.used_at = loop.time()
@@ -61,6 +61,7 @@ class ForkedTemplate(TemplateLink):
         """Whether it gets no more processes."""
         self._importing = ""
         self._refusal_count = 0
+        self._was_too_slow = False
         self._stamps: list[Stamp] = []
         self._watch: FolderWatch | None = None
         self._fork()
@@ -70,9 +71,24 @@ class ForkedTemplate(TemplateLink):
         """Whether the process has ended, and is not replaced."""
         return self._control is None
 
+    def begins(self, modules: tuple[str, ...]) -> bool:
+        """Whether it has the first of these modules, and no others."""
+        return not self.is_ending and modules[: len(self.modules)] == self.modules
+
     def is_current(self) -> bool:
         """Whether the files from which it has imported are unchanged."""
         return are_current(self._stamps) and not (self._watch and self._watch.has_changed())
+
+    @property
+    def may_hang(self) -> bool:
+        """Whether it is still importing, although a task that waited for it was ended."""
+        return self._was_too_slow and not self._is_ready
+
+    def terminate(self, number: int) -> None:
+        """Send SIGTERM to the process and all its child processes."""
+        for each in (self, *self.ancestors):
+            each._was_too_slow = True
+        super().terminate(number)
 
     def drop(self) -> None:
         """Close the connection, and stop watching its files."""
@@ -144,7 +160,7 @@ class Templates:
         """`most` is the number of templates that are kept, without their ancestors; 0: jobs get none of their own.
         `on_change` is called when a package has changed."""
         self._root = root
-        self._preload = tuple(preload)
+        self._preload = tuple(dict.fromkeys(preload))
         self._most = most
         self._loop = loop
         self._events = events
@@ -162,9 +178,9 @@ class Templates:
 
     def check(self, profile: Profile) -> None:
         """Notice it if a package has changed that jobs with this profile use. This makes no template."""
-        needed = {*self._preload, *profile.modules, *(self._learned.get(profile.kind) or ())}
+        needed = self._needed(profile)
         for template in self._forked:
-            if not template.is_ending and template.modules <= needed:
+            if template.begins(needed):
                 self._use(template)
                 self._keep_if_current(template)
 
@@ -177,9 +193,10 @@ class Templates:
         base = self._with(self._root, Imports(self._preload, {}, b"", is_setting=True))
         if profile is NO_PROFILE or not self._most:
             return base
-        modules = dict.fromkeys((*profile.modules, *(self._learned.get(profile.kind) or ())))
-        wanted = tuple(name for name in modules if name not in self._preload)
-        return self._with(base, Imports(wanted, profile.variables, profile.folder))
+        needed = self._needed(profile)
+        if len(needed) == len(self._preload):
+            return base
+        return self._with(base, Imports(needed, profile.variables, profile.folder))
 
     def learn(self, kind: str, modules: Sequence[str], is_spoiled: bool) -> None:
         """A job has imported these modules. `is_spoiled`: it had changed its environment before."""
@@ -217,35 +234,40 @@ class Templates:
         while self._forked:
             self._forked.pop().drop()
 
+    def _needed(self, profile: Profile) -> tuple[str, ...]:
+        return tuple(dict.fromkeys((*self._preload, *profile.modules, *(self._learned.get(profile.kind) or ()))))
+
     def _with(self, base: TemplateLink, imports: Imports) -> TemplateLink:
-        """A template with the modules of `base`, and exactly these others."""
+        """A template with exactly these modules. `base` has the first of them."""
         if not imports.modules:
             return base
-        wanted = frozenset((*self._preload, *imports.modules))
+        wanted = imports.modules
         while True:
             fitting = [
                 each
                 for each in self._forked
-                if not each.is_ending and each.modules <= wanted and each.imports[1:] == imports[1:]
+                if each.begins(wanted) and each.imports[1:] == imports[1:]
                 if each.modules == wanted or len(each.ancestors) < _MAX_DEPTH
             ]
             best = max(fitting, key=lambda each: len(each.modules), default=None)
             if best is None or all(map(self._keep_if_current, (*best.ancestors, best))):
                 break
         if best is None or best.modules != wanted:
-            rest = tuple(name for name in imports.modules if best is None or name not in best.modules)
-            best = ForkedTemplate(best or base, imports._replace(modules=rest), self._loop, self._events)
+            parent = best or base
+            rest = wanted[len(parent.modules) :] if isinstance(parent, ForkedTemplate) else wanted
+            best = ForkedTemplate(parent, imports._replace(modules=rest), self._loop, self._events)
             self._forked.append(best)
         self._use(best)
         return best
 
     def _keep_if_current(self, template: ForkedTemplate) -> bool:
-        """Give up a template with its descendants if it is dead or outdated. Returns whether it stays."""
-        if not template.is_gone and template.is_current():
-            return True
+        """Give up a template with its descendants if it is dead, outdated or stuck. Returns whether it stays."""
+        if not template.may_hang:
+            if not template.is_gone and template.is_current():
+                return True
+            self._on_change()
         for each in self._forked:
             each.is_ending |= each is template or template in each.ancestors
-        self._on_change()
         return False
 
     def _use(self, template: TemplateLink) -> None:

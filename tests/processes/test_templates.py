@@ -77,13 +77,16 @@ def test_the_task_of_a_killed_template_fails_and_the_next_one_gets_another(make_
 
 def test_an_import_that_hangs_delays_neither_other_runs_nor_a_kill(make_bench, tmp_path, monkeypatch):
     (site := tmp_path / "site-packages").mkdir()
-    (site / "endless.py").write_text("import signal\nsignal.pause()")
+    (site / "endless.py").write_text(f"import os, signal\nos.mkdir({str(tmp_path / 'hangs')!r})\nsignal.pause()")
     monkeypatch.syspath_prepend(site)
     bench = make_bench()
     attempt = bench.start(lambda *_: None, profile=with_module("endless"))
     assert parent_in(bench, "other", with_module("yaml"))
+    bench.until_seen((tmp_path / "hangs").exists)
     bench.executor.kill(attempt, "cancelled", 60.0)
     assert bench.end(attempt).reason == "cancelled"
+    (site / "endless.py").write_text("")
+    assert parent_in(bench, "later", with_module("endless"))
 
 
 @pytest.mark.parametrize("name", ["no_such_package", "yaml.no_such_module", "", "a b"])

@@ -108,6 +108,15 @@ def test_variables_of_the_script_tell_templates_apart(lab):
     assert lab.count() == 3
 
 
+def test_so_does_the_order_of_imports(lab):
+    lab.install("import os\nmode = os.environ.get('LIB_MODE', 'default')")
+    (lab.site / f"{lab.name}_tuner.py").write_text(lab.fill("import os\nos.environ['LIB_MODE'] = 'tuned'"))
+    (lab.folder / "tuning.py").write_text(lab.fill("import LIB_tuner"))
+    for top, mode in (("import LIB", "default"), ("import tuning, LIB", "tuned"), ("import LIB, tuning", "default")):
+        lab.script(top, "return LIB.mode")
+        assert lab.run() == mode
+
+
 def test_variables_that_a_package_sets_do_not(lab):
     lab.install("import os\nos.environ.setdefault('LIB_READY', 'yes')")
     lab.script("import LIB", "return LIB.__name__, os.environ['LIB_READY']")
