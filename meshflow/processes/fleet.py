@@ -26,7 +26,7 @@ from meshflow.processes.capture import Capture
 from meshflow.processes.launcher import Launcher, TemplateLink
 from meshflow.processes.stamps import are_current
 from meshflow.processes.task_process import TaskProcess, TaskProcessEvents
-from meshflow.processes.templates import Templates
+from meshflow.processes.templates import ForkedTemplate, Templates
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 
@@ -226,6 +226,11 @@ class Fleet:
         for stock in (self._ready, self._idle):
             if process in stock:
                 stock.remove(process)
+
+    def doubt(self, process: TaskProcess) -> None:
+        """The task of this process must end. If its template is still importing, later tasks get another one."""
+        if isinstance(template := self._link_of(process), ForkedTemplate):
+            template.doubt()
 
     def terminate(self, process: TaskProcess, grace_s: float) -> None:
         """Send SIGTERM to the process and all its child processes, and SIGKILL after `grace_s`."""

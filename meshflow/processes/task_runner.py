@@ -167,6 +167,7 @@ class TaskRunner:
             if process.end_reason and attempt == self._jobs[attempt].attempt:
                 self._jobs[attempt].doomed = {**self._jobs[attempt].doomed, attempt: reason}
                 return
+            self._fleet.doubt(process)
             self._placing.put_first(self._placing.settle(process))
         assigned = self._jobs.get(attempt)
         if assigned is None:  # The attempt has just ended.

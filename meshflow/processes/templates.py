@@ -84,11 +84,10 @@ class ForkedTemplate(TemplateLink):
         """Whether it is still importing, although a task that waited for it was ended."""
         return self._was_too_slow and not self._is_ready
 
-    def terminate(self, number: int) -> None:
-        """Send SIGTERM to the process and all its child processes."""
+    def doubt(self) -> None:
+        """A task that has a process of this template must end, perhaps because the imports take too long."""
         for each in (self, *self.ancestors):
             each._was_too_slow = True
-        super().terminate(number)
 
     def drop(self) -> None:
         """Close the connection, and stop watching its files."""

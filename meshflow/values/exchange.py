@@ -114,10 +114,13 @@ class Exchange:
     def fetch(self, run: RunId, key: str, holder: NodeId, then: Then) -> None:
         """Get a blob from its holder. None: the holder does not have it, but it may be in the store."""
         if self._door is None:
-            with suppress(OSError):  # Without the socket, blobs arrive as from other hosts.
-                self._door = handover.open_door(self._me)
-                self._loop.add_reader(self._door, self._welcome, self._door)
+            self._open_door()
         self._begin(_Asked(holder, run, key, then))
+
+    def _open_door(self) -> None:
+        with suppress(OSError):  # Without the socket, blobs arrive as from other hosts.
+            self._door = handover.open_door(self._me)
+            self._loop.add_reader(self._door, self._welcome, self._door)
 
     def give(self, run: RunId, key: str, keeper: NodeId, then: Callable[[bool], None]) -> None:
         """Ask a node with the store to fetch a blob from here and save it there; `then` gets whether this succeeded."""

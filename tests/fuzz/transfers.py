@@ -15,7 +15,7 @@ from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol import wire
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.values import exchange as module
+from meshflow.values import handover
 from meshflow.values.exchange import Exchange
 from meshflow.values.parcel import Parcel, filed
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
@@ -141,7 +141,7 @@ def feed_door(data: bytes) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as peer:
             if party.exchange._door is None:
                 party.exchange._open_door()
-            peer.connect(module._door_of(party.exchange._me))
+            peer.connect(handover._door_of(party.exchange._me))
             peer.setblocking(False)
             with suppress(BlockingIOError):
                 peer.send(data)

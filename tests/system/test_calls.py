@@ -137,15 +137,15 @@ def test_a_call_that_forks_has_one_result(client: Client) -> None:
 # --- sizes ---
 
 
-def test_what_is_too_large_for_a_message_fails_alone_and_says_so(client: Client) -> None:
+def test_an_argument_too_large_for_a_message_fails_alone_and_such_a_result_arrives(client: Client) -> None:
     sizes = [10, 66 * 1024 * 1024, 20]
     through_the_mesh = client.options(timeout_s=60.0)
     small, large, other = through_the_mesh.map(bytes, sizes)
     argument = through_the_mesh.submit(len, bytes(66 * 1024 * 1024))
     assert (len(small.result(PATIENCE_S)), len(other.result(PATIENCE_S))) == (10, 20)
-    for future in (large, argument):
-        with pytest.raises(CallFailed, match="max_message_bytes"):
-            future.result(PATIENCE_S)
+    assert large.result(PATIENCE_S) == bytes(sizes[1])
+    with pytest.raises(CallFailed, match="max_message_bytes"):
+        argument.result(PATIENCE_S)
 
 
 def test_results_that_are_too_large_together_arrive(client: Client) -> None:
