@@ -20,7 +20,7 @@ from typing import Protocol
 from meshflow.errors import PeerError
 from meshflow.ids import RunId
 from meshflow.processes import notes
-from meshflow.processes.assignment import Assigned
+from meshflow.processes.assignment import WARM, Assigned
 from meshflow.processes.call_progress import Progress
 from meshflow.processes.capture import Capture
 from meshflow.processes.job_queue import JobQueue
@@ -61,6 +61,9 @@ _GATHER_COUNT = 2
 work."""
 
 _SEALS = linux.F_SEAL_SEAL | linux.F_SEAL_SHRINK | linux.F_SEAL_GROW | linux.F_SEAL_WRITE
+
+_MAX_WARM_CODES = 256
+"""A process of warm runs keeps no more pickles of code. Each run with other arguments brings new ones."""
 
 _RETRY_S = 0.1
 """The pause, in seconds, before another attempt to send a large job that waits for room, after there was no memory or
@@ -187,7 +190,10 @@ class TaskProcess:
         job, codes = assigned.job, assigned.codes
         new = {digest: code for digest, code in codes.items() if digest not in self._codes}
         new_bytes = sum(map(len, new.values()))
-        is_forgetting = self._must_forget or (self._code_bytes + new_bytes > self._max_code_bytes and bool(self._codes))
+        is_full = self._code_bytes + new_bytes > self._max_code_bytes and bool(self._codes)
+        is_forgetting = (
+            self._must_forget or is_full or (len(self._codes) > _MAX_WARM_CODES and self.run.startswith(WARM))
+        )
         if is_forgetting:
             new, new_bytes = dict(codes), sum(map(len, codes.values()))
         places, filenos = placed(assigned.files) if assigned.files else (None, [])

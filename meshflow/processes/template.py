@@ -122,7 +122,8 @@ def _import(fileno: int, control: socket.socket) -> None:
     gc.disable()
     try:
         with preload.as_in_run(imports.variables, imports.folder):
-            entry_points.remember()
+            if any(name.partition(".")[0] not in sys.stdlib_module_names for name in imports.modules):
+                entry_points.remember()
             preloading = preload.Preloading()
             for name in imports.modules:
                 say("importing", name)

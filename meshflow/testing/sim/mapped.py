@@ -22,7 +22,9 @@ class Expanded:
     """The mapped task of each instance."""
 
 
-def expand(definition: DagDefinition, entries: Iterable[Entry], content: Callable[[Value], bytes]) -> Expanded:
+def expand(
+    definition: DagDefinition, entries: Iterable[Entry], content: Callable[[Value], bytes] = lambda value: value.inline
+) -> Expanded:
     """The dag with all instances that `entries` add, numbered in the order of their entries."""
     spec = definition.spec
     tasks, edges = list(spec.tasks), list(spec.edges)
