@@ -116,7 +116,10 @@ CANNOT_UNPICKLE = ("core", "protocol", "network", "store", "values", "processes"
 """The parts that a node process runs; only the child that runs a task may unpickle."""
 CHILD_SIDE = tuple(
     f"meshflow.processes.{name}"
-    for name in ("call_outcome", "callees", "child", "inputs", "cache_client", "lease", "node_line", "template")
+    for name in (
+        *("call_outcome", "callees", "child", "import_log", "inputs"),
+        *("cache_client", "lease", "node_line", "template"),
+    )
 )
 """What only that child runs, and the process it is forked from."""
 PAYLOAD = "meshflow.models.payload"
