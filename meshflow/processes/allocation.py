@@ -9,6 +9,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from meshflow.ids import RunId
 from meshflow.processes.assignment import Assigned
 from meshflow.processes.fleet import Fleet
 from meshflow.processes.shortage import Want
@@ -17,6 +18,10 @@ from meshflow.processes.task_process import TaskProcess
 _MAX_QUEUED = 128
 """The maximum number of jobs behind the running one. The socket to a process always has room for them, and a process
 needs no more while a node is slow to answer."""
+
+_PATIENCE_S, _SHORT_S = 0.15, 0.03
+"""A process with large packages costs as much as several short tasks. So while the tasks of a run are short, it gets a
+second one only after this time."""
 
 
 class Allocator:
@@ -29,11 +34,12 @@ class Allocator:
         self.busy: dict[int, TaskProcess] = {}
         """The processes with jobs, by their numbers."""
         self.want = Want(loop, self.place)
+        self._loop = loop
         self._fleet = fleet
         self._refuse = refuse
         self._slots: float = math.inf
         self._checked_run = ""
-        """The last dag run whose job was to wait in a busy process, which a warm run may have started long ago."""
+        """The dag run of the last job. Whether packages have changed is checked once for each."""
         self._is_closed = False
         self._is_settling = False  # While a process is being settled, it must not get new jobs.
 
@@ -87,7 +93,7 @@ class Allocator:
             return
         if not self.waiting and len(self.busy) < self._slots:
             longest = max(self.busy.values(), key=lambda each: len(each.assigned), default=None)
-            if longest is not None and len(longest.assigned) > 1:
+            if longest is not None and len(longest.assigned) > 1 and self._loop.time() >= longest.alone_until:
                 self.take_back(longest)
         while self.waiting:
             assigned, process = self.waiting[0], None
@@ -106,6 +112,27 @@ class Allocator:
                 self._refuse(assigned, f"the task process could not be {lacking}: {problem}")
             self.waiting.popleft()
 
+    def _patient(self, run: RunId) -> TaskProcess | None:
+        """The only process of a run, if its next job should wait there for a moment although a slot is free."""
+        own = [process for process in self.busy.values() if process.run == run]
+        if len(own) != 1 or own[0].is_ending or len(own[0].assigned) > _MAX_QUEUED or not self._fleet.is_costly(own[0]):
+            return None
+        (process,) = own
+        if not process.alone_until:
+            process.alone_until = self._loop.time() + _PATIENCE_S
+            process.timers.append(self._loop.call_later(_SHORT_S, self._look_at, process))
+        return process if self._loop.time() < process.alone_until else None
+
+    def _look_at(self, process: TaskProcess) -> None:
+        """End the patience if its time is over, or if the running task is not short."""
+        now = self._loop.time()
+        until = min(process.alone_until, (process.head.started_at if process.head else now) + _SHORT_S)
+        if now < until:
+            process.timers.append(self._loop.call_at(until, self._look_at, process))
+        else:
+            process.alone_until = -math.inf
+            self.place()
+
     def _next_process(self, assigned: Assigned) -> TaskProcess | None:
         """The process for the next job: an idle one, a new one, or the one of its tenant with the fewest jobs. None:
         this job and all behind it wait. Otherwise, a run with many jobs would keep other runs from starting.
@@ -114,14 +141,16 @@ class Allocator:
             OSError: a new process cannot be created.
         """
         run = assigned.tenant
+        if assigned.job.attempt.run != self._checked_run:
+            self._checked_run = assigned.job.attempt.run
+            self._fleet.check(run, assigned.profile)
         if len(self.busy) < self._slots:
+            if (only := self._patient(run)) is not None:
+                return only
             is_possible = not self.want.is_felt or self._fleet.has_idle(run)
             return self._fleet.take(run, assigned.profile) if is_possible else None
         if len(self.busy) > self._slots:
             return None
-        if assigned.job.attempt.run != self._checked_run:
-            self._checked_run = assigned.job.attempt.run
-            self._fleet.check(run, assigned.profile)
         next_process, count = None, _MAX_QUEUED + 1
         for process in self.busy.values():
             if process.run != run or process.is_ending or self._fleet.is_worn(process):

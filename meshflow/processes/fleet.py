@@ -152,14 +152,23 @@ class Fleet:
         self._launcher.thread_count = max(1, cores // max(1, count))
         self._make_ready()
 
+    def is_costly(self, process: TaskProcess) -> bool:
+        """Whether this is the only process of a run, and another one would have large packages and serve no other."""
+        template = self._link_of(process)
+        if not isinstance(template, ForkedTemplate) or not template.has_packages or self.is_worn(process):
+            return False
+        return not (
+            process.run.startswith(WARM) or is_calls(process.run) or any(each.run == process.run for each in self._idle)
+        )
+
     def learn(self, profile: Profile, modules: Sequence[str], is_spoiled: bool) -> None:
         """A job with this profile has imported further modules; see `Templates.learn`."""
         self._templates.learn(profile.kind, modules, is_spoiled)
 
     def check(self, run: RunId, profile: Profile) -> None:
-        """Give up the processes of warm runs if a file has changed from which those of this tenant have imported."""
+        """Give up the templates and warm processes of a tenant if a file has changed from which they have imported."""
+        self._templates.check(profile)
         if profile.warm:
-            self._templates.check(profile)
             own = [each for each in self._processes.values() if each.run == run and not self.is_worn(each)]
             if not all(each.is_ending or are_current(each.stamps.items()) for each in own):
                 self._cool()
@@ -171,7 +180,6 @@ class Fleet:
             OSError: there is no process, and a new one cannot be created.
         """
         try:
-            self.check(run, profile)
             for process in reversed(self._idle):
                 if process.run == run:
                     self._idle.remove(process)

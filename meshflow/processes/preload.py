@@ -100,7 +100,7 @@ class Preloading:
             _generators.extend(each for each, seed in zip(made, seeds, strict=True) if _is_by_chance(seed))
         folders = [stamp(entry) for entry in sys.path if is_installed(os.path.join(entry, ""))]
         stamps = {name: stamp(file, self._began_ns) for name, file in files.items()}
-        few = [each for name, each in stamps.items() if "." not in name or each[1] == CHANGING]
+        few = [each for name, each in stamps.items() if each[1] == CHANGING or _is_package(name)]
         return [*folders, *few, *map(stamp, settings)], sorted({*map(os.path.dirname, files.values())})
 
     def _new(self) -> dict[str, Any]:
@@ -227,6 +227,10 @@ def renew() -> None:
             generator.state = type(generator)().state
     if (torch_generator := getattr(sys.modules.get("torch"), "default_generator", None)) is not None:
         torch_generator.seed()
+
+
+def _is_package(name: str) -> bool:
+    return "." not in name and name not in sys.stdlib_module_names
 
 
 def _is_by_chance(seed: object) -> bool:

@@ -6,7 +6,7 @@ rest (`preload.py`). A job needs the modules of its profile, and those that jobs
 Invariants:
 1. A job gets no module that it does not need, and none that was imported in another order or with other variables than
    its own. Only the modules of `node.preload` are in all templates, with the variables of the node.
-2. A template whose files have changed gets no new processes.
+2. A template whose files have changed before a run begins gets no processes for it.
 3. A template ends after its last process and the last template that was forked from it, never before.
 """
 
@@ -55,6 +55,7 @@ class ForkedTemplate(TemplateLink):
         )
         self.modules: tuple[str, ...] = (*(self.ancestors[0].modules if self.ancestors else ()), *imports.modules)
         """All modules that were asked of it and its ancestors, including those that were left out."""
+        self.has_packages = any(name.partition(".")[0] not in sys.stdlib_module_names for name in self.modules)
         self.imports = imports
         self.used_at = loop.time()
         self.is_ending = False
@@ -181,7 +182,9 @@ class Templates:
         for template in self._forked:
             if template.begins(needed):
                 self._use(template)
-                self._keep_if_current(template)
+                if not template.is_current():
+                    self._give_up(template)
+                    self._on_change()
 
     def of(self, profile: Profile) -> TemplateLink:
         """The template for jobs with this profile. It is made if necessary, and accepts orders at once.
@@ -241,16 +244,16 @@ class Templates:
         if not imports.modules:
             return base
         wanted = imports.modules
-        while True:
-            fitting = [
-                each
-                for each in self._forked
-                if each.begins(wanted) and each.imports[1:] == imports[1:]
-                if each.modules == wanted or len(each.ancestors) < _MAX_DEPTH
-            ]
-            best = max(fitting, key=lambda each: len(each.modules), default=None)
-            if best is None or all(map(self._keep_if_current, (*best.ancestors, best))):
-                break
+        for each in self._forked:
+            if each.is_gone or each.may_hang:
+                self._give_up(each)
+        fitting = [
+            each
+            for each in self._forked
+            if each.begins(wanted) and each.imports[1:] == imports[1:]
+            if each.modules == wanted or len(each.ancestors) < _MAX_DEPTH
+        ]
+        best = max(fitting, key=lambda each: len(each.modules), default=None)
         if best is None or best.modules != wanted:
             parent = best or base
             rest = wanted[len(parent.modules) :] if isinstance(parent, ForkedTemplate) else wanted
@@ -259,15 +262,9 @@ class Templates:
         self._use(best)
         return best
 
-    def _keep_if_current(self, template: ForkedTemplate) -> bool:
-        """Give up a template with its descendants if it is dead, outdated or stuck. Returns whether it stays."""
-        if not template.may_hang:
-            if not template.is_gone and template.is_current():
-                return True
-            self._on_change()
+    def _give_up(self, template: ForkedTemplate) -> None:
         for each in self._forked:
             each.is_ending |= each is template or template in each.ancestors
-        return False
 
     def _use(self, template: TemplateLink) -> None:
         for each in (template, *template.ancestors) if isinstance(template, ForkedTemplate) else ():

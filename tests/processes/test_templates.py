@@ -8,10 +8,10 @@ import sys
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes import out_of_memory
+from meshflow.processes import allocation, out_of_memory
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State
-from tests.processes.executor_bench import data_of, is_alive
+from tests.processes.executor_bench import OTHER_RUN, data_of, is_alive
 
 
 def parent_in(bench, run, profile):
@@ -95,3 +95,22 @@ def test_a_module_that_this_node_lacks_is_left_out(make_bench, name):
         data["found"] = "click" in sys.modules
 
     assert data_of(make_bench().run(look, profile=Profile((name, "click"))))["found"]
+
+
+def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_bench, monkeypatch, tmp_path):
+    def look(data, *_):
+        data["pid"] = os.getpid()
+
+    def meeting(mode):
+        return lambda *_: os.close(os.open(pipe, mode))
+
+    os.mkfifo(pipe := tmp_path / "pipe")
+    bench, profile = make_bench(), with_module("yaml")
+    bench.executor.resize(2)
+    with monkeypatch.context() as patch:
+        for name in ("_PATIENCE_S", "_SHORT_S"):
+            patch.setattr(allocation, name, 600.0)
+        attempts = [bench.start(look, profile=profile) for _ in range(2)]
+        assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1
+    attempts = [bench.start(meeting(mode), profile=profile, run=OTHER_RUN) for mode in (os.O_RDONLY, os.O_WRONLY)]
+    assert [bench.end(each).state for each in attempts] == [State.COMPLETED] * 2
