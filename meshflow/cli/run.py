@@ -1,8 +1,11 @@
 """`meshflow run`: run a workflow immediately, on a temporary mesh that ends with the run."""
 
+import gc
 from typing import TYPE_CHECKING
 
 import click
+
+from meshflow.rare_collection import rarely_collected
 
 from .arguments import load_submission, workflow_arguments
 from .base import command, load_config
@@ -51,6 +54,9 @@ def run(
         from meshflow.client.resolver import queues_of
 
         mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0)])
+        if profile:  # At its end, Python would search the objects of the packages for garbage several times.
+            gc.collect()
+            rarely_collected.settle()
         code = _follow(mesh, loaded, submission, output, timeout)
     ctx.exit(code)
 
