@@ -16,6 +16,9 @@ from benchmarks.measure import RESULTS, ROOT, shown
 
 DOCUMENTS = (ROOT / "README.md", ROOT / "benchmarks" / "README.md")
 
+_MAX_COLUMNS = 10
+"""A table of more things has a row for each thing, and a column for each system."""
+
 _PLACE = re.compile(r"(<!-- measured: (\w+)(?: (\w+))? -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -53,10 +56,13 @@ def table(result: dict[str, Any]) -> str:
         medians[row, column] = shown(figure["median"])
     left_out = [line.partition(": ")[0] for line in result["skipped"]]
     rows.update(dict.fromkeys(name for name in left_out if ", " not in name))  # with it, only one thing was left out
+    cells = [["", *(f"{column} ({unit})" for column, unit in columns.items())]]
+    cells += [[row, *(medians.get((row, column), "-") for column in columns)] for row in rows]
+    head, *body = zip(*cells, strict=True) if len(columns) > _MAX_COLUMNS else cells
     lines = [
-        "| | " + " | ".join(f"{column} ({unit})" for column, unit in columns.items()) + " |",
-        "|---|" + "---:|" * len(columns),
-        *(f"| {row} | " + " | ".join(medians.get((row, column), "-") for column in columns) + " |" for row in rows),
+        "| | " + " | ".join(head[1:]) + " |",
+        "|---|" + "---:|" * len(head[1:]),
+        *("| " + " | ".join(each) + " |" for each in body),
         "",
         *(f"Not measured: {' '.join(line.split())}\n" for line in result["skipped"]),
         _origin(result),
