@@ -11,7 +11,9 @@ from functools import cache
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import CodeType, ModuleType
-from typing import Any
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 _ROOMS = (
     (
@@ -167,8 +169,9 @@ class EarlierNames:
         """The module with the current name."""
         if spec.origin is None:
             return None
-        warnings.warn(f"{spec.name} is {spec.origin} now", DeprecationWarning, stacklevel=2)
         module = import_module(spec.origin)
+        if spec.name not in sys.modules:  # Otherwise pickles still use this name.
+            warnings.warn(f"{spec.name} is {spec.origin} now", DeprecationWarning, stacklevel=2)
         spec.loader_state = module.__spec__
         return module
 
@@ -182,6 +185,19 @@ def find_earlier_names() -> None:
     """Install the search for earlier names. Without it, modules in the folder of a moved package would be loaded
     twice."""
     sys.meta_path.insert(0, EarlierNames())
+
+
+def stored_as(module: str, name: str = "") -> Callable[[T], T]:
+    """Keep the module, and the `name`, that a function or class has in pickles and fingerprints. So stored results stay
+    valid when it moves, and nodes of the last release can load it. cloudpickle needs the module in `sys.modules`."""
+
+    def keep(definition: Any) -> Any:
+        home = sys.modules.setdefault(module, sys.modules[new_name(module) or module])
+        definition.__module__, definition.__qualname__ = module, name or definition.__qualname__
+        setattr(home, definition.__qualname__, definition)
+        return definition
+
+    return keep
 
 
 def names_of(module: str, *names: str) -> Callable[[str], object]:

@@ -4,6 +4,7 @@ Names are imported on first use, so importing this package is fast.
 """
 
 import importlib
+import sys
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -70,6 +71,8 @@ def __getattr__(name: str) -> Any:
             f"meshflow.models has no {name!r}: signals no longer go through a server of their own, nodes talk to each "
             "other; see docs/migration.md"
         )
+    if moved := sys.modules.get(f"{__name__}.{name}"):  # See `stored_as`.
+        return moved
     if name not in _HOMES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     value = getattr(importlib.import_module(_HOMES[name]), name)

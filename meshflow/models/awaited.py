@@ -3,7 +3,10 @@
 from collections.abc import Callable
 from typing import Any
 
+from meshflow.moved import stored_as
 
+
+@stored_as("meshflow.models.awaited")
 class Blank:
     """Stands for the result of a future."""
 

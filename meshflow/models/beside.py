@@ -6,24 +6,16 @@ too. It is used if no module with this name was loaded from this file.
 
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import blake2b
-from importlib import import_module
-from importlib.util import find_spec
 from operator import attrgetter
 from types import FunctionType, ModuleType
-from typing import Any
-from weakref import WeakKeyDictionary
-
-from meshflow.models.loaded_modules import spec_of
 
 modules: dict[str, str] = {}
 """The original file or folder of each module that a task process has received with its run, except modules within
 packages."""
 
-_definitions: "WeakKeyDictionary[object, bytes]" = WeakKeyDictionary()
-"""The pickled definition of each function or class, from the first time that it was pickled."""
 
 _this_thread = threading.local()
 
@@ -58,35 +50,7 @@ def defines(value: object) -> bool:
         return False
 
 
-def reduced(value: Any, pickled: Callable[[object], bytes]) -> tuple[Any, ...]:
-    """The instructions for `pickle` to create such a function or class again; `pickled` returns the bytes of its
-    definition."""
-    if value not in _definitions:
-        try:
-            _definitions[value] = pickled(value)
-        except Exception:  # It mentions an object that cannot be pickled. Then there is only the name.
-            _definitions[value] = b""
-    file = modules[value.__module__.partition(".")[0]]
-    return _made_again, (value.__module__, value.__qualname__, file, _definitions[value])
-
-
 def tracker_of(value: type) -> str:
     """The id of such a class for cloudpickle. It is the same in all processes that have its file."""
     file = modules[value.__module__.partition(".")[0]]
     return blake2b(f"{file}/{value.__module__}/{value.__qualname__}".encode(), digest_size=16).hexdigest()
-
-
-def _made_again(module: str, name: str, file: str, definition: bytes) -> Any:
-    top = module.partition(".")[0]
-    if not definition or top in modules or _is_from(top, file):
-        return attrgetter(name)(import_module(module))
-    return sys.modules["meshflow.models.payload"].loads(definition)  # This module opens the pickle, so it is there.
-
-
-def _is_from(top: str, file: str) -> bool:
-    """Whether this process imports the module `top` from that file or folder."""
-    try:
-        spec = spec_of(sys.modules.get(top)) or find_spec(top)
-    except (ImportError, ValueError):
-        return False
-    return spec is not None and file in (spec.origin, *(spec.submodule_search_locations or ()))

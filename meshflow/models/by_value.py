@@ -13,6 +13,7 @@ from typing import Any, NewType
 
 from meshflow.models import annotations
 from meshflow.models.loaded_modules import variable
+from meshflow.moved import stored_as
 
 
 def reduce_cached(function: Any) -> str | tuple[Any, ...]:
@@ -26,6 +27,7 @@ def reduce_cached(function: Any) -> str | tuple[Any, ...]:
     return name if is_there else (_remembering, (function.__wrapped__, function.cache_parameters()))
 
 
+@stored_as("meshflow.models.by_value")
 def _remembering(function: Callable[..., Any], parameters: Mapping[str, Any]) -> Any:
     return functools.lru_cache(**parameters)(function)
 
@@ -136,10 +138,12 @@ def reduce_dispatching(function: Any) -> tuple[Any, ...]:
     return functools.singledispatch, (_nothing,), dict(function.registry), None, None, _register
 
 
+@stored_as("meshflow.models.by_value")
 def _nothing(_: object) -> None:
     """The replacement for the function for all other types, if none is registered."""
 
 
+@stored_as("meshflow.models.by_value")
 def _register(function: Any, registry: Mapping[type, Callable[..., Any]]) -> None:
     for kind, called in registry.items():
         function.register(kind, called)

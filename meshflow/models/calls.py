@@ -25,6 +25,7 @@ from meshflow.models.awaited import has_futures
 from meshflow.models.parcels import Moving, Returned
 from meshflow.models.payload import ValueRefused
 from meshflow.models.program import Brought, brought_by
+from meshflow.moved import stored_as
 from meshflow.processes.call_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.values.parcel import Parcel
@@ -74,6 +75,7 @@ class ArgumentsAwaited(ValueRefused):
     """An argument is a future, or contains one. The call can start when the futures have results."""
 
 
+@stored_as("meshflow.models.calls")
 class RemoteError(MeshflowError):
     """A call raised an error that cannot be transferred to this process, because it cannot be pickled or created
     again."""

@@ -35,6 +35,7 @@ from typing import Any, NamedTuple, TypeVar
 from meshflow.models import annotations, buffered, by_value, byte_code, module_variables, shared_libraries, streams
 from meshflow.models.loaded_modules import file_of, places_of
 from meshflow.models.payload import PROTOCOL, CodePickler
+from meshflow.moved import stored_as
 
 _DIGEST_BYTES = 24
 
@@ -224,6 +225,7 @@ class _Digest:
         self.hash.update(buffer.raw())
 
 
+@stored_as("meshflow.models.description")
 def _mention(*_: object) -> object:
     raise AssertionError("this is not to be unpickled")
 

@@ -17,10 +17,12 @@ from typing import Generic, TypeVar
 
 from meshflow.errors import WorkflowError
 from meshflow.models import payload
+from meshflow.moved import stored_as
 
 T = TypeVar("T")
 
 
+@stored_as("meshflow.models.initializer")
 class InitializerFailed(WorkflowError):
     """An initializer raised an error, so no call is made in its process."""
 
@@ -61,6 +63,7 @@ _ready: dict[str, _Ready] = {}
 """The results by the name of the executor."""
 
 
+@stored_as("meshflow.models.initializer")
 class Initialized(Generic[T]):
     """Calls `function` in processes that `initializer` has prepared for the executor of that name."""
 

@@ -12,6 +12,7 @@ import functools
 import io
 import operator
 from hashlib import blake2b
+from importlib import import_module
 from typing import Any
 
 from meshflow.models import by_value, payload
@@ -70,5 +71,6 @@ class Reduced:
         return self._reduced
 
 
-_LASTING = Reduced((getattr, (by_value, "lasting", dict[str, object]().get)))
-"""Becomes `by_value.lasting`. On a node of an earlier build it becomes a function that returns the new object."""
+_STORED_MODULE = Reduced((import_module, (by_value._remembering.__module__,)))
+_LASTING = Reduced((getattr, (_STORED_MODULE, "lasting", dict[str, object]().get)))
+"""Becomes `by_value.lasting`. On a node of 0.1.0 it becomes a function that returns the new object."""

@@ -12,6 +12,8 @@ Invariants:
 import sys
 from typing import Any
 
+from meshflow.moved import stored_as
+
 runs_tasks = False
 """Whether this is a process that a node has started to run tasks."""
 
@@ -37,10 +39,11 @@ def reduced(value: Any) -> Any:
     make, token, serializer, keywords = reduced[1]
     key = bytes(value._authkey)
     is_of_process = key == current_process().authkey
-    return _made_again, (make, token, serializer, {**keywords, "authkey": key}, is_of_process)
+    return _rebuild_proxy, (make, token, serializer, {**keywords, "authkey": key}, is_of_process)
 
 
-def _made_again(make: Any, token: Any, serializer: str, keywords: dict[str, Any], is_of_process: bool) -> Any:
+@stored_as("meshflow.models.managed", "_made_again")
+def _rebuild_proxy(make: Any, token: Any, serializer: str, keywords: dict[str, Any], is_of_process: bool) -> Any:
     from multiprocessing import current_process, managers
 
     if is_of_process and runs_tasks:

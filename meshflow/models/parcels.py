@@ -32,6 +32,7 @@ from meshflow.models.memory_files import MemoryFiles, reopen
 from meshflow.models.payload import Large
 from meshflow.models.sent import SentFiles
 from meshflow.models.task_data import MultiTaskData, put_together
+from meshflow.moved import stored_as
 from meshflow.system.move import Move
 from meshflow.values.parcel import Parcel, filed
 
@@ -110,6 +111,7 @@ class Returned:
         return self.file, rest_of(self.pickled, self.spans)
 
 
+@stored_as("meshflow.models.parcels")
 class Apart:
     """A pickle and its large parts, which are not copied when this is pickled as a part of another value."""
 

@@ -16,10 +16,12 @@ from collections import ChainMap
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from importlib import import_module
-from operator import itemgetter
+from importlib.util import find_spec
+from operator import attrgetter, itemgetter
 from traceback import walk_stack
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import IO, Any, ClassVar, NamedTuple, NewType, ParamSpec, TypeVarTuple
+from weakref import WeakKeyDictionary
 
 import cloudpickle
 
@@ -37,8 +39,9 @@ from meshflow.models import (
     streams,
     subclasses,
 )
-from meshflow.models.loaded_modules import variable
+from meshflow.models.loaded_modules import spec_of, variable
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData, put_together, taken_apart
+from meshflow.moved import stored_as
 
 MAX_PAYLOAD_BYTES = 512 * 1024 * 1024
 """The largest pickle that is made in one piece, such as a task or the data for `start_dag`, unless the caller sets
@@ -79,6 +82,7 @@ _HARMLESS = {
 """The classes and functions that `load_harmless` may use, by module."""
 
 
+@stored_as("meshflow.models.payload")
 class ValueRefused(PickleFailed, pickle.PicklingError):
     """A value cannot be pickled. This is also a `pickle.PicklingError`, which users of Python's own executors know."""
 
@@ -212,6 +216,7 @@ def dump_plain(value: object) -> bytes | None:
     return file.getvalue()
 
 
+@stored_as("meshflow.models.payload")
 def loads(data: bytes | memoryview, buffers: Sequence[Large] = ()) -> Any:
     """The value that was passed to `dumps`, or to `dump_parts`, with the buffers that it has left out. Raises all
     exceptions of unpickling."""
@@ -343,7 +348,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             file = "".join(obj.co_filename)  # a new text, so that the bytes do not depend on other uses of this one
             return make, (*arguments[:_FILE_AT], file, *arguments[_FILE_AT + 1 :])
         if beside.modules and self.names_beside and beside.defines(obj):
-            return beside.reduced(obj, _definition)
+            return _reduce_user_definition(obj)
         if generator := by_value.reduce_generator(obj):
             return generator
         if managed.is_managed(obj):
@@ -483,6 +488,7 @@ def _can_be_pickled(value: object) -> bool:
     return True
 
 
+@stored_as("meshflow.models.payload")
 def _shared(position: int) -> object:
     """The placeholder in the pickle of a task for the object at this position in the code. `TaskUnpickler` replaces it
     with the object."""
@@ -548,7 +554,7 @@ class TaskUnpickler(pickle.Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         """The object with this name in a pickle. Called by `pickle`."""
-        if name == _shared.__name__ and module == __name__:
+        if name == _shared.__name__ and module == _shared.__module__:
             return self._code.__getitem__
         return super().find_class(module, name)
 
@@ -660,3 +666,35 @@ def reason_of(exc: Exception) -> str:
     # Locks, queues and values of `multiprocessing`, which processes of one pool inherit.
     hint = "; one of a multiprocessing.Manager() can be sent" if "through inheritance" in str(exc) else ""
     return f"{type(exc).__name__}: {exc}{hint}"
+
+
+_definitions: "WeakKeyDictionary[object, bytes]" = WeakKeyDictionary()
+"""The pickled definition of each function or class, from the first time that it was pickled."""
+
+
+def _reduce_user_definition(value: Any) -> tuple[Any, ...]:
+    """The instructions for `pickle` to create a function or class of a module beside the script again."""
+    if value not in _definitions:
+        try:
+            _definitions[value] = _definition(value)
+        except Exception:  # It mentions an object that cannot be pickled. Then there is only the name.
+            _definitions[value] = b""
+    file = beside.modules[value.__module__.partition(".")[0]]
+    return _user_definition, (value.__module__, value.__qualname__, file, _definitions[value])
+
+
+@stored_as("meshflow.models.beside", "_made_again")
+def _user_definition(module: str, name: str, file: str, definition: bytes) -> Any:
+    top = module.partition(".")[0]
+    if not definition or top in beside.modules or _is_from(top, file):
+        return attrgetter(name)(import_module(module))
+    return loads(definition)
+
+
+def _is_from(top: str, file: str) -> bool:
+    """Whether this process imports the module `top` from that file or folder."""
+    try:
+        spec = spec_of(sys.modules.get(top)) or find_spec(top)
+    except (ImportError, ValueError):
+        return False
+    return spec is not None and file in (spec.origin, *(spec.submodule_search_locations or ()))

@@ -12,6 +12,7 @@ from typing import Any
 
 from meshflow.models import parcels, payload
 from meshflow.models.payload import Large
+from meshflow.moved import stored_as
 from meshflow.protocol.keys import Part, part_key
 from meshflow.protocol.records import Value
 from meshflow.values.parcel import Parcel, filed
@@ -22,6 +23,7 @@ _MAX_SOURCES = 8
 """The number of results in which the objects of a row are searched."""
 
 
+@stored_as("meshflow.models.rows")
 class Element:
     """This class is the placeholder in a row for the result of an instance of another mapped task."""
 

@@ -29,6 +29,7 @@ from weakref import WeakSet
 from meshflow.models import own_code
 from meshflow.models.when_imported import once_imported
 from meshflow.models.wrapping import wrap
+from meshflow.moved import stored_as
 
 _SEED_BYTES = 16
 _DEPTH = 3
@@ -372,6 +373,7 @@ def begin(identity: str | Mapping[str, int], code: Iterable[Stream] = ()) -> Non
             _start(stream)
 
 
+@stored_as("meshflow.models.streams")
 def _made(generator: object, seed: str) -> Any:
     of_code.append(stream := Stream(generator, seed))
     _start(stream)
