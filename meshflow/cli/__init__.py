@@ -24,12 +24,12 @@ def main() -> None:
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors=_SHOWN)
     with rarely_collected:
-        from .app import cli
+        from meshflow.cli.app import cli
 
         if "_MESHFLOW_COMPLETE" in os.environ:
             from click.shell_completion import add_completion_class
 
-            from .bash_completion import Bash
+            from meshflow.cli.bash_completion import Bash
 
             add_completion_class(Bash)
         rarely_collected.settle()

@@ -4,11 +4,10 @@ import platform
 
 import click
 
+from meshflow.cli.base import command, output_option
+from meshflow.cli.exit_codes import MEANINGS
+from meshflow.cli.output import document, print_json
 from meshflow.version import __version__
-
-from .base import command, output_option
-from .exit_codes import MEANINGS
-from .output import document, print_json
 
 JSON_HELP = """\
 With -o json a command prints one document, and with --follow one document per line.

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from meshflow.cli.base import hint, open_client
+from meshflow.cli.completion import workflows
 from meshflow.passwords import hide_passwords
 from meshflow.rare_collection import rarely_collected
-
-from .base import hint, open_client
-from .completion import workflows
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config

@@ -61,16 +61,15 @@ class Command(click.Command):
                 raise
             raise click.ClickException(f"the disk is full: {problem}") from None
         except KeyboardInterrupt:
-            from .exit_codes import ExitCode
+            from meshflow.cli.exit_codes import ExitCode
 
             ctx.exit(ExitCode.INTERRUPTED)
 
 
 def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
     """End the command with the sentence and the exit code of an error."""
+    from meshflow.cli.exit_codes import of_error
     from meshflow.passwords import hide_passwords
-
-    from .exit_codes import of_error
 
     code = of_error(problem)
     sentence = hide_passwords(str(problem)) or type(problem).__name__
@@ -179,7 +178,7 @@ def echo(text: str, file: IO[str] | None = None) -> None:
 
         room = shutil.get_terminal_size().columns
         if len(text) > room or "\t" in text or not text.isascii():
-            from .terminal import folded
+            from meshflow.cli.terminal import folded
 
             text = "\n".join(folded(line, room) for line in text.split("\n"))
     click.echo(text, file)

@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.base import command, hint, output_option
+from meshflow.cli.exit_codes import ExitCode
+from meshflow.cli.output import document, listing, print_json, table
 from meshflow.testing.chaos.schedule import Fault, Victim, cells
 from meshflow.testing.chaos.schedule import rounds as drawn
-
-from .base import command, hint, output_option
-from .exit_codes import ExitCode
-from .output import document, listing, print_json, table
 
 if TYPE_CHECKING:
     from meshflow.testing.chaos.checker import Problem

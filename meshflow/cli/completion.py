@@ -60,7 +60,7 @@ def _config(ctx: click.Context) -> "Config":
 
 
 def _client(ctx: click.Context) -> "Client":
-    from .base import open_client
+    from meshflow.cli.base import open_client
 
     return open_client(_config(ctx))
 

@@ -6,10 +6,9 @@ from pathlib import Path
 
 import click
 
+from meshflow.cli.base import SETTINGS, Command, hint, is_terminal, load_config, mesh_options, output_option
+from meshflow.cli.output import document, print_json, table
 from meshflow.strict_json import dumps
-
-from .base import SETTINGS, Command, hint, is_terminal, load_config, mesh_options, output_option
-from .output import document, print_json, table
 
 
 @click.group("config", context_settings=SETTINGS)

@@ -5,9 +5,9 @@ import time
 
 import click
 
-from .base import command, load_config
-from .exit_codes import of_state
-from .output import seconds, table
+from meshflow.cli.base import command, load_config
+from meshflow.cli.exit_codes import of_state
+from meshflow.cli.output import seconds, table
 
 _WORKFLOW = "simple"
 
@@ -19,11 +19,10 @@ def demo(ctx: click.Context) -> None:
 
     One node manages runs (queues workflow and dag), two run tasks. No files remain.
     """
+    from meshflow.cli.follow import follow_run
     from meshflow.client.client import Client
     from meshflow.client.private_mesh import NodePlan, PrivateMesh
     from meshflow.config.config import EXAMPLES
-
-    from .follow import follow_run
 
     config = load_config()
     plans = [

@@ -5,13 +5,22 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.output import (
+    Document,
+    colored,
+    document,
+    local_time,
+    one_line,
+    print_json,
+    run_document,
+    seconds,
+    table,
+)
 from meshflow.client.references import LAST, NotFound
 from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN, hide_passwords, without_passwords
-
-from .base import command, echo, hint, load_config, mesh_options, open_client, output_option
-from .completion import runs
-from .output import Document, colored, document, local_time, one_line, print_json, run_document, seconds, table
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

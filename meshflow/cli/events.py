@@ -4,11 +4,10 @@ from collections.abc import Iterable
 
 import click
 
+from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.output import colored, event_document, listing, print_json, seconds
 from meshflow.queue.models import JobEvent
-
-from .base import command, echo, hint, mesh_options, open_client, output_option
-from .completion import runs
-from .output import colored, event_document, listing, print_json, seconds
 
 
 @command("events")

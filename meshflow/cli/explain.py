@@ -4,15 +4,14 @@ import time
 
 import click
 
+from meshflow.cli.base import command, echo, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.output import Document, document, instant, print_json, seconds
 from meshflow.client.explanation import store_error_of
 from meshflow.client.mesh import NoMesh
 from meshflow.client.references import LAST, NotFound
 from meshflow.core.reasons import Reason, failure_lines, of_store
 from meshflow.errors import StoreUnavailable
-
-from .base import command, echo, mesh_options, open_client, output_option
-from .completion import runs
-from .output import Document, document, instant, print_json, seconds
 
 __all__ = ["explain", "failure_lines", "reason_document", "show_reason"]
 

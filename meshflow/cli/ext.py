@@ -11,9 +11,8 @@ from importlib.util import find_spec
 
 import click
 
+from meshflow.cli.base import SETTINGS, Command, load_config, mesh_options
 from meshflow.client.references import NotFound
-
-from .base import SETTINGS, Command, load_config, mesh_options
 
 _GROUP = "meshflow.extensions"
 

@@ -2,11 +2,10 @@
 
 import click
 
+from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.output import document, listing, print_json, size, table
 from meshflow.client.references import LAST
-
-from .base import command, hint, mesh_options, open_client, output_option
-from .completion import runs
-from .output import document, listing, print_json, size, table
 
 
 @command("files")

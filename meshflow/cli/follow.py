@@ -6,13 +6,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import IO, TYPE_CHECKING
 
+from meshflow.cli.output import print_json, run_document
+from meshflow.cli.progress import JsonLines, Progress
 from meshflow.client.explanation import Explainer
 from meshflow.client.references import WaitTimeout
 from meshflow.client.run_summary import history_of
 from meshflow.protocol.records import State
-
-from .output import print_json, run_document
-from .progress import JsonLines, Progress
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle

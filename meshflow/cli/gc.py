@@ -4,11 +4,10 @@ import time
 
 import click
 
+from meshflow.cli.base import command, echo, hint, load_config, mesh_options, output_option
+from meshflow.cli.output import document, instant, listing, print_json, run_document, size
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.protocol.records import RunRecord, State
-
-from .base import command, echo, hint, load_config, mesh_options, output_option
-from .output import document, instant, listing, print_json, run_document, size
 
 _FINAL = [state.value for state in State if state.is_final and state not in (State.LOST, State.SKIPPED)]
 """The possible final states of a workflow run. The other states are for tasks."""

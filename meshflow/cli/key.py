@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from .base import SETTINGS, Command, hint, load_config, mesh_options, output_option
-from .output import document, print_json
+from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, output_option
+from meshflow.cli.output import document, print_json
 
 if TYPE_CHECKING:
     from meshflow.client.key_change import KeyChange

@@ -4,10 +4,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from .base import SETTINGS, Command, is_terminal, load_config, mesh_options, open_client
-from .output import colored, local_time, plain
-from .submit import submit
-from .workflows import workflows
+from meshflow.cli.base import SETTINGS, Command, is_terminal, load_config, mesh_options, open_client
+from meshflow.cli.output import colored, local_time, plain
+from meshflow.cli.submit import submit
+from meshflow.cli.workflows import workflows
 
 if TYPE_CHECKING:
     from meshflow.queue.models import JobStats, WorkerStats
@@ -78,9 +78,8 @@ def worker() -> None:
 @click.pass_context
 def start(ctx: click.Context, queues: str, name: str | None, concurrency: int | None, config: str | None) -> None:
     """Run a worker until it is stopped. Options of Celery other than -c are ignored."""
+    from meshflow.cli.node import node
     from meshflow.workers import full_name
-
-    from .node import node
 
     if ctx.args:
         click.echo(f"note: {' '.join(ctx.args)} has no effect: there is no Celery", err=True)

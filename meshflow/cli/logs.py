@@ -8,17 +8,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.exit_codes import of_state
+from meshflow.cli.explain import failure_lines
+from meshflow.cli.follow import progress_of
+from meshflow.cli.output import colored, event_document, line_document, listing, print_json
 from meshflow.client.explanation import last_words
 from meshflow.client.printed_output import Line
 from meshflow.client.references import LAST, check_task
 from meshflow.protocol.records import RunRecord, State
-
-from .base import command, echo, hint, mesh_options, open_client, output_option
-from .completion import runs
-from .exit_codes import of_state
-from .explain import failure_lines
-from .follow import progress_of
-from .output import colored, event_document, line_document, listing, print_json
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle

@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshflow.cli.base import command, hint, load_config, mesh_options
+from meshflow.cli.page_process import PORT, check_packages, page_of
 from meshflow.errors import UsageError
 from meshflow.version import __version__
-
-from .base import command, hint, load_config, mesh_options
-from .page_process import PORT, check_packages, page_of
 
 if TYPE_CHECKING:
     from meshflow.protocol.member import Member

@@ -3,8 +3,8 @@
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from .base import command, hint, mesh_options, open_client, output_option
-from .output import listing, node_document, print_json, seconds, table
+from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
+from meshflow.cli.output import listing, node_document, print_json, seconds, table
 
 if TYPE_CHECKING:
     from meshflow.client.node_report import NodeReport

@@ -405,7 +405,7 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]], *, has_notes: i
     if room == math.inf or len(rows) > _MOST_DRAWN:
         click.echo("\n".join(_plain_lines(columns, widths)))
         return
-    from .terminal import fitted_table
+    from meshflow.cli.terminal import fitted_table
 
     if sum(widths) + len("  ") * (len(headers) - 1) > room:
         columns = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in column] for column in columns]

@@ -8,9 +8,8 @@ from contextlib import contextmanager
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
+from meshflow.cli.base import _options
 from meshflow.errors import UsageError
-
-from .base import _options
 
 if TYPE_CHECKING:
     from meshflow.node.serve import NodeOptions

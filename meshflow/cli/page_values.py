@@ -10,13 +10,12 @@ from typing import Any, BinaryIO
 
 import click
 
+from meshflow.cli.base import command, mesh_options, open_client
+from meshflow.cli.output import Document, run_document
 from meshflow.errors import UsageError
 from meshflow.strict_json import dumps
 from meshflow.web.attachments import attachment
 from meshflow.web.problems import described
-
-from .base import command, mesh_options, open_client
-from .output import Document, run_document
 
 _JSON = {"Content-Type": "application/json"}
 
@@ -44,7 +43,7 @@ def _answer(request: Mapping[str, Any], body: BinaryIO) -> Mapping[str, str]:
     """Write the body. Returns the headers."""
     match request["action"]:
         case "workflows":
-            from .workflows import workflows
+            from meshflow.cli.workflows import workflows
 
             with redirect_stdout(text := io.TextIOWrapper(body, "utf-8")):
                 try:
@@ -85,9 +84,8 @@ def _document(request: Mapping[str, Any]) -> Document:
                     return planned.document()
                 return run_document(planned.start().record, client.mesh.node_name)
             case "result":
+                from meshflow.cli.result import result_document
                 from meshflow.client.returned import load_result
-
-                from .result import result_document
 
                 return result_document(run.id, request["task"], load_result(run, request["task"]))
             case "made":

@@ -2,9 +2,9 @@
 
 import click
 
-from .base import command, echo, mesh_options, named_runs, open_client, output_option
-from .completion import runs
-from .output import document, listing, print_json
+from meshflow.cli.base import command, echo, mesh_options, named_runs, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.output import document, listing, print_json
 
 _references = click.argument("references", nargs=-1, required=True, metavar="RUN...", shell_complete=runs)
 

@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from typing import IO, TYPE_CHECKING
 
+from meshflow.cli.base import echo
+from meshflow.cli.output import colored, event_document, line_document, one_line, print_json, seconds
 from meshflow.client.follow import News
 from meshflow.client.forecast import History
 from meshflow.client.printed_output import Line
@@ -20,11 +22,8 @@ from meshflow.core.reasons import Reason, sentences
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 
-from .base import echo
-from .output import colored, event_document, line_document, one_line, print_json, seconds
-
 if TYPE_CHECKING:
-    from .terminal import Footer
+    from meshflow.cli.terminal import Footer
 
 _STILL_S = 2.0
 """Longer waits are explained, because users begin to wonder."""
@@ -111,7 +110,7 @@ class Progress:
             self._say(self.summary(now), now)
 
     def _draw(self, moving: Sequence[str], now: float) -> None:
-        from .terminal import Footer
+        from meshflow.cli.terminal import Footer
 
         self._footer = self._footer or Footer(self._err)
         if moving:

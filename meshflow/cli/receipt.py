@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from .base import hint
-from .exit_codes import of_state
-from .output import print_json, run_document
+from meshflow.cli.base import hint
+from meshflow.cli.exit_codes import of_state
+from meshflow.cli.output import print_json, run_document
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -41,7 +41,7 @@ def show_accepted(
     if follow or wait:
         try:
             if follow:
-                from .follow import follow_run
+                from meshflow.cli.follow import follow_run
 
                 state = follow_run(run, output, timeout)
             else:

@@ -4,9 +4,9 @@ import shlex
 
 import click
 
-from .base import command, hint, load_config, mesh_options, open_client, output_option
-from .completion import workflows
-from .output import print_json, registration_document
+from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.completion import workflows
+from meshflow.cli.output import print_json, registration_document
 
 
 @command("register")

@@ -4,10 +4,9 @@ from pathlib import Path
 
 import click
 
+from meshflow.cli.base import command, hint, mesh_options, open_client
+from meshflow.cli.completion import runs
 from meshflow.client.references import LAST
-
-from .base import command, hint, mesh_options, open_client
-from .completion import runs
 
 
 @command("report")

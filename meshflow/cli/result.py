@@ -7,13 +7,12 @@ from typing import Any
 
 import click
 
+from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs, tasks
+from meshflow.cli.output import Document, document, print_json, size, terminal_width
 from meshflow.client.references import LAST, NotFound
 from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, jsonable, labels
-
-from .base import command, hint, mesh_options, open_client, output_option
-from .completion import runs, tasks
-from .output import Document, document, print_json, size, terminal_width
 
 file_option = click.option(
     "-O",

@@ -7,18 +7,16 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.arguments import load_submission, workflow_arguments
+from meshflow.cli.base import command, load_config
+from meshflow.cli.result import file_option
 from meshflow.rare_collection import rarely_collected
 
-from .arguments import load_submission, workflow_arguments
-from .base import command, load_config
-from .result import file_option
-
 if TYPE_CHECKING:
+    from meshflow.cli.exit_codes import ExitCode
     from meshflow.client.private_mesh import PrivateMesh
     from meshflow.config.config import Config
     from meshflow.models.submission import Submission
-
-    from .exit_codes import ExitCode
 
 
 @command("run")
@@ -95,12 +93,11 @@ def _follow(
     Raises:
         WaitTimeout: the run has not ended in time.
     """
+    from meshflow.cli.exit_codes import of_state
+    from meshflow.cli.follow import follow_run
+    from meshflow.cli.run_result import hand_over
     from meshflow.client.client import Client
     from meshflow.client.references import WaitTimeout
-
-    from .exit_codes import of_state
-    from .follow import follow_run
-    from .run_result import hand_over
 
     with Client(config, mesh=mesh.connect()) as client:
         told = config.settings.notify

@@ -11,6 +11,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from meshflow.cli.base import hint
+from meshflow.cli.output import print_json
+from meshflow.cli.result import result_document, show, write
 from meshflow.client.exports import drawn, picture_format
 from meshflow.client.returned import final_results, own_data, size_bytes
 from meshflow.errors import MeshflowError, UsageError
@@ -20,10 +23,6 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.made_files import made_files
-
-from .base import hint
-from .output import print_json
-from .result import result_document, show, write
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle

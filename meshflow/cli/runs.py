@@ -6,14 +6,13 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.arguments import parse_pairs
+from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.completion import workflows
+from meshflow.cli.output import listing, print_json, run_document, table
 from meshflow.client.run_summary import Summaries
 from meshflow.errors import UsageError
 from meshflow.passwords import hide_passwords
-
-from .arguments import parse_pairs
-from .base import command, hint, load_config, mesh_options, open_client, output_option
-from .completion import workflows
-from .output import listing, print_json, run_document, table
 
 if TYPE_CHECKING:
     from meshflow.client.run_search import FileUse, Match, RunSearch
@@ -83,7 +82,7 @@ def runs(
                 items = [{**item, "files": [*map(_file, each.files)]} for item, each in zip(items, shown, strict=True)]
             print_json(listing("runs", items, has_more=len(found) > len(shown), undecided=search.undecided))
         elif shown:
-            from .status import run_table
+            from meshflow.cli.status import run_table
 
             run_table(records, client.mesh.node_name, config.settings.cli.time_format, summaries)
             if file is not None:

@@ -5,12 +5,11 @@ from typing import TYPE_CHECKING
 
 import click
 
+from meshflow.cli.arguments import find_submission, workflow_arguments
+from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.explain import reason_document, show_reason
+from meshflow.cli.output import Document, document, instant, listing, print_json, shown_arguments, table
 from meshflow.protocol.records import Missed
-
-from .arguments import find_submission, workflow_arguments
-from .base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
-from .explain import reason_document, show_reason
-from .output import Document, document, instant, listing, print_json, shown_arguments, table
 
 if TYPE_CHECKING:
     from meshflow.client.schedules import Plan

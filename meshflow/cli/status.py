@@ -8,21 +8,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.client.explanation import explained, store_error_of, what_tasks_wait_for
-from meshflow.client.mesh import NoMesh
-from meshflow.client.node_report import call_counts
-from meshflow.client.run_summary import RunSummary, Summaries, summary_of_record, time_left
-from meshflow.client.run_view import DagView, RunView, TaskView
-from meshflow.core.reasons import of_store
-from meshflow.errors import StoreUnavailable
-from meshflow.ids import NodeId
-from meshflow.protocol.records import RunRecord, State
-
-from .base import command, echo, load_config, mesh_options, open_client, output_option
-from .completion import runs
-from .explain import show_reason
-from .nodes import node_table
-from .output import (
+from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, output_option
+from meshflow.cli.completion import runs
+from meshflow.cli.explain import show_reason
+from meshflow.cli.nodes import node_table
+from meshflow.cli.output import (
     arguments_label,
     calls_document,
     colored,
@@ -39,6 +29,15 @@ from .output import (
     table,
     terminal_width,
 )
+from meshflow.client.explanation import explained, store_error_of, what_tasks_wait_for
+from meshflow.client.mesh import NoMesh
+from meshflow.client.node_report import call_counts
+from meshflow.client.run_summary import RunSummary, Summaries, summary_of_record, time_left
+from meshflow.client.run_view import DagView, RunView, TaskView
+from meshflow.core.reasons import of_store
+from meshflow.errors import StoreUnavailable
+from meshflow.ids import NodeId
+from meshflow.protocol.records import RunRecord, State
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

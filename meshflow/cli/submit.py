@@ -4,9 +4,9 @@ from datetime import UTC, datetime
 
 import click
 
-from .arguments import find_submission, workflow_arguments
-from .base import command, load_config, mesh_options, open_client, output_option
-from .receipt import show_accepted, waiting_options
+from meshflow.cli.arguments import find_submission, workflow_arguments
+from meshflow.cli.base import command, load_config, mesh_options, open_client, output_option
+from meshflow.cli.receipt import show_accepted, waiting_options
 
 
 @command("submit")

@@ -5,9 +5,8 @@ from types import SimpleNamespace
 
 import click
 
+from meshflow.cli.base import command, mesh_options, open_client
 from meshflow.errors import UsageError
-
-from .base import command, mesh_options, open_client
 
 
 @command("top")
@@ -19,9 +18,8 @@ def top(delay: float) -> None:
     """Show the runs and nodes of the mesh on a full screen, as they change, and explain the selected run."""
     if find_spec("textual") is None:
         raise UsageError("the screen needs another package; install MeshFlow with the extra 'top'")
+    from meshflow.cli.top_screen import Seen, TopScreen
     from meshflow.web import looks
-
-    from .top_screen import Seen, TopScreen
 
     with open_client() as client:
         site = looks.Site(client)

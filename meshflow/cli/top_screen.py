@@ -15,12 +15,11 @@ from textual.binding import BindingType
 from textual.containers import Vertical
 from textual.widgets import DataTable, Footer, Static
 
+from meshflow.cli.output import STATE_COLORS, Document, cells, one_line
+from meshflow.cli.terminal import broken
 from meshflow.client.run_summary import time_left
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
-
-from .output import STATE_COLORS, Document, cells, one_line
-from .terminal import broken
 
 _RUNS = ("RUN", "WORKFLOW", "ARGUMENTS", "STATE", "DONE", "NOW")
 _NODES = ("NODE", "STATE", "SLOTS", "QUEUES", "RUNNING")

@@ -2,8 +2,8 @@
 
 import click
 
-from .base import command, mesh_options, open_client, output_option
-from .output import listing, print_json, registration_document
+from meshflow.cli.base import command, mesh_options, open_client, output_option
+from meshflow.cli.output import listing, print_json, registration_document
 
 
 @command("unregister")

@@ -14,10 +14,9 @@ from urllib.parse import urlsplit
 
 import click
 
+from meshflow.cli.base import _options, command, hint, load_config, mesh_options, open_client
+from meshflow.cli.page_process import PORT, check_packages
 from meshflow.errors import UsageError
-
-from .base import _options, command, hint, load_config, mesh_options, open_client
-from .page_process import PORT, check_packages
 
 if TYPE_CHECKING:
     from meshflow.config.settings import WebSettings

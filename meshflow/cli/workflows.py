@@ -6,12 +6,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.labels import without_secrets
-from meshflow.passwords import hide_passwords
-
-from .base import command, echo, hint, load_config, mesh_options, open_client, output_option
-from .completion import workflows as workflow_names
-from .output import (
+from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_client, output_option
+from meshflow.cli.completion import workflows as workflow_names
+from meshflow.cli.output import (
     Document,
     cells,
     document,
@@ -23,6 +20,8 @@ from .output import (
     registration_document,
     table,
 )
+from meshflow.labels import without_secrets
+from meshflow.passwords import hide_passwords
 
 if TYPE_CHECKING:
     from meshflow.models.parameters import Parameters

@@ -4,8 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from meshflow.models.exceptions import EventTypeUnknown, JobEventTypeUnsupported, WorkerEventTypeUnsupported
-
-from .models import (
+from meshflow.queue.models import (
     JobAbortedEvent,
     JobCancelledEvent,
     JobEvent,

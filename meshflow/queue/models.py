@@ -11,8 +11,7 @@ from datetime import UTC, datetime
 from typing import Any, ClassVar, Self
 
 from meshflow.protocol.structs import Struct
-
-from .const import JobEventName
+from meshflow.queue.const import JobEventName
 
 
 class BrokerStats(Struct):
