@@ -21,7 +21,7 @@ import meshflow
 from benchmarks.measure import ROOT, Figure, Report, repeat
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
 from meshflow.config.config import Config
-from meshflow.processes.process_tree import children_by_parent, descendants
+from meshflow.system.process_tree import children_by_parent, descendants
 
 RUNS = 11
 

@@ -19,31 +19,17 @@ _ROOMS = (
     (
         "",
         "client",
-        "adapting:adapters alarm:bell async_calls async_client async_run_handle awaited_calls:chained_calls "
-        "cached_calls call_cache:cached_calls call_future call_maker:calls caller_thread:client_loop calls clean "
-        "connect durable follow following:subscriptions key_change lease_door link:mesh local_mesh mesh node_report "
-        "own_slot printed:printed_output private_mesh references results retrying:retry_plan run_handle run_view "
-        "schedules settling:call_results start_times submitting:resolver troubles unattended:store_only "
-        "unserved:unserved_queues wait waits:wait",
+        "adapting:adapters alarm:bell async_calls async_client async_run_handle cached_calls call_cache:cached_calls "
+        "call_future call_maker:calls caller_thread:client_loop calls clean connect durable follow "
+        "following:subscriptions key_change lease_door link:mesh local_mesh mesh node_report own_slot "
+        "printed:printed_output private_mesh references results run_handle run_view schedules settling:call_results "
+        "start_times submitting:resolver troubles wait waits:wait",
     ),
-    ("", "config", "aliases cron default_settings document durations redaction settings texts"),
+    ("", "config", "aliases cron default_settings document durations redaction settings"),
     ("", "keyspace", "keeper_process run_events"),
-    (
-        "keyspace",
-        "keyspace",
-        "cluster.spans:cluster.slots expiry:commands.strings handing:undo inline:resp places:cluster.slots "
-        "observing:monitor pausing:pause scripting:lua waiting:waiters",
-    ),
-    ("cli", "cli", "accepted:receipt"),
-    (
-        "keyspace.cluster",
-        "keyspace.cluster",
-        "following:follower fronting:front leading:leader outgoing:outbox saving:parts",
-    ),
-    ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
-    ("", "processes", "progress:call_progress"),
     ("", "protocol", "columns wire"),
-    ("", "values", "parcel"),
+    ("", "system", "parcel:memory_file progress:shared_progress"),
+    ("cli", "cli", "accepted:receipt"),
     (
         "core",
         "core.caller",
@@ -58,16 +44,16 @@ _ROOMS = (
     (
         "core",
         "core.owner",
-        "agenda births claims dagowner definitions handing:batches handouts held_files:blob_tracker inquiry jobs "
+        "agenda claims dagowner definitions handing:batches handouts held_files:blob_tracker inquiry jobs "
         "large_inputs owned:owner owned_blobs:blob_tracker owner_settings ownership receipts relay "
         "stopping:stop_notices tally workflowowner",
     ),
-    ("core", "core.retry", "mending:changes retrying:retry reuse"),
+    ("core", "core.retry", "retrying:retry reuse"),
     ("core", "core.run", "dagrun lineage outcome packs provenance retries step:dagrun workflowrun"),
     (
         "core",
         "core.upkeep",
-        "caching:result_generations cleaning:cleaner code names:node_list registry:node_list retention schedules",
+        "caching:result_generations cleaning:cleaner names:node_list registry:node_list retention schedules",
     ),
     (
         "core",
@@ -78,8 +64,23 @@ _ROOMS = (
     (
         "core",
         "protocol",
-        "asks attempts blob_messages client_messages effects events graph key_messages keys keyspace_messages "
-        "member messages records requests",
+        "asks attempts blob_messages client_messages effects events graph key_messages keys keyspace_messages member "
+        "messages records requests",
+    ),
+    ("keyspace", "keyspace", "handing:undo inline:resp observing:monitor pausing:pause scripting:lua waiting:waiters"),
+    ("keyspace", "keyspace.cluster", "places:slots"),
+    ("keyspace", "keyspace.commands", "expiry:strings"),
+    (
+        "keyspace.cluster",
+        "keyspace.cluster",
+        "following:follower fronting:front leading:leader outgoing:outbox spans:slots",
+    ),
+    ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
+    (
+        "processes",
+        "system",
+        "call_progress:shared_progress cpu_time:usage job_queue:packet_queue meter:usage otel_extra:extras "
+        "out_of_memory process_tree",
     ),
     ("runtime", "", "event_log"),
     ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots vote_file"),
@@ -89,22 +90,20 @@ _ROOMS = (
         "runtime",
         "processes",
         "assigned:assignment callees capture child executor:task_runner executor_events:task_runner fleet "
-        "job_queue kept_results:cache_client launcher lease leaving:exit link:node_line notes orders own_time:cpu_time "
-        "parting:split pipes placing:allocation processes:process_tree result_cache segments surroundings "
-        "task_process template traces want:shortage",
+        "kept_results:cache_client launcher lease link:node_line notes orders parting:split pipes placing:allocation "
+        "result_cache surroundings task_process template want:shortage",
     ),
     ("runtime", "store", "storage:store_thread"),
-    (
-        "runtime",
-        "values",
-        "blobs exchange far_store large_rows large_values shelf spool ticket_port transfer",
-    ),
+    ("runtime", "system", "job_queue:packet_queue own_time:usage processes:process_tree"),
+    ("runtime", "values", "blobs exchange far_store large_rows large_values shelf spool ticket_port transfer"),
     (
         "runtime.transport",
         "network",
-        "calls:store_calls connections crowd curve diagnosis doors ends line node:transport pieces problems "
-        "routes settings:limits sockets wakeups zap",
+        "calls:store_calls connections crowd curve diagnosis doors ends line node:transport pieces problems routes "
+        "settings:limits sockets wakeups zap",
     ),
+    ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group"),
+    ("values", "system", "parcel:memory_file"),
 )
 """Former and current packages, with the modules that have moved between them: `before:today`, or one name if it is
 unchanged."""

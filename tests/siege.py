@@ -27,7 +27,7 @@ from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import State
-from meshflow.values.parcel import filed
+from meshflow.system.memory_file import filed
 from meshflow.values.transfer import Way
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish

@@ -12,8 +12,8 @@ import time
 import cryptography.hazmat.primitives.ciphers.aead  # noqa: F401  Now, for a node imports it once and not each time.
 import zmq
 
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values import transfer
-from meshflow.values.parcel import Parcel, filed
 
 PLAIN, OURS, CURVE = "plain TCP", "MeshFlow", "pyzmq with CURVE"
 WAYS = (PLAIN, OURS, CURVE)

@@ -31,7 +31,7 @@ from meshflow.models.description import digest_of
 from meshflow.models.payload import dump_parts, dumps
 from meshflow.protocol import parts
 from meshflow.protocol.requests import Answer, Request
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
 
 MAX_BYTES = 16 * 1024 * 1024
 """Larger results of calls are stored in parts, because they must fit into messages."""

@@ -21,8 +21,8 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.store.base import Store, perform_steps
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values import handover
-from meshflow.values.parcel import Parcel, filed
 from meshflow.values.transfer import Way
 
 if TYPE_CHECKING:

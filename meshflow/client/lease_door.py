@@ -14,10 +14,10 @@ from typing import Any
 from meshflow.ids import NodeId
 from meshflow.models.calls import MAX_RESULT_BYTES, shown_results
 from meshflow.models.parcels import pack, unpack
-from meshflow.processes import job_queue
-from meshflow.processes.call_progress import Progress
-from meshflow.processes.job_queue import MAX_FILES, JobQueue, is_own
 from meshflow.protocol.structs import Struct, field
+from meshflow.system import packet_queue
+from meshflow.system.packet_queue import MAX_FILES, JobQueue, is_own
+from meshflow.system.shared_progress import Progress
 
 _BACKLOG = 64
 
@@ -74,7 +74,7 @@ class LeaseDoor:
         leases = []
         for fileno, caller in list(self._callers.items()):
             try:
-                packet = job_queue.take_packet(caller, socket.MSG_DONTWAIT)
+                packet = packet_queue.take_packet(caller, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 continue
             except Exception:  # As in `answers`.
@@ -159,7 +159,7 @@ class LeaseDoor:
                 if line.queue.is_full:
                     line.queue.flush()
                 is_awaited = True
-                while is_awaited and (packet := job_queue.take_packet(line.talk, socket.MSG_DONTWAIT)) is not None:
+                while is_awaited and (packet := packet_queue.take_packet(line.talk, socket.MSG_DONTWAIT)) is not None:
                     (seconds,), results = unpack(packet[1], packet[2])
                     answers.append(Answer(lease, packet[0], float(seconds), results))
                     line.fed_count -= 1

@@ -28,7 +28,7 @@ from meshflow.store.remote import AskTooLarge, RemoteStore
 
 if TYPE_CHECKING:
     from meshflow.client.client_loop import ClientLoop
-    from meshflow.values.parcel import Parcel
+    from meshflow.system.memory_file import Parcel
 
 _TURN_S = 0.02
 """The time for which each of several nodes is listened to in turn. The first node usually answers within this time."""

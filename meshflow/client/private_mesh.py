@@ -23,9 +23,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshflow.errors import UsageError
-from meshflow.processes.process_tree import kill_trees
 from meshflow.protocol.structs import Struct
-from meshflow.tasks.afterwards import afterwards, not_for_forks
+from meshflow.system.process_tree import kill_trees
+from meshflow.system.reaper import afterwards, not_for_forks
 
 if TYPE_CHECKING:
     from meshflow.client.mesh import Mesh

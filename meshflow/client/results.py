@@ -17,7 +17,7 @@ from meshflow.protocol.records import Entry, PackEnded, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
 
 if TYPE_CHECKING:
-    from meshflow.values.parcel import Parcel
+    from meshflow.system.memory_file import Parcel
 
 Ask = Callable[[Request], Answer]
 

@@ -9,10 +9,10 @@ from typing import Unpack
 from meshflow.containers.order import WORKSPACE, Mount, Order, size_in_bytes
 from meshflow.containers.running import ready_runtime, run_order
 from meshflow.errors import UsageError, WorkflowError
+from meshflow.system.process_group import Sink, StopWatch
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.process_group import Sink, StopWatch
 from meshflow.volumes.working_folder import kept_on_failure, working_folder
 
 

@@ -20,8 +20,8 @@ from meshflow.containers.leftovers import PREFIX, abandoned, new_name
 from meshflow.containers.order import Order
 from meshflow.containers.runtimes import LACKS_CALL, Runtime, inspect_call, names_call, remove_call, run_call
 from meshflow.errors import WorkflowError
-from meshflow.tasks.afterwards import afterwards
-from meshflow.tasks.process_group import Sink, StopWatch, TimeLimitReached, running
+from meshflow.system.process_group import Sink, StopWatch, TimeLimitReached, running
+from meshflow.system.reaper import afterwards
 
 _log = logging.getLogger(__name__)
 

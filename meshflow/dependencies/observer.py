@@ -45,7 +45,7 @@ from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
 from meshflow.protocol.structs import Struct
 from meshflow.system import linux
 
-_OF_KERNELS = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.tasks.afterwards")
+_OF_KERNELS = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
 _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
 _MEASURES = frozenset(("getsize", "getmtime", "getctime"))

@@ -26,9 +26,9 @@ from meshflow.models.parcels import Moving, Returned
 from meshflow.models.payload import ValueRefused
 from meshflow.models.program import Brought, brought_by
 from meshflow.moved import stored_as
-from meshflow.processes.call_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
+from meshflow.system.shared_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
 
 _DIGEST_BYTES = 16
 _HOST = socket.gethostname()

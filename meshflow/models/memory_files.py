@@ -19,7 +19,7 @@ from contextlib import suppress
 
 from meshflow.models.payload import Large
 from meshflow.system import linux
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
 
 MIN_BYTES = 256 * 1024
 """Below this size, new memory costs less than the reuse of an old file."""

@@ -33,8 +33,8 @@ from meshflow.models.payload import Large
 from meshflow.models.sent import SentFiles
 from meshflow.models.task_data import MultiTaskData, put_together
 from meshflow.moved import stored_as
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.system.move import Move
-from meshflow.values.parcel import Parcel, filed
 
 LARGE_BYTES = 64 * 1024
 """Below this size, copying costs less than a file."""

@@ -15,7 +15,7 @@ from meshflow.models.payload import Large
 from meshflow.moved import stored_as
 from meshflow.protocol.keys import Part, part_key
 from meshflow.protocol.records import Value
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
 
 _INLINE_BYTES = 4 * 1024 * 1024
 

@@ -23,7 +23,7 @@ from meshflow.models.buffered import Reduced
 from meshflow.models.payload import Large
 from meshflow.models.written_pages import address_of, is_unwritten
 from meshflow.system.buffers import start_of
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 _SAMPLE_BYTES = 64
 

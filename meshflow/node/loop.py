@@ -61,10 +61,10 @@ from meshflow.protocol.requests import (
 )
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, Storage
+from meshflow.system.memory_file import Parcel
 from meshflow.values.blobs import Blobs, Lacking
 from meshflow.values.large_rows import keep_rows, largest_of, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, why_too_large
-from meshflow.values.parcel import Parcel
 from meshflow.values.shelf import Shelf
 
 _RECEIVE_LIMIT = 256

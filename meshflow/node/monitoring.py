@@ -17,11 +17,11 @@ from meshflow.core.spans import PROTOCOL, is_on, protocol_of
 from meshflow.event_log import log_problem
 from meshflow.node.aide import Aide, Setup
 from meshflow.node.notifier import Notices, Notifier
-from meshflow.processes.otel_extra import is_installed
 from meshflow.protocol.events import RunFinished
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.structs import replace
+from meshflow.system.extras import is_installed
 
 
 class Monitoring:

@@ -21,11 +21,11 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.notebooks.excerpt import excerpt
 from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
+from meshflow.system.output_stream import KeptOutput
+from meshflow.system.process_group import StopWatch, abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.output import KeptOutput
-from meshflow.tasks.process_group import StopWatch, abort_watch
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import Variables

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshflow.models import entering
-from meshflow.tasks.process_group import Sink, StopWatch, running
+from meshflow.system.process_group import Sink, StopWatch, running
 
 _PROGRAM = Path(__file__).with_name("kernel_session.py")
 

@@ -8,7 +8,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
 from meshflow.protocol.profile import Profile, profile_of
 from meshflow.protocol.structs import Struct, field
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 WARM = "warm:"
 """The beginning of a tenant that warm runs share."""

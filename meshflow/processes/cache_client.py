@@ -30,8 +30,8 @@ from meshflow.protocol.records import State, TaskEnded, Usage, Value
 from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.tasks.step import Step
-from meshflow.values.parcel import Parcel, filed
 
 CACHED = "cached"
 """The beginning of the reason of a task that did not run, because its result was in the cache."""

@@ -7,7 +7,7 @@ from meshflow.models.parcels import Moving, Returned, view_of
 from meshflow.processes.cache_client import Outcome
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
 
 _MAX_SENT_BYTES = 60 * 1024 * 1024
 """A larger result is not sent in a message if its client can fetch it."""

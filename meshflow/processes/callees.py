@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from meshflow.core.caller.shared_files import parted
 from meshflow.models.calls import Callee, Data, Result, folder_of, here
 from meshflow.models.parcels import beside
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
 
 _MAX_LEASED_BYTES = 64 * 1024 * 1024
 """The maximum size of the code of functions that only clients have sent. When it is exceeded, the oldest functions are

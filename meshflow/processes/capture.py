@@ -20,9 +20,9 @@ from collections import deque
 from collections.abc import Callable
 from itertools import groupby
 
-from meshflow.processes.process_tree import unread_bytes
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
+from meshflow.system.process_tree import unread_bytes
 
 CHUNK_BYTES = 64 * 1024
 """The capacity of a pipe."""

@@ -42,15 +42,12 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import no_items
 from meshflow.passwords import hide_passwords
-from meshflow.processes import cache_client, exit, lease, process_tree
+from meshflow.processes import cache_client, exit, lease
 from meshflow.processes.cache_client import CacheEntry, Outcome
 from meshflow.processes.call_outcome import outcome_of_calls
-from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
 from meshflow.processes.callees import Callees
-from meshflow.processes.hot_pages import HotPages
 from meshflow.processes.import_log import ImportLog
 from meshflow.processes.inputs import give_row, input_of, rows_of
-from meshflow.processes.meter import BUSY_S, Meter
 from meshflow.processes.node_line import NodeLink, TaskClient
 from meshflow.processes.notes import MAX_VALUE_BYTES
 from meshflow.processes.open_files import OpenFiles
@@ -61,8 +58,12 @@ from meshflow.processes.traces import Traces
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
+from meshflow.system import process_tree
+from meshflow.system.hot_pages import HotPages
+from meshflow.system.memory_file import Parcel
+from meshflow.system.shared_progress import BEGUN, BITS, HALT, Progress
+from meshflow.system.usage import BUSY_S, Meter
 from meshflow.tasks.function_task import MappedTask
-from meshflow.values.parcel import Parcel
 
 _MAX_REASON_CHARS = 16 * 1024
 """The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
@@ -253,7 +254,7 @@ class TaskRunner:
             number = first + place
             cells[BEGUN] = (first << BITS) + place + 1
             if place:
-                if cells[HALT] == first:  # The order matters: see `call_progress.py`.
+                if cells[HALT] == first:  # The order matters: see `system/shared_progress.py`.
                     link.refuse(number)
                     return False
                 self._surroundings.restore()

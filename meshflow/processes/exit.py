@@ -17,7 +17,7 @@ from itertools import islice
 
 from meshflow.models import snapshot
 from meshflow.models.loaded_modules import file_of
-from meshflow.processes import process_tree
+from meshflow.system import process_tree
 
 ALONE = 93
 """The exit code of a process that has left no running programs, so that nobody must search for them."""

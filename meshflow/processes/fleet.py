@@ -20,15 +20,15 @@ from contextlib import suppress
 from typing import Protocol
 
 from meshflow.ids import RunId, is_calls
-from meshflow.processes import out_of_memory
 from meshflow.processes.assignment import WARM
 from meshflow.processes.capture import Capture
 from meshflow.processes.launcher import Launcher, TemplateLink
-from meshflow.processes.stamps import are_current
 from meshflow.processes.task_process import TaskProcess, TaskProcessEvents
 from meshflow.processes.templates import ForkedTemplate, Templates
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
+from meshflow.system import out_of_memory
+from meshflow.system.file_stamps import are_current
 
 _RETIRE_S = 5.0
 """The time, in seconds, for the exit handlers of modules that tasks have imported."""

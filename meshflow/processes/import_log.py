@@ -13,8 +13,8 @@ from meshflow.models import circumstances, entering
 from meshflow.models.loaded_modules import spec_of
 from meshflow.models.snapshot import is_installed
 from meshflow.processes.pipes import Imported
-from meshflow.processes.stamps import Stamp, stamp
 from meshflow.protocol.profile import profile_of
+from meshflow.system.file_stamps import Stamp, stamp
 
 _OWN = (b"MESHFLOW_", b"TRACEPARENT")
 """Variables that differ between all tasks."""

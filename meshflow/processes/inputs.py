@@ -10,8 +10,8 @@ from meshflow.models.task_data import MultiTaskData, add_item, compose, no_items
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import Value
+from meshflow.system.memory_file import Parcel
 from meshflow.tasks.function_task import MappedTask
-from meshflow.values.parcel import Parcel
 
 _STORED_BYTES = 16 * 1024 * 1024
 """The rows of a list up to this size are saved with the run. Those of a larger one stay on the node."""

@@ -24,8 +24,8 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.processes import out_of_memory, process_tree
 from meshflow.processes.orders import FIRST_TEMPLATE, ORDER, REPORT, Order, Report
+from meshflow.system import out_of_memory, process_tree
 
 if TYPE_CHECKING:
     import asyncio

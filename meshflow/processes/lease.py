@@ -14,10 +14,10 @@ from contextlib import suppress
 
 from meshflow.core.worker.pace import BYTES_PER_S
 from meshflow.models.parcels import pack, unpack
-from meshflow.processes import job_queue
-from meshflow.processes.call_progress import Progress
 from meshflow.processes.callees import Callees
-from meshflow.processes.job_queue import MAX_FILES, is_own
+from meshflow.system import packet_queue
+from meshflow.system.packet_queue import MAX_FILES, is_own
+from meshflow.system.shared_progress import Progress
 
 _ENDPOINTS = 2
 
@@ -41,7 +41,7 @@ def serve(door: str, lease: int, callees: Callees, restore: Callable[[], None]) 
         pid = os.getpid()
         callees.begin_lease()
         with jobs, suppress(ConnectionError):
-            while (packet := job_queue.take_packet(jobs)) is not None:
+            while (packet := packet_queue.take_packet(jobs)) is not None:
                 number, frame, filenos = packet
                 (digest, code), calls = unpack(frame, filenos)
                 if code is None and digest not in callees:
@@ -53,7 +53,7 @@ def serve(door: str, lease: int, callees: Callees, restore: Callable[[], None]) 
                     return  # A process that the call has forked may also come here. It must not answer for this one.
                 work_s = max(time.perf_counter() - began_at, len(results[-1]) / BYTES_PER_S)  # A large one is the last.
                 answer, filenos = pack(work_s, values=results, max_files=MAX_FILES - 1)
-                job_queue.send(talk, number, answer, filenos)
+                packet_queue.send(talk, number, answer, filenos)
                 del calls, results  # Release large values before the next calls.
                 restore()
 
@@ -71,8 +71,8 @@ def _call_at(talk: socket.socket, door: str, lease: int) -> tuple[socket.socket,
         talk.connect(door)
         if not is_own(talk):
             raise NotThere("the client belongs to another user")
-        job_queue.send(talk, lease, b"")
-        filenos = job_queue.receive_files(talk)
+        packet_queue.send(talk, lease, b"")
+        filenos = packet_queue.receive_files(talk)
         if len(filenos) == _ENDPOINTS:
             jobs = socket.socket(fileno=filenos[0])
             _limit_waiting(jobs)

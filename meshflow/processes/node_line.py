@@ -28,8 +28,7 @@ from meshflow.ids import RunId
 from meshflow.models import entering, managed, payload
 from meshflow.models.parcels import files
 from meshflow.models.signal import Request, Response
-from meshflow.processes import code_folder, job_queue
-from meshflow.processes.call_progress import Progress
+from meshflow.processes import code_folder
 from meshflow.processes.notes import Notes
 from meshflow.processes.pipes import (
     READ_BYTES,
@@ -53,7 +52,9 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.structs import Struct, field, replace
-from meshflow.values.parcel import Parcel
+from meshflow.system import packet_queue
+from meshflow.system.memory_file import Parcel
+from meshflow.system.shared_progress import Progress
 
 _MAX_FRAME_BYTES = 2**32 - 1
 """The limit of msgpack. The node creates the frames, and has already checked its own limits."""
@@ -111,7 +112,7 @@ class NodeLink:
         while True:
             if files and not select.select([self._jobs], [], [], _REST_S)[0]:
                 files.clear()
-            packet = job_queue.take_packet(self._jobs)
+            packet = packet_queue.take_packet(self._jobs)
             if packet is None:
                 return
             frame = unpack_job(packet[1])
@@ -142,7 +143,7 @@ class NodeLink:
             ended = replace(ended, reason=f"{ended.reason}\n{note}")
         if value is not None:
             try:
-                job_queue.send(self._jobs, ended.number, b"", (value.fileno,))
+                packet_queue.send(self._jobs, ended.number, b"", (value.fileno,))
                 ended = replace(ended, file_bytes=len(value))
             except OSError as problem:  # Too many descriptors are on their way.
                 if ended.rows is None:

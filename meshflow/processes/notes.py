@@ -1,4 +1,4 @@
-"""The ends of the tasks in a pack, written to memory that a task process shares with its node (`call_progress.py`).
+"""The ends of the tasks in a pack, written to memory that a task process shares with its node (`system/shared_progress.py`).
 
 A separate message for each end would take longer than the task. So the process writes down the ends and reports many
 together: after the last task of the pack, after `_WAIT_S`, and before every other message. If the node must know
@@ -13,8 +13,8 @@ Invariants:
 import struct
 
 from meshflow.errors import PeerError
-from meshflow.processes.call_progress import BITS, NOTED, Progress
 from meshflow.processes.pipes import TasksCompleted
+from meshflow.system.shared_progress import BITS, NOTED, Progress
 
 MAX_VALUE_BYTES = 4096
 """Larger values are not noted, so that there is room for others."""

@@ -2,7 +2,7 @@
 
 Two sockets connect them, so that a task process needs no second thread to listen to its node:
 
-- the job queue (`job_queue.py`) carries `RunTask` to the process, one in each packet. The process reads it only between
+- the job queue (`system/packet_queue.py`) carries `RunTask` to the process, one in each packet. The process reads it only between
   tasks. Large values go both ways as files in memory;
 - the *talk* socket carries all messages of the process, and `Answered` and `StopAsked` to the process, which matter
   only to a running task.
@@ -23,7 +23,7 @@ from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 READ_BYTES = 64 * 1024
 """The maximum size of one read from a socket. For larger reads, Python would allocate new memory from the kernel each
@@ -129,7 +129,7 @@ class Imported(Struct):
     is_spoiled: bool
     """Whether it had changed its environment before."""
     stamps: tuple[tuple[str, int], ...] = ()
-    """In a warm run: the state of the files of new modules that are not part of its snapshot (`stamps.py`)."""
+    """In a warm run: the state of the files of new modules that are not part of its snapshot (`system/file_stamps.py`)."""
 
 
 Frame = RunTask | Answered | StopAsked | TaskEnded | Signalled | StoreAsked | TasksCompleted | NotBegun | Imported

@@ -26,8 +26,8 @@ from typing import Any, NoReturn
 
 from meshflow.models.loaded_modules import spec_of
 from meshflow.models.snapshot import is_installed
-from meshflow.processes import process_tree
-from meshflow.processes.stamps import CHANGING, Stamp, stamp
+from meshflow.system import process_tree
+from meshflow.system.file_stamps import CHANGING, Stamp, stamp
 
 _HARMLESS_THREADS = ("jemalloc_bg_thd", "polars-ooc-clea")
 """Threads that only tidy up, by the names that the kernel shows. pyarrow and polars start them."""

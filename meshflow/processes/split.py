@@ -1,7 +1,7 @@
 """Divides batches of calls and packs of tasks when one of them takes long, so that the remaining ones run elsewhere.
 
 The node tells the process to start no more of them, and shortly afterwards reads which ones have started
-(`call_progress.py`). Only the CPU time of the process counts (`cpu_time.py`). Otherwise, short tasks would seem long on
+(`system/shared_progress.py`). Only the CPU time of the process counts (`system/usage.py`). Otherwise, short tasks would seem long on
 a busy host, and dividing the pack would cost more than its tasks.
 """
 
@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Callable
 
 from meshflow.processes.assignment import Assigned
-from meshflow.processes.cpu_time import OwnTime
 from meshflow.processes.task_process import TaskProcess
+from meshflow.system.usage import OwnTime
 
 _LONG_S = 0.04
 """A job that takes this long contains a long task or call, because jobs are planned with less work."""

@@ -21,7 +21,7 @@ from contextlib import suppress
 from termios import FIONREAD
 from typing import Any
 
-from meshflow.tasks.afterwards import MARK
+from meshflow.system.reaper import MARK
 
 _PIPES = (1, 2)
 """The descriptors for the output of a task."""

@@ -21,9 +21,7 @@ from meshflow.errors import PeerError
 from meshflow.ids import RunId
 from meshflow.processes import notes
 from meshflow.processes.assignment import WARM, Assigned
-from meshflow.processes.call_progress import Progress
 from meshflow.processes.capture import Capture
-from meshflow.processes.job_queue import JobQueue
 from meshflow.processes.orders import Endpoints
 from meshflow.processes.pipes import (
     READ_BYTES,
@@ -37,11 +35,13 @@ from meshflow.processes.pipes import (
     pieces,
     placed,
 )
-from meshflow.processes.process_tree import unread_bytes
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
+from meshflow.system.packet_queue import JobQueue
+from meshflow.system.process_tree import unread_bytes
+from meshflow.system.shared_progress import Progress
 
 _MAX_FRAME_BYTES = 1024 * 1024 * 1024
 """Twice the largest pickle that is sent in a frame (`payload.MAX_PAYLOAD_BYTES`). Large results come in files."""

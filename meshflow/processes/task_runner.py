@@ -35,7 +35,7 @@ from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.messages import Completed, Finished, Job
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 _HANG_UP_S = 1.0
 """The time between the end of a connection and the end of its process, in seconds. Normally the process ends at

@@ -14,8 +14,8 @@ from opentelemetry import context, trace
 
 from meshflow.core.spans import Parent, parent_of, span_id
 from meshflow.ids import workflow_of
-from meshflow.processes.otel_extra import is_installed
 from meshflow.protocol.messages import Job
+from meshflow.system.extras import is_installed
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.resources import Resource

@@ -13,7 +13,7 @@ Invariants:
    processes below it, and ends. If the template is killed, the node kills the task processes and everything below them
    (except processes that ended tasks have left running, which can no longer be found). If both are killed, the kernel
    sends SIGTERM to the task processes. Only processes with the mark `SPARED` outlive the node; they clean up when no
-   other process can (`tasks/afterwards.py`).
+   other process can (`system/reaper.py`).
 2. No process of a task gets lost. Task processes adopt the orphans below them, and the template adopts those of ended
    task processes ("strays"). If a process ended normally, its strays continue, because its tasks have left them running
    on purpose. If it has died or was killed, its strays are killed before its end is reported. A mark in the
@@ -43,17 +43,18 @@ from typing import NamedTuple
 
 from meshflow.ids import RunId
 from meshflow.models import bundles, circumstances
-from meshflow.processes import child, code_folder, entry_points, out_of_memory, preload, process_tree, segments, traces
-from meshflow.processes.call_progress import Progress
+from meshflow.processes import child, code_folder, entry_points, preload, segments, traces
 from meshflow.processes.exit import ALONE
-from meshflow.processes.hot_pages import HotPages
 from meshflow.processes.node_line import NodeLink
 from meshflow.processes.orders import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
 from meshflow.processes.pipes import RunTask, pack
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
 from meshflow.protocol.structs import msgspec
-from meshflow.tasks.afterwards import SPARED
+from meshflow.system import out_of_memory, process_tree
+from meshflow.system.hot_pages import HotPages
+from meshflow.system.reaper import SPARED
+from meshflow.system.shared_progress import Progress
 from meshflow.tasks.python_task import PythonTask
 
 _ENDPOINT_COUNT = len(Endpoints._fields)

@@ -20,11 +20,11 @@ from itertools import count
 
 from meshflow.processes.launcher import Launcher, LauncherEvents, TemplateLink
 from meshflow.processes.orders import FIRST_TEMPLATE, Imports
-from meshflow.processes.stamps import Stamp, are_current
 from meshflow.protocol import wire
 from meshflow.protocol.profile import NO_PROFILE, Profile
+from meshflow.system.file_stamps import Stamp, are_current
 from meshflow.system.folder_watch import FolderWatch
-from meshflow.values.parcel import filed
+from meshflow.system.memory_file import filed
 
 _MAX_KINDS = 256
 _MAX_LEARNED = 512

@@ -23,10 +23,10 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.task_parameters import TaskParameters
-from meshflow.tasks.identity import resolve
+from meshflow.system.credentials import resolve
+from meshflow.system.output_stream import Output, last_lines
+from meshflow.system.process_group import StopWatch, running
 from meshflow.tasks.options import Given, TaskOptions
-from meshflow.tasks.output import Output, last_lines
-from meshflow.tasks.process_group import StopWatch, running
 
 ProcessCallback: TypeAlias = Callable[[int, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
 LineCallback: TypeAlias = Callable[[str, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]

@@ -15,11 +15,11 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.system.output_stream import MAX_KEPT_BYTES, KeptOutput
+from meshflow.system.process_group import Sink, StopWatch, abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.output import MAX_KEPT_BYTES, KeptOutput
 from meshflow.tasks.pipes import guarded, guarded_arguments
-from meshflow.tasks.process_group import Sink, StopWatch, abort_watch
 from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_result import StepFailed, StepResult

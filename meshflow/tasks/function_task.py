@@ -29,8 +29,8 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, current, replaced
+from meshflow.system.memory_file import Parcel
 from meshflow.tasks.options import TaskOptions
-from meshflow.values.parcel import Parcel
 
 T = TypeVar("T")
 

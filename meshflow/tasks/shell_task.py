@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Unpack
 
 from meshflow.errors import WorkflowError
+from meshflow.system.process_group import Sink, StopWatch, running
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.process_group import Sink, StopWatch, running
 
 INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables that commands get from the environment of their node: enough to find programs and to write files, and

@@ -30,10 +30,10 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
 from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import Storage
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values.exchange import Exchange
 from meshflow.values.far_store import FarStore
 from meshflow.values.large_values import LargeValues, Then, is_in_parts
-from meshflow.values.parcel import Parcel, filed
 from meshflow.values.shelf import Shelf
 from meshflow.values.ticket_port import AT_ONCE
 

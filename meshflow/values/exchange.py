@@ -21,8 +21,8 @@ from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.structs import Struct
+from meshflow.system.memory_file import Parcel
 from meshflow.values import handover, transfer
-from meshflow.values.parcel import Parcel
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
 
 _AGAIN_S = 1.0

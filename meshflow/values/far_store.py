@@ -13,8 +13,8 @@ from meshflow.core.node import Node
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Refused
+from meshflow.system.memory_file import Parcel
 from meshflow.values.exchange import Exchange
-from meshflow.values.parcel import Parcel
 
 _AGAIN_S = 1.0
 """The pause, in seconds, before the next search for a node with the store."""

@@ -8,9 +8,9 @@ import struct
 from contextlib import ExitStack, suppress
 
 from meshflow.ids import NodeId
-from meshflow.processes import job_queue
-from meshflow.processes.job_queue import is_own
-from meshflow.values.parcel import Parcel
+from meshflow.system import packet_queue
+from meshflow.system.memory_file import Parcel
+from meshflow.system.packet_queue import is_own
 
 _BACKLOG = 256
 _PLACE = struct.Struct("=QQ")
@@ -46,7 +46,7 @@ def take(peer: socket.socket) -> tuple[int, Parcel] | None:
     """The number of the request and the value that has arrived. The connection is closed."""
     with peer:
         try:
-            number, place, filenos = job_queue.take_packet(peer) or (0, b"", [])
+            number, place, filenos = packet_queue.take_packet(peer) or (0, b"", [])
             files = [Parcel(fileno, 0) for fileno in filenos]
             return number, files[0].part(*_PLACE.unpack(place))
         except (OSError, struct.error, IndexError):  # The sender was not a holder, or no descriptor is left.
@@ -60,7 +60,7 @@ def give(to: NodeId, number: int, parcel: Parcel) -> bool:
             peer.connect(_door_of(to))
             if not is_own(peer):
                 return False
-            job_queue.send(peer, number, _PLACE.pack(parcel.offset, len(parcel)), (parcel.fileno,))
+            packet_queue.send(peer, number, _PLACE.pack(parcel.offset, len(parcel)), (parcel.fileno,))
         except (OSError, struct.error):  # The number comes from the other side, and may be invalid.
             return False
     return True

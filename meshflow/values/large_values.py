@@ -25,7 +25,7 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
 from meshflow.protocol.structs import Struct
 from meshflow.store.store_thread import Storage
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 INLINE_BYTES = 64 * 1024
 """Values up to this size are sent with the job and stored in the log. Larger ones are stored as blobs."""

@@ -25,7 +25,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct, field
 from meshflow.system.control_groups import limit_bytes
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 _MAX_FILES = 512
 """The maximum number of values with their own files, because each file needs a descriptor. On disk, many values share

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from meshflow.protocol.structs import Struct
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
 
 AT_ONCE = 8

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 TICKET_BYTES = 16
 """The size of the ticket. The receiver sends it first, to identify the transfer."""

@@ -13,7 +13,7 @@ import pytest
 from meshflow.containers import ContainerTask
 from meshflow.containers.leftovers import abandoned, new_name
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.processes.process_tree import children_by_parent, descendants
+from meshflow.system.process_tree import children_by_parent, descendants
 from tests.containers.conftest import Node
 from tests.patience import PATIENCE_S
 from tests.source_tree import ROOT

@@ -15,9 +15,9 @@ from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol import wire
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values import handover
 from meshflow.values.exchange import Exchange
-from meshflow.values.parcel import Parcel, filed
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
 
 _RUN = RunId("65a1f0c2d3e4b5a697887766/d:1")

@@ -31,7 +31,7 @@ from meshflow.models.calls import (
     unpack_flat,
 )
 from meshflow.models.parcels import LARGE_BYTES
-from meshflow.processes.call_progress import BEGUN, BITS, HALT, Progress
+from meshflow.system.shared_progress import BEGUN, BITS, HALT, Progress
 
 
 @pytest.fixture(autouse=True)

@@ -14,8 +14,8 @@ import pytest
 
 from meshflow.models import parcels, payload
 from meshflow.models.parcels import HUGE_BYTES, Moving, Returned, Unwritten
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.system.move import Move
-from meshflow.values.parcel import Parcel, filed
 
 MB = 1024 * 1024
 

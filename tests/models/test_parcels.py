@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from meshflow.errors import PickleFailed
 from meshflow.models import parcels
 from meshflow.models.parcels import LARGE_BYTES, Returned, dump, dump_result, load
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
 
 numpy = pytest.importorskip("numpy")
 

@@ -10,7 +10,7 @@ from meshflow.models import parcels
 from meshflow.models.calls import Callee, dump_arguments, dump_function, load_results
 from meshflow.models.kept_value import KeptValue
 from meshflow.models.parcels import LARGE_BYTES, Returned, load
-from meshflow.values.parcel import Parcel
+from meshflow.system.memory_file import Parcel
 
 numpy = pytest.importorskip("numpy")
 

@@ -23,8 +23,8 @@ from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Request, WriteOutput
 from meshflow.system import linux
+from meshflow.system.memory_file import Parcel
 from meshflow.tasks.python_task import PythonTask
-from meshflow.values.parcel import Parcel
 from tests.patience import PATIENCE_S
 
 WORKFLOW = RunId("0123456789abcdef01234567")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.processes.cpu_time import OwnTime
+from meshflow.system.usage import OwnTime
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="the kernel does not count it")
 

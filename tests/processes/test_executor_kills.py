@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from meshflow.protocol.records import State
-from meshflow.tasks.afterwards import afterwards
+from meshflow.system.reaper import afterwards
 from meshflow.tasks.bash_task import BashTask
 from tests.processes.executor_bench import ExecutorBench, is_alive
 

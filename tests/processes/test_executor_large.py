@@ -8,10 +8,10 @@ import pytest
 
 from meshflow.models.parcels import dump_data
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.processes.job_queue import MAX_FILES
 from meshflow.protocol.records import State
 from meshflow.system import linux
-from meshflow.values.parcel import Parcel, filed
+from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.packet_queue import MAX_FILES
 from tests.processes.executor_bench import ExecutorBench, data_of
 from tests.processes.test_executor_queue_harm import hostile
 

@@ -10,10 +10,11 @@ from typing import Any
 
 import pytest
 
-from meshflow.processes import job_queue, task_process
-from meshflow.processes.job_queue import JobQueue
+from meshflow.processes import task_process
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import State
+from meshflow.system import packet_queue
+from meshflow.system.packet_queue import JobQueue
 from meshflow.tasks.bash_task import BashTask
 from meshflow.tasks.python_task import PythonTask
 from tests.processes.executor_bench import ExecutorBench, data_of
@@ -192,7 +193,7 @@ def recall_first_of(bench: ExecutorBench, attempts: list[Attempt], monkeypatch: 
     """Take back one job, while the process takes those behind it."""
 
     def take_one(queue: JobQueue) -> list[int]:
-        packet = job_queue.take_packet(queue._reader, socket.MSG_DONTWAIT)
+        packet = packet_queue.take_packet(queue._reader, socket.MSG_DONTWAIT)
         assert packet is not None
         return [packet[0]]
 

@@ -7,7 +7,7 @@ import pytest
 
 PROGRAM = """
 import ctypes, mmap, os, resource
-from meshflow.processes.hot_pages import HotPages
+from meshflow.system.hot_pages import HotPages
 
 memory = mmap.mmap(-1, 2000 * mmap.PAGESIZE, mmap.MAP_PRIVATE)
 memory.madvise(mmap.MADV_NOHUGEPAGE)

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshflow.processes.job_queue import JobQueue, take_packet
 from meshflow.system import linux
+from meshflow.system.packet_queue import JobQueue, take_packet
 
 LARGE = bytes(range(256)) * 8 * 1024
 

@@ -16,11 +16,11 @@ import pytest
 from meshflow.client.lease_door import Answer, LeaseDoor
 from meshflow.ids import new_node_id
 from meshflow.models.calls import dump_arguments, dump_function, load_results
-from meshflow.processes import job_queue
 from meshflow.processes import lease as module
 from meshflow.processes.callees import Callees
 from meshflow.processes.lease import NotThere, serve
-from meshflow.values.parcel import Parcel
+from meshflow.system import packet_queue
+from meshflow.system.memory_file import Parcel
 from tests.patience import PATIENCE_S
 
 T = TypeVar("T")
@@ -189,7 +189,7 @@ def test_a_lease_ends_well_if_the_code_of_a_packet_was_with_one_taken_back_at_th
     client.feed(2, len, ("a",))
     client.feed(3, len, ("b",))
     assert begun.wait(PATIENCE_S)
-    taken = job_queue.take_packet(client.door._lines[LEASE].queue._reader)
+    taken = packet_queue.take_packet(client.door._lines[LEASE].queue._reader)
     assert taken is not None
     assert taken[0] == 2
     may_end.set()
@@ -269,13 +269,13 @@ def wait_at_gate(number: int) -> None:
 def test_who_answers_what_makes_no_sense_is_let_go_of(client: Client, said: bytes) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as talk:
         talk.connect(client.door.name)
-        job_queue.send(talk, LEASE, b"")
+        packet_queue.send(talk, LEASE, b"")
         assert client.welcomed() == [LEASE]
         client.door.admit(LEASE)
         if said:
             talk.send(said)
         else:
-            job_queue.send(talk, 1, msgpack.packb(("no seconds", [])))
+            packet_queue.send(talk, 1, msgpack.packb(("no seconds", [])))
         answers, gone = client.door.answers(client.ready())
         assert (answers, gone) == ([], [LEASE])
         client.door.close_line(LEASE)

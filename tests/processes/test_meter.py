@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
-from meshflow.processes import meter
 from meshflow.protocol.records import Usage
+from meshflow.system import usage as meter
 from meshflow.tasks import BashTask
 
 MB = 1_000_000

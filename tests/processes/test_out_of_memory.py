@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.processes.out_of_memory import Victims, describe, is_short
+from meshflow.system.out_of_memory import Victims, describe, is_short
 
 
 def write(root: Path, name: str, text: str) -> None:

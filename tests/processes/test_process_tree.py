@@ -7,9 +7,8 @@ import subprocess
 
 import pytest
 
-from meshflow.processes import process_tree
-from meshflow.system import linux
-from meshflow.tasks.afterwards import MARK
+from meshflow.system import linux, process_tree
+from meshflow.system.reaper import MARK
 from tests.patience import PATIENCE_S
 
 

@@ -16,13 +16,13 @@ import pytest
 
 from meshflow.processes.orders import ORDER, REPORT, Endpoints, Order, Report
 from meshflow.system import linux
-from meshflow.tasks.afterwards import MARK
+from meshflow.system.reaper import MARK
 from tests.processes.executor_bench import PATIENCE_S, is_alive
 
 PROGRAM = """
 import os, select, signal, socket, subprocess, sys
-from meshflow.processes import process_tree
-from meshflow.processes import out_of_memory
+from meshflow.system import process_tree
+from meshflow.system import out_of_memory
 from meshflow.processes.template import Template
 
 class Late(Template):

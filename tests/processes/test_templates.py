@@ -8,9 +8,10 @@ import sys
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes import allocation, out_of_memory
+from meshflow.processes import allocation
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State
+from meshflow.system import out_of_memory
 from tests.processes.executor_bench import OTHER_RUN, data_of, is_alive
 
 

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from meshflow.processes import process_tree
+from meshflow.system import process_tree
 from tests.system.real_mesh import PATIENCE_S, RealMesh, eventually, finish, is_running, printed
 
 pytestmark = pytest.mark.system

@@ -3,7 +3,7 @@
 import multiprocessing
 from pathlib import Path
 
-from meshflow.tasks.afterwards import afterwards
+from meshflow.system.reaper import afterwards
 from tests.patience import PATIENCE_S
 
 

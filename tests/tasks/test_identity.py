@@ -6,7 +6,7 @@ import pwd
 
 import pytest
 
-from meshflow.tasks.identity import Identity, resolve
+from meshflow.system.credentials import Identity, resolve
 
 ROOT = pwd.getpwuid(0)
 ROOT_GROUP = grp.getgrgid(0)

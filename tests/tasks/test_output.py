@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from meshflow.tasks.output import Lines, Output, last_lines
+from meshflow.system.output_stream import Lines, Output, last_lines
 
 
 def lines_of(*chunks: bytes, max_chars: int = 1000) -> list[str]:

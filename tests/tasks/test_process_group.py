@@ -13,11 +13,10 @@ import pytest
 
 from meshflow.errors import StopTask
 from meshflow.processes.fleet import ExecutorSettings
-from meshflow.system import linux
-from meshflow.tasks import process_group
-from meshflow.tasks.identity import Identity
-from meshflow.tasks.output import Output
-from meshflow.tasks.process_group import ProcessGroup, StopWatch, running
+from meshflow.system import linux, process_group
+from meshflow.system.credentials import Identity
+from meshflow.system.output_stream import Output
+from meshflow.system.process_group import ProcessGroup, StopWatch, running
 from tests.patience import PATIENCE_S
 from tests.tasks.task_fakes import FakeRun, Watched
 

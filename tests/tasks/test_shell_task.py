@@ -15,8 +15,8 @@ from meshflow.executors import Docker, Subprocess
 from meshflow.models.action import Action
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
+from meshflow.system.output_stream import MAX_KEPT_BYTES
 from meshflow.tasks import ShellTask
-from meshflow.tasks.output import MAX_KEPT_BYTES
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import UnresolvedName
 from tests.tasks.task_fakes import FakeDocument, FakeRun, Watched

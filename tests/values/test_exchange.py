@@ -11,10 +11,10 @@ import pytest
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values import exchange as module
 from meshflow.values import handover, transfer
 from meshflow.values.exchange import Exchange
-from meshflow.values.parcel import Parcel, filed
 from tests.patience import PATIENCE_S
 
 RUN = RunId("run/a")

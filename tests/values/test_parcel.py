@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from meshflow.values.parcel import filed
+from meshflow.system.memory_file import filed
 
 PIECES: list[bytes | memoryview] = [b"one", b"", b"second", memoryview(b"and the third")]
 WHOLE = b"onesecondand the third"

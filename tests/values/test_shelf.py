@@ -10,8 +10,8 @@ import pytest
 
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values import shelf as module
-from meshflow.values.parcel import Parcel, filed
 from meshflow.values.shelf import Shelf
 
 RUN, OTHER = RunId("run/a"), RunId("run/b")

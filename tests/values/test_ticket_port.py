@@ -10,9 +10,9 @@ from contextlib import suppress
 
 import pytest
 
+from meshflow.system.memory_file import Parcel, filed
 from meshflow.values import ticket_port as module
 from meshflow.values import transfer
-from meshflow.values.parcel import Parcel, filed
 from meshflow.values.ticket_port import TicketPort
 from tests.patience import PATIENCE_S
 

@@ -70,7 +70,7 @@ class Function(Struct):
 
 
 class LargeArguments(Protocol):
-    """Pickled arguments that are large; `meshflow.values.parcel.Parcel` is one."""
+    """Pickled arguments that are large; `meshflow.system.memory_file.Parcel` is one."""
 
     def __len__(self) -> int:
         """The total number of bytes."""

@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING
 
-from meshflow.tasks.afterwards import MARK
+from meshflow.system.reaper import MARK
 
 if TYPE_CHECKING:
     import ctypes

@@ -34,7 +34,7 @@ from typing import IO, NamedTuple, Protocol
 from meshflow.errors import RequestFailed, StopTask, WorkflowError
 from meshflow.models.signal import TaskSignal
 from meshflow.system import linux
-from meshflow.tasks.identity import Identity
+from meshflow.system.credentials import Identity
 
 GRACE_S = 2.0
 """Seconds between SIGTERM and SIGKILL: enough to close files, short enough for a user who waits for a stop. The node
