@@ -13,10 +13,10 @@ from pathlib import Path
 from typing import Annotated, Any, NamedTuple, NewType, get_args, get_origin
 
 from meshflow.config.durations import EXPECTED, seconds_of
+from meshflow.config.eviction import POLICIES
 from meshflow.config.notices import problems
 from meshflow.config.redaction import redact
 from meshflow.errors import ConfigLoadError
-from meshflow.keyspace.policies import POLICIES
 from meshflow.protocol.structs import Struct, field, replace
 
 LEGACY_SECTIONS = ("celery", "signal", "graph")

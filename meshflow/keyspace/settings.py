@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from dataclasses import fields
 
+from meshflow.config.eviction import POLICIES
 from meshflow.keyspace.encodings import NODE_ENTRIES, PACKED_BYTES, PACKED_COUNT, PACKED_HASH_COUNT
 from meshflow.keyspace.numbers import integer
-from meshflow.keyspace.policies import POLICIES
 from meshflow.keyspace.replies import CommandError
 from meshflow.protocol.structs import Struct, replace
 
