@@ -65,7 +65,7 @@ def add(
     The schedule contains a copy of the script, which runs anew at each time. Later changes of the file have no effect.
     Prints the id of the schedule.
     """
-    from meshflow.models.read_variables import read_variables
+    from meshflow.interpreter.variable_reads import read_variables
 
     config = load_config()
     with read_variables() as variables:

@@ -26,7 +26,8 @@ from meshflow.core.upkeep.result_generations import generation, keep, look_up, p
 from meshflow.dependencies.check import RecordedResult
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
-from meshflow.models import circumstances, fingerprint, parcels, program, settings
+from meshflow.interpreter import environment
+from meshflow.models import fingerprint, parcels, program, settings
 from meshflow.models.description import digest_of
 from meshflow.models.payload import dump_parts, dumps
 from meshflow.protocol import parts
@@ -59,7 +60,7 @@ def function_key(function: Callable[..., object]) -> str:
     """The fingerprint of a function that this program calls; empty if there is none."""
     with suppress(Exception):  # A user's __reduce__ may raise anything.
         made = {name: value for name, value in program.library_settings().items() if not settings.is_seed(name)}
-        return fingerprint.of_function(function, {**fingerprint.of_variables(circumstances.set_by_program()), **made})
+        return fingerprint.of_function(function, {**fingerprint.of_variables(environment.set_by_program()), **made})
     return ""
 
 

@@ -25,13 +25,13 @@ from meshflow.client.session import Session
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
+from meshflow.interpreter.environment import REMOVED
+from meshflow.interpreter.variable_reads import as_read
 from meshflow.models import payload
 from meshflow.models.action import Action
-from meshflow.models.circumstances import REMOVED
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.entering import Origin, enter
-from meshflow.models.read_variables import as_read
 from meshflow.models.relative_paths import working_in
 from meshflow.models.script import current_folder
 from meshflow.models.signal import TaskSignal

@@ -27,7 +27,7 @@ from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import SCHEDULES, RunId, new_run_id
-from meshflow.models.read_variables import read_variables
+from meshflow.interpreter.variable_reads import read_variables
 from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
 from meshflow.protocol.structs import Struct, replace

@@ -5,7 +5,7 @@ import sys
 from contextlib import suppress
 from itertools import islice
 
-from meshflow.models.loaded_modules import file_of
+from meshflow.interpreter.loaded_modules import file_of
 from meshflow.models.snapshot import is_installed
 
 _HARMLESS = frozenset(

@@ -8,7 +8,7 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from meshflow.models.loaded_modules import file_of
+from meshflow.interpreter.loaded_modules import file_of
 from meshflow.models.snapshot import is_installed
 
 _MAX_OBJECTS = 20_000

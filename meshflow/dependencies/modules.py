@@ -15,8 +15,8 @@ from meshflow.dependencies.check import ON_DISK, hold_here
 from meshflow.dependencies.memos import Memo, place_of
 from meshflow.dependencies.places import Code, module_at, name_of
 from meshflow.dependencies.recording import NAMED
+from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.models import by_value, entering
-from meshflow.models.loaded_modules import file_of, spec_of
 from meshflow.protocol.dependencies import POSSIBLE, Dependency, Kind
 
 REFERENCE = "reference"

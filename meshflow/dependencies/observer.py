@@ -36,10 +36,10 @@ from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.modules import REFERENCE, Modules
 from meshflow.dependencies.places import Code, name_of, record_of, stream
 from meshflow.dependencies.recording import Recording
+from meshflow.interpreter.import_hooks import once_imported
+from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.wrapping import wrap
 from meshflow.models import by_value, distributions, entering, streams
-from meshflow.models.loaded_modules import file_of
-from meshflow.models.when_imported import once_imported
-from meshflow.models.wrapping import wrap
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
 from meshflow.protocol.structs import Struct

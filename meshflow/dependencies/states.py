@@ -11,7 +11,8 @@ from fnmatch import fnmatchcase
 from functools import lru_cache
 from hashlib import blake2b
 
-from meshflow.models import byte_code, shared_libraries
+from meshflow.interpreter import byte_code
+from meshflow.models import shared_libraries
 from meshflow.protocol.dependencies import ABSENT, DIGITS, FILE, FOLDER
 
 SMALL_BYTES = 1024 * 1024

@@ -24,7 +24,9 @@ from itertools import repeat
 from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.models import circumstances, class_states, entering, patches, settings, streams
+from meshflow.interpreter import environment as circumstances
+from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
+from meshflow.models import class_states, entering, patches, settings, streams
 from meshflow.models.action import Named
 from meshflow.models.alike import NAME, series
 from meshflow.models.entering import Entered, Origin, enter
@@ -39,7 +41,6 @@ from meshflow.models.payload import (
     refusal_of,
 )
 from meshflow.models.profiling import References
-from meshflow.models.python_version import PYTHON, refuse_byte_code
 from meshflow.models.remaking import is_simple, moulded, remaker
 
 FOLDER = "MESHFLOW_TASK_FOLDER"

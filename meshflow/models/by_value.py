@@ -11,8 +11,8 @@ from operator import attrgetter
 from types import FunctionType, ModuleType
 from typing import Any, NewType
 
-from meshflow.models import annotations
-from meshflow.models.loaded_modules import variable
+from meshflow.interpreter import annotations
+from meshflow.interpreter.loaded_modules import variable
 from meshflow.moved import stored_as
 
 

@@ -6,7 +6,8 @@ from contextlib import contextmanager
 from types import FunctionType
 from typing import Any
 
-from meshflow.models import own_code, payload, program, settings, streams
+from meshflow.interpreter import user_code
+from meshflow.models import payload, program, settings, streams
 from meshflow.models.lasting import Reduced
 
 _MARK = b"mf:sets."
@@ -39,7 +40,7 @@ class Batching(Caller):
 
     def __init__(self) -> None:
         super().__init__()
-        modules = [each for each in own_code.modules() if each.__name__ != program.MAIN]
+        modules = [each for each in user_code.modules() if each.__name__ != program.MAIN]
         values = [value for module in modules for value in [*vars(module).values()]]
         self._of_modules = streams.seeded(each for value in values for each in streams.within(value))
 

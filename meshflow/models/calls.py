@@ -20,7 +20,8 @@ from types import TracebackType
 from typing import Any
 
 from meshflow.errors import MeshflowError
-from meshflow.models import caller, cells, entering, module_values, parcels, payload, python_version, settings, streams
+from meshflow.interpreter import python_version
+from meshflow.models import caller, cells, entering, module_values, parcels, payload, settings, streams
 from meshflow.models.awaited import has_futures
 from meshflow.models.parcels import Moving, Returned
 from meshflow.models.payload import ValueRefused

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from meshflow.models import own_code
+from meshflow.interpreter import user_code
 from meshflow.models.contents import Contents, is_array
 from meshflow.models.snapshot import is_installed
 
@@ -76,7 +76,7 @@ def _used(first: FunctionType) -> Iterator[tuple[Mapping[str, Any], str]]:
         for holder, name in places:
             value = holder[name]
             if type(value) is ModuleType:
-                own = vars(value) if own_code.is_own(value) else {}
+                own = vars(value) if user_code.is_own(value) else {}
                 places += [(own, each) for each in names if each in own and type(own[each]) is not ModuleType]
             elif type(value) is not FunctionType:
                 yield holder, name
@@ -94,5 +94,5 @@ def _is_data(value: object) -> bool:
     """Objects of libraries change as they are used."""
     kind = type(value)
     module = sys.modules.get(kind.__module__)
-    is_own = module is None or kind.__module__ == "__main__" or own_code.is_own(module)
+    is_own = module is None or kind.__module__ == "__main__" or user_code.is_own(module)
     return kind in (list, dict, set) or is_array(value) or is_own

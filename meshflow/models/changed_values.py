@@ -20,9 +20,10 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from meshflow.models import by_value, own_code, payload, statements, streams, unsent
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import file_of
+from meshflow.models import by_value, payload, statements, streams, unsent
 from meshflow.models.contents import Contents, attributes, is_array
-from meshflow.models.loaded_modules import file_of
 from meshflow.models.module_values import AT_ONCE, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
 
 _FIXED = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
@@ -97,7 +98,7 @@ def _is_small(value: Any) -> bool:
 
 def assigned_within(names: Mapping[str, object]) -> set[int]:
     """The `id` of the objects in which statements of the script set something. `names` are its globals."""
-    found = [each for each in statements.at_top(own_code.main_file(), names) if not each.is_call]
+    found = [each for each in statements.at_top(user_code.main_file(), names) if not each.is_call]
     return {id(each) for statement in found for each in statement.objects if not isinstance(each, type | FunctionType)}
 
 
@@ -142,7 +143,7 @@ class Imported:
 
 
 def _is_data(value: object) -> bool:
-    return issubclass(type(value), _CONTAINERS) or own_code.is_own(sys.modules.get(type(value).__module__))
+    return issubclass(type(value), _CONTAINERS) or user_code.is_own(sys.modules.get(type(value).__module__))
 
 
 def _tell_unpicklable(module: ModuleType, name: str, value: object) -> None:
@@ -165,7 +166,7 @@ def _dumped(module: ModuleType, found: dict[str, Value | None]) -> bytes:
     for kind in _classes(module):
         every: list[type] = type.__subclasses__(kind)
         elsewhere = [each for each in every if each.__module__ != module.__name__]
-        if elsewhere and own_code.asks_for_subclasses():
+        if elsewhere and user_code.asks_for_subclasses():
             found[f"{kind.__qualname__}.{SUBCLASSES}"] = _pickled(elsewhere)
     for name, value in [*vars(module).items()]:
         if by_value.is_dispatching(value) and value.__module__ == module.__name__:
@@ -185,7 +186,7 @@ def _is_for_effects(module: ModuleType) -> bool:
     if not _source(module).has_effects:
         return False
     last = re.escape(module.__name__.rpartition(".")[2])
-    text = re.sub("#.*", "", own_code.text_of(own_code.main_file()))
+    text = re.sub("#.*", "", user_code.text_of(user_code.main_file()))
     is_imported = re.search(rf"^[ \t]*(?:from [\w.]+ )?import .*\b{last}\b(?! as )", text, re.M)
     return bool(is_imported) and not re.search(rf"(?<![.\w]){last}\.\w", text)
 
@@ -205,12 +206,12 @@ class _Source(NamedTuple):
 
 
 def _source(module: ModuleType) -> _Source:
-    return _source_at(file := file_of(module), own_code.stamp_of(file))
+    return _source_at(file := file_of(module), user_code.stamp_of(file))
 
 
 @lru_cache(maxsize=4096)
 def _source_at(file: str, stamp: object) -> _Source:
-    text = own_code.text_of(file)
+    text = user_code.text_of(file)
     assigned: dict[tuple[bool, str], list[str]] = {}
     for indent, name, value in _ASSIGNMENT.findall(text):
         assigned.setdefault((bool(indent), name), []).append(value.strip())
@@ -258,7 +259,7 @@ def _written(module: ModuleType, assigned: Collection[int]) -> dict[str, Any]:
         arrays = {key: each for key, each in [*parts.items(), (name, value)] if _is_large(each)}
         if not arrays:
             continue
-        names = {each for match in own_code.matches(_WRITE) for each in match}
+        names = {each for match in user_code.matches(_WRITE) for each in match}
         if id(value) in assigned or not names.isdisjoint([name.rpartition(".")[2], *arrays]):
             if sum(each.nbytes for each in arrays.values()) <= _MAX_ARRAY_BYTES:
                 found[name] = value
@@ -318,7 +319,7 @@ class OfProgram:
     def __init__(self, files: Collection[str]) -> None:
         """`files` are those of the modules."""
         main = sys.modules["__main__"]
-        self._modules = [each for each in own_code.modules() if each is not main and file_of(each) in files]
+        self._modules = [each for each in user_code.modules() if each is not main and file_of(each) in files]
         self._contents: list[Contents] = []
         self._found: dict[str, bytes] = {}
         self._changes = b""

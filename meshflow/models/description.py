@@ -3,7 +3,7 @@
 For a function of the user, this includes byte code, constants, defaults, closure, and the globals that it uses, with
 the functions, classes and modules among these. Installed packages are represented by their names. The file and line of
 the code are ignored, and so are names, docstrings and annotations of functions, unless some of the code reads them
-(`byte_code.py`). What code imports, opens or starts when it runs is not described, but observed (`dependencies/`).
+(`interpreter/byte_code.py`). What code imports, opens or starts when it runs is not described, but observed (`dependencies/`).
 
 Each function, class, module and global is a *part* with its own description, and refers to others by numbers. So code
 that many tasks share is examined only once, and circular references are possible.
@@ -32,8 +32,9 @@ from pickle import PickleBuffer
 from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptorType, ModuleType
 from typing import Any, NamedTuple, TypeVar
 
-from meshflow.models import annotations, buffered, by_value, byte_code, module_variables, shared_libraries, streams
-from meshflow.models.loaded_modules import file_of, places_of
+from meshflow.interpreter import annotations, byte_code
+from meshflow.interpreter.loaded_modules import file_of, places_of
+from meshflow.models import buffered, by_value, module_variables, shared_libraries, streams
 from meshflow.models.payload import PROTOCOL, CodePickler
 from meshflow.moved import stored_as
 

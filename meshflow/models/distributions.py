@@ -15,7 +15,7 @@ from functools import lru_cache
 from importlib.machinery import ModuleSpec
 from typing import NamedTuple
 
-from meshflow.models.loaded_modules import variable
+from meshflow.interpreter.loaded_modules import variable
 
 _FILES = ("METADATA", "PKG-INFO", "entry_points.txt", "top_level.txt")
 _GROUP = re.compile(r"^\[(.+)\]([^[]*(?:(?<!\n)\[[^[]*)*)", re.MULTILINE)

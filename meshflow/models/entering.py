@@ -31,11 +31,11 @@ from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import WorkflowImportError
+from meshflow.interpreter.import_hooks import has_been_imported
+from meshflow.interpreter.loaded_modules import places_of, spec_of, variable
 from meshflow.models import beside, module_values, payload, shared_libraries
 from meshflow.models.importing import looking, script_at
-from meshflow.models.loaded_modules import places_of, spec_of, variable
 from meshflow.models.snapshot import INSTALLED, MOVED, set_aside, unpacked
-from meshflow.models.when_imported import has_been_imported
 
 if TYPE_CHECKING:
     from importlib.readers import FileReader

@@ -13,12 +13,12 @@ from hashlib import blake2b
 from pathlib import Path
 from types import ModuleType
 
-from meshflow.models import circumstances
+from meshflow.interpreter import environment
+from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.interpreter.user_code import source_of
 from meshflow.models.description import Describer, digest_of
 from meshflow.models.initializer import Initialized
-from meshflow.models.loaded_modules import file_of
-from meshflow.models.own_code import source_of
-from meshflow.models.python_version import PYTHON
 from meshflow.models.task import LISTS, BaseTask
 from meshflow.protocol.graph import OF_LISTS, Ingredients
 
@@ -107,7 +107,7 @@ def of_function(function: Callable[..., object], context: Context) -> str:
 def of_variables(variables: Mapping[str, str]) -> Context:
     """The context for the environment variables that a script or program has set. A package sets its own only at its
     first import, which the next submission of the same program does not see."""
-    packages = {os.fsdecode(name): os.fsdecode(text) for name, text in circumstances.of_packages.items()}
+    packages = {os.fsdecode(name): os.fsdecode(text) for name, text in environment.of_packages.items()}
     return {f"variable {name}": text for name, text in variables.items() if packages.get(name) != text}
 
 

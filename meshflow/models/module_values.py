@@ -18,10 +18,11 @@ from importlib import import_module
 from types import ModuleType
 from typing import Any, NamedTuple
 
-from meshflow.models import own_code, payload, settings, streams
+from meshflow.interpreter import user_code
+from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.variable_reads import as_read
+from meshflow.models import payload, settings, streams
 from meshflow.models.contents import attributes, is_array
-from meshflow.models.read_variables import as_read
-from meshflow.models.when_imported import when_imported
 
 SUBCLASSES = "__subclasses__"
 """Stands for an attribute of a class that has its subclasses. They only need to exist."""
@@ -90,7 +91,7 @@ def adopt(changes: bytes, *, is_in_snapshot: bool = True) -> None:
         if not is_in_snapshot and name not in _followed:
             _followed.add(name)
             when_imported(name, _imported)
-        if before.get(name) != _by_module.get(name) and own_code.is_own(sys.modules.get(name)):
+        if before.get(name) != _by_module.get(name) and user_code.is_own(sys.modules.get(name)):
             _waiting[name] = None
     settle()
     for name, pickled in _by_module.items():

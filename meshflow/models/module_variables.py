@@ -9,8 +9,9 @@ from collections.abc import Callable
 from types import FunctionType, ModuleType
 from typing import Any
 
-from meshflow.models import own_code, streams
-from meshflow.models.library_settings import TABLE
+from meshflow.interpreter import user_code
+from meshflow.interpreter.library_settings import TABLE
+from meshflow.models import streams
 from meshflow.models.library_variables import Variable
 
 _COPIED = (FunctionType, ModuleType, str, bytes, int, float, type(None))
@@ -27,7 +28,7 @@ def by_name(names: dict[str, Any], can_be_pickled: Callable[[object], bool]) -> 
         if issubclass(type(value), _COPIED):
             continue
         found = of_library(value)
-        if found is None and (own := _variable(own_code.modules(), value)) and _is_single(value, can_be_pickled):
+        if found is None and (own := _variable(user_code.modules(), value)) and _is_single(value, can_be_pickled):
             found = own
         if found is not None:
             names[name] = found
@@ -41,7 +42,7 @@ def of_library(value: object) -> Variable | None:
 
 def own_module_of(value: object) -> ModuleType | None:
     """The first of the user's modules that has this object in a variable."""
-    return next((module for module in own_code.modules() if _variable([module], value)), None)
+    return next((module for module in user_code.modules() if _variable([module], value)), None)
 
 
 def _variable(modules: list[ModuleType], value: object) -> Variable | None:

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from typing import Any, ForwardRef, get_args, get_type_hints
 
-from meshflow.models import annotations
+from meshflow.interpreter import annotations
 
 _MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "_fields", "__required_keys__")
 """The attributes by which classes of dataclasses, attrs, msgspec, NamedTuple and TypedDict are recognized."""

@@ -11,11 +11,11 @@ from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
-from meshflow.models import own_code
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.variable_reads import read_variables
 from meshflow.models.changed_values import Imported, assigned_within, unwatched
-from meshflow.models.loaded_modules import file_of
 from meshflow.models.payload import dumps
-from meshflow.models.read_variables import read_variables
 from meshflow.models.snapshot import is_installed
 
 
@@ -67,7 +67,7 @@ class Neighbours(MetaPathFinder):
         editable installs."""
         assigned = assigned_within(names)
         found = {name: each.changes(assigned) for name, each in [*self.first.items()] if name in sys.modules}
-        for module in own_code.modules():
+        for module in user_code.modules():
             if file_of(module) in files and module.__name__ not in found and module.__name__ != "__main__":
                 found[module.__name__] = unwatched(module, assigned)
         return dumps(found)

@@ -13,9 +13,9 @@ from contextlib import suppress
 from types import CodeType, FunctionType, ModuleType
 from typing import TypeGuard
 
-from meshflow.models.loaded_modules import file_of
+from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.loaded_modules import file_of
 from meshflow.models.snapshot import is_installed
-from meshflow.models.when_imported import when_imported
 
 current: "Patches | None" = None
 """The patches of the running task; None: its code changes nothing outside."""

@@ -26,12 +26,12 @@ from weakref import WeakKeyDictionary
 import cloudpickle
 
 from meshflow.errors import PickleFailed
+from meshflow.interpreter import annotations, byte_code
+from meshflow.interpreter.loaded_modules import spec_of, variable
 from meshflow.models import (
-    annotations,
     beside,
     buffered,
     by_value,
-    byte_code,
     class_states,
     library_variables,
     managed,
@@ -39,7 +39,6 @@ from meshflow.models import (
     streams,
     subclasses,
 )
-from meshflow.models.loaded_modules import spec_of, variable
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData, put_together, taken_apart
 from meshflow.moved import stored_as
 

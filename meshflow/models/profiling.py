@@ -23,9 +23,9 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
+from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
 from meshflow.models import beside
 from meshflow.models.lasting import LastingPickler
-from meshflow.models.loaded_modules import file_of, spec_of, variable
 from meshflow.models.payload import PROTOCOL
 from meshflow.models.snapshot import Snapshot, is_installed
 from meshflow.protocol.profile import Profile

@@ -2,7 +2,7 @@
 script.
 
 Definitions of the program itself (`__main__`) are sent by value. Modules that it imports are sent as files, unless they
-are installed. The environment variables that it has set are sent with its calls too (`circumstances.py`).
+are installed. The environment variables that it has set are sent with its calls too (`interpreter/environment.py`).
 """
 
 import os
@@ -18,11 +18,12 @@ from types import BuiltinFunctionType, FunctionType, MappingProxyType, MethodTyp
 from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
-from meshflow.models import entering, module_values, own_code, payload, profiling, settings, unsent
+from meshflow.interpreter import user_code
+from meshflow.interpreter.environment import Circumstances, changed, environment
+from meshflow.interpreter.loaded_modules import file_of, spec_of
+from meshflow.models import entering, module_values, payload, profiling, settings, unsent
 from meshflow.models.changed_values import OfProgram
-from meshflow.models.circumstances import Circumstances, changed, environment
 from meshflow.models.entering import Entered, Origin, enter
-from meshflow.models.loaded_modules import file_of, spec_of
 from meshflow.models.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
 from meshflow.protocol.structs import replace
 
@@ -72,7 +73,7 @@ _last: "dict[tuple[object, ...], tuple[_Surroundings, Snapshot, Origin, OfProgra
 def _values_in(found: Snapshot | None) -> OfProgram:
     settings.watch()
     paths = {*map(_real, found.paths.values())} if found else set()
-    return OfProgram({file for file in map(file_of, own_code.modules()) if _real(file) in paths})
+    return OfProgram({file for file in map(file_of, user_code.modules()) if _real(file) in paths})
 
 
 def _snapshot(
@@ -199,7 +200,7 @@ def _is_current(spec: ModuleSpec) -> bool:
 
 def _specs() -> dict[str, ModuleSpec]:
     """The specs with which Python has found the program's own modules, by their files."""
-    return {_real(file_of(module)): spec for module in own_code.modules() if (spec := spec_of(module))}
+    return {_real(file_of(module)): spec for module in user_code.modules() if (spec := spec_of(module))}
 
 
 class _Surroundings:
@@ -220,7 +221,7 @@ class _Surroundings:
         return time.monotonic() < self._until and self._look() == self._seen
 
     def _look(self) -> tuple[list[tuple[int, int]], list[str], list[str], int]:
-        return [*map(own_code.stamp_of, self._paths)], [*sys.path], [*sys.argv], own_code.stamp_of(".")[1]
+        return [*map(user_code.stamp_of, self._paths)], [*sys.path], [*sys.argv], user_code.stamp_of(".")[1]
 
 
 class ProgramCode:

@@ -28,10 +28,12 @@ from types import CodeType, ModuleType
 from meshflow.config.document import path_of
 from meshflow.config.texts import to_source
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
-from meshflow.models import circumstances, own_code, settings, unsent
+from meshflow.interpreter import environment as circumstances
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import places_of
+from meshflow.models import settings, unsent
 from meshflow.models.entering import Origin
 from meshflow.models.importing import printing, script_at
-from meshflow.models.loaded_modules import places_of
 from meshflow.models.neighbours import Neighbours
 from meshflow.models.snapshot import INSTALLED, Snapshot, hidden, is_installed, set_aside, taken
 
@@ -184,12 +186,12 @@ class Script:
                 os.chdir(self.working_folder)
             circumstances.put(self.environment)
             self.neighbours.known_path = frozenset(sys.path)
-            outer, own_code.script = own_code.script, str(self.path)
+            outer, user_code.script = user_code.script, str(self.path)
             try:
                 with self.settings.in_force():
                     yield
             finally:
-                own_code.script = outer
+                user_code.script = outer
                 sys.argv = arguments
                 self.neighbours.adopt()
                 if (now := current_folder()) != here:

@@ -1,4 +1,4 @@
-"""Takes the settings of libraries (`library_settings.py`) and the global seeds from a script or program to its tasks
+"""Takes the settings of libraries (`interpreter/library_settings.py`) and the global seeds from a script or program to its tasks
 and calls, and undoes those that a task has made.
 
 Settings have flat names, such as `matplotlib.rcParams savefig.dpi` or `seed numpy.random`. Only those that differ from
@@ -17,10 +17,11 @@ from functools import cache, partial
 from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.models import circumstances, library_settings, payload, streams, unsent
-from meshflow.models.library_settings import TABLE, Row, Unsendable, Values
-from meshflow.models.when_imported import once_imported
-from meshflow.models.wrapping import wrap
+from meshflow.interpreter import environment, library_settings
+from meshflow.interpreter.import_hooks import once_imported
+from meshflow.interpreter.library_settings import TABLE, Row, Unsendable, Values
+from meshflow.interpreter.wrapping import wrap
+from meshflow.models import payload, streams, unsent
 
 Sent = Mapping[str, bytes]
 """Settings on their way. Each is pickled separately, because it may need its library."""
@@ -235,7 +236,7 @@ def serve(is_by_task: Callable[[], bool]) -> None:
             wrap(module, path, before=partial(note, name, lambda: partial(streams.unseed, name)))
         _apply_seed(name)
 
-    once_imported("dotenv.main", circumstances.let_dotenv_look_beside)
+    once_imported("dotenv.main", environment.let_dotenv_look_beside)
     library_settings.is_import = lambda: not _is_writing and not is_by_task()
     watch()
     for row in TABLE:

@@ -39,8 +39,8 @@ from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
+from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
 from meshflow.models import distributions, shared_libraries
-from meshflow.models.loaded_modules import file_of, spec_of, variable
 from meshflow.protocol import wire
 
 MAX_FILES = 4000

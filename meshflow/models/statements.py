@@ -6,7 +6,7 @@ from functools import lru_cache
 from inspect import getattr_static
 from typing import NamedTuple
 
-from meshflow.models import own_code
+from meshflow.interpreter import user_code
 
 
 class Statement(NamedTuple):
@@ -22,7 +22,7 @@ class Statement(NamedTuple):
 
 def at_top(file: str, names: Mapping[str, object]) -> Iterator[Statement]:
     """Those outside the functions of a script, except `main`. `names` are its globals."""
-    for statement, path in _parsed(file, own_code.stamp_of(file)):
+    for statement, path in _parsed(file, user_code.stamp_of(file)):
         objects = [names[path[0]]] if path[0] in names else []
         for name in path[1:] if objects else ():
             if (found := getattr_static(objects[-1], name, None)) is None:
@@ -35,7 +35,7 @@ def at_top(file: str, names: Mapping[str, object]) -> Iterator[Statement]:
 @lru_cache(maxsize=8)
 def _parsed(file: str, stamp: object) -> list[tuple[Statement, list[str]]]:
     try:
-        ahead: list[ast.AST] = [*ast.parse(own_code.text_of(file)).body]
+        ahead: list[ast.AST] = [*ast.parse(user_code.text_of(file)).body]
     except (SyntaxError, ValueError):
         return []
     found = []

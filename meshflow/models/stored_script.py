@@ -12,7 +12,8 @@ from pathlib import Path
 from types import ModuleType
 
 from meshflow.config.texts import to_source
-from meshflow.models import neighbours, own_code
+from meshflow.interpreter import user_code
+from meshflow.models import neighbours
 from meshflow.models.script import Script
 from meshflow.models.snapshot import INSTALLED, Snapshot
 
@@ -46,7 +47,7 @@ class _StoredNeighbours(neighbours.Neighbours):
         sys.path[place:place] = self._roots
         super().__init__(folders)
         self._originals = {f"{folder}/{inside}": path for inside, path in snapshot.paths.items()}
-        own_code.stored = {original: copy for copy, original in self._originals.items()}
+        user_code.stored = {original: copy for copy, original in self._originals.items()}
         self._with_data = snapshot.packages
 
     def find_spec(

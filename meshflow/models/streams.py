@@ -26,9 +26,9 @@ from types import BuiltinMethodType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
-from meshflow.models import own_code
-from meshflow.models.when_imported import once_imported
-from meshflow.models.wrapping import wrap
+from meshflow.interpreter import user_code
+from meshflow.interpreter.import_hooks import once_imported
+from meshflow.interpreter.wrapping import wrap
 from meshflow.moved import stored_as
 
 _SEED_BYTES = 16
@@ -169,7 +169,7 @@ def kept_by(function: FunctionType) -> list[object]:
 
 def _is_installed(kind: type | FunctionType) -> bool:
     module = sys.modules.get(str(kind.__module__))
-    return module is not None and kind.__module__ != "__main__" and not own_code.is_own(module)
+    return module is not None and kind.__module__ != "__main__" and not user_code.is_own(module)
 
 
 # --- seeds ---
@@ -208,7 +208,7 @@ def watch() -> None:
             wrap(module, path, after=lambda *_, **__: _counts.pop(id(module.default_generator), None))
 
     wrap(random, "Random.seed", after=seeded)
-    _watch_global(random, has_one=bool(own_code.matches(_SEEDING)))
+    _watch_global(random, has_one=bool(user_code.matches(_SEEDING)))
     once_imported("numpy.random", watch_numpy)
     once_imported("torch", watch_torch)
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from meshflow.models import own_code
+from meshflow.interpreter import user_code
 
 _KEPT = "__meshflow_subclasses__"
 """An attribute that keeps the subclasses alive, because a class has only weak references to them."""
@@ -14,7 +14,7 @@ _KEPT = "__meshflow_subclasses__"
 def with_subclasses(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     """The instructions of cloudpickle to create a class again, with its subclasses if any code asks for them."""
     found: list[type] = type.__subclasses__(kind)
-    if len(reduced) > 2 and found and own_code.asks_for_subclasses():
+    if len(reduced) > 2 and found and user_code.asks_for_subclasses():
         reduced[2][0][_KEPT] = found
     return reduced
 
@@ -34,4 +34,4 @@ def unannounced(bases: Iterable[type]) -> Iterator[None]:
 
 
 def _is_told(kind: type) -> bool:
-    return "__init_subclass__" in vars(kind) and own_code.is_own(sys.modules.get(kind.__module__))
+    return "__init_subclass__" in vars(kind) and user_code.is_own(sys.modules.get(kind.__module__))

@@ -13,14 +13,16 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
-from meshflow.models import circumstances, class_ids, own_code, payload, profiling, program, settings
+from meshflow.interpreter import environment as circumstances
+from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.models import class_ids, payload, profiling, program, settings
 from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
 from meshflow.models.entering import Origin
 from meshflow.models.fingerprint import Fingerprints, effects_of, of_variables
-from meshflow.models.loaded_modules import file_of
-from meshflow.models.python_version import PYTHON
 from meshflow.models.relative_paths import from_elsewhere, with_relative_paths, working_in
 from meshflow.models.script import current_folder
 from meshflow.models.snapshot import Snapshot
@@ -233,7 +235,7 @@ def _context(code: Code) -> dict[str, object]:
     made = {name: value for name, value in code.settings.items() if not (is_launched and settings.is_seed(name))}
     files = {} if code.snapshot is None or is_launched else dict.fromkeys(code.snapshot.paths.values())
     files.pop(code.script or program.name(), None)
-    modules = [each for each in own_code.modules() if file_of(each) in files] if files else []
+    modules = [each for each in user_code.modules() if file_of(each) in files] if files else []
     return {**context, **of_variables(variables), **made, **effects_of(modules)}
 
 

@@ -27,7 +27,7 @@ from meshflow.config.document import BadDocument, Form, parse_yaml
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.spelling import unspelled
 from meshflow.config.yes_no import truth
-from meshflow.models.annotations import signature
+from meshflow.interpreter.annotations import signature
 from meshflow.models.named_fields import has_fields
 
 _SEVERAL: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}

@@ -8,9 +8,10 @@ from collections.abc import Mapping
 from contextvars import ContextVar
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
-from meshflow.models import own_code, statements
-from meshflow.models.library_settings import TABLE
-from meshflow.models.loaded_modules import variable
+from meshflow.interpreter import user_code
+from meshflow.interpreter.library_settings import TABLE
+from meshflow.interpreter.loaded_modules import variable
+from meshflow.models import statements
 from meshflow.models.statements import Statement
 
 _INSTEAD = "do it in the task, or at the top of a module that the task uses"
@@ -52,13 +53,13 @@ def tell(what: str, why: str = "") -> None:
 
 def tell_of_logging(what: str) -> None:
     """The same for a handler or sink, unless a module has made it, which does so in task processes too."""
-    if re.search(_LOGGING, own_code.text_of(own_code.main_file())):
+    if re.search(_LOGGING, user_code.text_of(user_code.main_file())):
         tell(what)
 
 
 def tell_of_statements(names: Mapping[str, object]) -> None:
     """The same for the statements of the script that change an installed library. `names` are its globals."""
-    file = own_code.main_file()
+    file = user_code.main_file()
     for statement in statements.at_top(file, names):
         if _is_lost(statement):
             what = f"{statement.text}(...)" if statement.is_call else f"setting {statement.text}"
@@ -95,4 +96,4 @@ def _library_of(value: object) -> str:
         homes = [sys.modules[each] for each in (name, name.partition(".")[0]) if each in sys.modules]
         if name == "builtins" or not any(each is value for home in homes for each in [*vars(home).values()]):
             return ""
-    return "" if name not in sys.modules or own_code.is_own(sys.modules[name]) else name.partition(".")[0]
+    return "" if name not in sys.modules or user_code.is_own(sys.modules[name]) else name.partition(".")[0]

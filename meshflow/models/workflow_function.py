@@ -20,7 +20,7 @@ from types import CodeType, FunctionType, SimpleNamespace
 from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
 from meshflow.errors import UsageError
-from meshflow.models import annotations
+from meshflow.interpreter import annotations
 from meshflow.models.dag import Dag
 from meshflow.models.named_fields import settle
 from meshflow.models.parameters import Option, Parameters

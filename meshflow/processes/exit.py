@@ -15,8 +15,8 @@ import threading
 from contextlib import suppress
 from itertools import islice
 
+from meshflow.interpreter.loaded_modules import file_of
 from meshflow.models import snapshot
-from meshflow.models.loaded_modules import file_of
 from meshflow.system import process_tree
 
 ALONE = 93

@@ -24,7 +24,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from importlib.util import find_spec
 from typing import Any, NoReturn
 
-from meshflow.models.loaded_modules import spec_of
+from meshflow.interpreter.loaded_modules import spec_of
 from meshflow.models.snapshot import is_installed
 from meshflow.system import process_tree
 from meshflow.system.file_stamps import CHANGING, Stamp, stamp

@@ -9,7 +9,7 @@ here are tracked, and deleted if they remain, as in any program.
 import threading
 from typing import Any
 
-from meshflow.models.when_imported import when_imported
+from meshflow.interpreter.import_hooks import when_imported
 
 _attaching = threading.local()
 

@@ -23,9 +23,9 @@ from functools import partial
 from types import FrameType, ModuleType
 from typing import Any
 
+from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.wrapping import wrap
 from meshflow.models import patches, payload, settings
-from meshflow.models.when_imported import when_imported
-from meshflow.models.wrapping import wrap
 from meshflow.processes.exit import is_installed
 
 _OWN_THREAD = "meshflow-answers"

@@ -16,7 +16,7 @@ from typing import Any, Unpack
 
 from meshflow.config.spelling import unspelled
 from meshflow.errors import AbortWorkflow, StopTask, UsageError
-from meshflow.models import annotations
+from meshflow.interpreter import annotations
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal

@@ -18,7 +18,8 @@ from typing import Any, Generic, TypeVar, Unpack, cast, overload
 from weakref import WeakKeyDictionary
 
 from meshflow.errors import PickleFailed, TaskReturnActionInvalid, UsageError
-from meshflow.models import annotations, streams
+from meshflow.interpreter import annotations
+from meshflow.models import streams
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.parcels import Returned, load

@@ -12,8 +12,8 @@ from meshflow.client.store_only import StoreAlone
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows.shipped_flow import ShippedFlow
+from meshflow.interpreter.variable_reads import read_variables
 from meshflow.models.bundles import load_task
-from meshflow.models.read_variables import read_variables
 from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
 from meshflow.protocol import wire

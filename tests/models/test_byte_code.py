@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.models.byte_code import digest_of_source, parts
+from meshflow.interpreter.byte_code import digest_of_source, parts
 
 PLAIN = """
 def f(x):

@@ -7,7 +7,8 @@ from importlib import import_module
 
 import pytest
 
-from meshflow.models import library_settings, settings, unsent
+from meshflow.interpreter import library_settings
+from meshflow.models import settings, unsent
 from meshflow.models.statements import Statement
 from tests.models.conftest import WriteScript
 

@@ -6,8 +6,9 @@ from collections.abc import Callable
 import pytest
 
 from meshflow.errors import WorkflowImportError
-from meshflow.models import bundles, calls, python_version
-from meshflow.models.python_version import PYTHON
+from meshflow.interpreter import python_version
+from meshflow.interpreter.python_version import PYTHON
+from meshflow.models import bundles, calls
 from meshflow.tasks import BashTask, PythonTask
 
 

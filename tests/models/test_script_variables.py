@@ -9,7 +9,8 @@ from types import ModuleType
 
 import pytest
 
-from meshflow.models import circumstances, entering, settings
+from meshflow.interpreter import environment
+from meshflow.models import entering, settings
 from meshflow.models.bundles import load_task
 from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
@@ -48,7 +49,7 @@ def test_a_variable_that_the_script_has_removed(submit: Submit, monkeypatch: pyt
     load = submit("import os\ndel os.environ['PROXY']")
     assert "PROXY" in os.environ
     load()
-    assert not {"PROXY", circumstances.REMOVED} & {*os.environ}
+    assert not {"PROXY", environment.REMOVED} & {*os.environ}
 
 
 def test_a_module_reads_at_its_import_what_it_has_read_for_the_script(
@@ -84,6 +85,6 @@ def test_dotenv_looks_beside_the_code_that_calls_it(write_script: WriteScript, m
     monkeypatch.setattr(dotenv.main, "__import__", __import__, raising=False)
     monkeypatch.chdir(write_script("here/.env", "").parent)
     beside, file = write_script("flows/.env", ""), write_script("flows/flow.py", "")
-    circumstances.let_dotenv_look_beside(dotenv.main)
+    environment.let_dotenv_look_beside(dotenv.main)
     found = [eval(compile("find()", name, "eval"), {"find": dotenv.find_dotenv}) for name in (file, "<cell>")]
     assert found == [str(beside), os.path.abspath(".env")]

@@ -8,7 +8,7 @@ from functools import lru_cache
 from operator import is_
 from types import ModuleType
 
-from meshflow.models.loaded_modules import file_of
+from meshflow.interpreter.loaded_modules import file_of
 from meshflow.models.snapshot import is_installed
 
 script = ""

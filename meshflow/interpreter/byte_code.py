@@ -13,7 +13,7 @@ from hashlib import blake2b
 from types import CodeType
 from typing import Any
 
-from meshflow.models import annotations
+from meshflow.interpreter import annotations
 
 _LOADS = frozenset(dis.hasconst)
 _STORE = bytes([dis.opmap["STORE_NAME"]])

@@ -10,9 +10,9 @@ from functools import cache, partial
 from importlib.machinery import PathFinder
 from types import ModuleType
 
+from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.wrapping import wrap
 from meshflow.models.snapshot import is_installed
-from meshflow.models.when_imported import when_imported
-from meshflow.models.wrapping import wrap
 
 _unclaimed: set[str] = set()
 """The loggers that only `logger` has asked for."""

@@ -15,10 +15,10 @@ from functools import cache
 from types import FrameType
 from typing import Any, NamedTuple
 
-from meshflow.models import own_code
+from meshflow.interpreter import user_code
+from meshflow.interpreter.import_hooks import once_imported
+from meshflow.interpreter.wrapping import wrap
 from meshflow.models.snapshot import is_installed
-from meshflow.models.when_imported import once_imported
-from meshflow.models.wrapping import wrap
 
 Variables = dict[bytes, bytes | None]
 """Environment variables; None: the variable was removed."""
@@ -77,13 +77,13 @@ def changed() -> Variables:
 def _named_by_program() -> set[bytes]:
     """The variables that the text of the program sets, and its files for `dotenv`. The shell may have given them the
     same values, but the node has another shell."""
-    file = own_code.main_file()
-    text = own_code.text_of(file)
+    file = user_code.main_file()
+    text = user_code.text_of(file)
     names = ["".join(each) for each in re.findall(_SET, text)]
     if "load_dotenv" in text:
         for name in (".env", *re.findall(_ENV_FILE, text)):
             for folder in (os.path.dirname(file), ""):
-                lines = own_code.text_of(os.path.join(folder, name))
+                lines = user_code.text_of(os.path.join(folder, name))
                 names += re.findall(r"^\s*(?:export\s+)?(\w+)\s*=", lines, re.M)
     return {*map(os.fsencode, names)}
 

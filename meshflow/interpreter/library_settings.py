@@ -14,8 +14,8 @@ from functools import cache
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
-from meshflow.models import circumstances, early_loggers, own_code
-from meshflow.models.wrapping import wrap
+from meshflow.interpreter import early_loggers, environment, user_code
+from meshflow.interpreter.wrapping import wrap
 
 Values = Mapping[str, Any]
 """Settings by their names. A missing one is the same as None."""
@@ -49,7 +49,7 @@ class Row(NamedTuple):
     """Whether programs that run the code of others, such as pytest, set these for their own use."""
 
 
-is_import: Callable[[], bool] = circumstances.is_package_importing
+is_import: Callable[[], bool] = environment.is_package_importing
 """Whether a change that is made now belongs to the import of a module, which makes it in other processes too."""
 
 
@@ -156,7 +156,7 @@ def _watch_loggers(module: Any) -> None:
             _handlers_of_imports.add(hdlr)
 
     for name, logger in _loggers().items():  # Nobody knows who has made these.
-        if (package := sys.modules.get(name.partition(".")[0])) is not None and not own_code.is_own(package):
+        if (package := sys.modules.get(name.partition(".")[0])) is not None and not user_code.is_own(package):
             _handlers_of_imports.update(logger.handlers)
     wrap(module, "Logger.setLevel", after=leveled)
     wrap(module, "Logger.addHandler", after=added)
