@@ -41,8 +41,8 @@ from meshflow.client.local_mesh import open_client
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
 from meshflow.models.calls import RemoteTraceback
-from meshflow.models.initializer import Initialized, InitializerFailed, dump_initargs
-from meshflow.models.kept_value import StandIn
+from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
+from meshflow.pickling.kept_value import StandIn
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -38,7 +38,7 @@ from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.client.own_slot import is_task_process
 from meshflow.models.caller import Batching
-from meshflow.models.initializer import Initialized, dump_initargs
+from meshflow.pickling.initializer import Initialized, dump_initargs
 
 NAME = "meshflow"
 """The name of this backend in joblib."""

@@ -79,6 +79,13 @@ _ROOMS = (
     ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
     ("models", "interpreter", "byte_code circumstances:environment when_imported:import_hooks"),
     (
+        "models",
+        "pickling",
+        "arrived:buffer_reuse beside:user_modules by_value:reducers initializer kept_value managed:manager_proxies "
+        "memory_files:file_pool parcels:buffers payload:pickler sent:buffer_reuse streams:random_streams "
+        "written_pages:buffer_reuse",
+    ),
+    (
         "processes",
         "system",
         "call_progress:shared_progress cpu_time:usage job_queue:packet_queue meter:usage otel_extra:extras "

@@ -42,7 +42,7 @@ def mesh_slots(request: pytest.FixtureRequest) -> int:
 def mesh(request: pytest.FixtureRequest, mesh_slots: int) -> "Iterator[Client]":
     """A client of a mesh on this machine, with the queues `workflow`, `dag` and `task`."""
     from meshflow.client.local_mesh import local
-    from meshflow.models.payload import shipped_by_value
+    from meshflow.pickling.pickler import shipped_by_value
 
     # In this mode, only this process knows the names of the test files.
     is_hidden = request.config.getoption("importmode") == "importlib"

@@ -87,9 +87,9 @@ CLOCKS = ("now", "today", "utcnow")
 """What tells the time in `datetime`, which the core may import as the type of a native value."""
 
 THIRD_PARTY: dict[str, tuple[str, ...]] = {
-    "msgpack": ("processes/pipes.py", "models/parcels.py", "keyspace/dumps.py", "keyspace/lua.py"),
+    "msgpack": ("processes/pipes.py", "pickling/buffers.py", "keyspace/dumps.py", "keyspace/lua.py"),
     "msgspec": ("protocol/structs.py", "models/typed_texts.py"),
-    "cloudpickle": ("models/payload.py",),
+    "cloudpickle": ("pickling/pickler.py",),
     "cryptography": ("values/transfer.py",),
     "networkx": ("models/dag.py",),
     "pymongo": ("store/mongo.py", "store/mongo_url.py"),
@@ -136,7 +136,7 @@ CHILD_SIDE = tuple(
     )
 )
 """What only that child runs, and the process it is forked from."""
-PAYLOAD = "meshflow.models.payload"
+PAYLOAD = "meshflow.pickling.pickler"
 
 DRAWERS = ("base_utils", "common", "constants", "helpers", "misc", "utils")
 LIGHTFLOW_DRAWERS = ("models/utils.py",)
@@ -257,7 +257,7 @@ def test_only_the_payload_module_can_unpickle() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node, target, *_ in imports(module):
             if target.partition(".")[0] in UNPICKLERS and module.name != PAYLOAD and target not in ONLY_PICKLES:
-                yield f"{module.at(node)}: {target.partition('.')[0]} may be imported in models/payload.py only"
+                yield f"{module.at(node)}: {target.partition('.')[0]} may be imported in pickling/pickler.py only"
         for each in module.nodes:
             if isinstance(each, ast.Attribute) and each.attr in ("recv_pyobj", "send_pyobj"):
                 yield f"{module.at(each)}: {each.attr} unpickles what a peer sent"

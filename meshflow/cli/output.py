@@ -337,7 +337,7 @@ def plain(value: object) -> object:
 
 
 def _shown(data: bytes) -> str:
-    from meshflow.models.payload import load_harmless  # Few arguments are pickled.
+    from meshflow.pickling.pickler import load_harmless  # Few arguments are pickled.
 
     try:
         return str(load_harmless(data))

@@ -26,9 +26,9 @@ from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls, PickledCall
 from meshflow.core.caller.call_batches import Call
 from meshflow.models.awaited import taken_apart
 from meshflow.models.calls import ArgumentsAwaited
-from meshflow.models.kept_value import StandIn
 from meshflow.models.program import ProgramCode
-from meshflow.models.streams import Stream
+from meshflow.pickling.kept_value import StandIn
+from meshflow.pickling.random_streams import Stream
 
 P = ParamSpec("P")
 T = TypeVar("T")

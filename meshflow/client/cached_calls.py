@@ -27,9 +27,10 @@ from meshflow.dependencies.check import RecordedResult
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.interpreter import environment
-from meshflow.models import fingerprint, parcels, program, settings
+from meshflow.models import fingerprint, program, settings
 from meshflow.models.description import digest_of
-from meshflow.models.payload import dump_parts, dumps
+from meshflow.pickling import buffers
+from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
 from meshflow.protocol.requests import Answer, Request
 from meshflow.system.memory_file import Parcel, filed
@@ -103,13 +104,13 @@ class CallCache:
     def keep(self, key: str, result: object, then: Callable[[], object] = lambda: None) -> None:
         """Store a result, if that is possible. `then` is called when the result may be changed."""
         with suppress(MeshflowError):
-            pickled, large = dump_parts(result, parcels.LARGE_BYTES)
+            pickled, large = dump_parts(result, buffers.LARGE_BYTES)
             if sum(map(len, (*pickled, *large))) <= self._max_bytes:
                 self._keep(key, dumps(result) if large else b"".join(pickled))
             elif key:
                 self.is_due = True
                 self._to_begin.append(
-                    partial(self._perform, _written(key, parcels.Unwritten(pickled, large)), lambda _: then(), None)
+                    partial(self._perform, _written(key, buffers.Unwritten(pickled, large)), lambda _: then(), None)
                 )
                 return
         then()
@@ -216,7 +217,7 @@ class CallCache:
             tell()
 
 
-def _written(key: str, content: parcels.Unwritten) -> parts.Steps[object]:
+def _written(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
     wall_at = time.time()
     yield keep(key, b"", wall_at)[:1]
     head = parts.Head(parts_name(key, os.urandom(8)), len(content))
@@ -234,7 +235,7 @@ def _read(run: RunId, head: parts.Head) -> parts.Steps[list[object]]:
 
 def _loaded(data: bytes | Parcel) -> list[object]:
     try:
-        return [parcels.load(data, is_own=True)]
+        return [buffers.load(data, is_own=True)]
     except BaseException:  # Unpickling runs the user's code.
         return []
 

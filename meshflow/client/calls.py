@@ -29,14 +29,15 @@ from meshflow.client.mesh import Mesh
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import keep, note
 from meshflow.errors import UsageError
-from meshflow.models import caller, managed, payload, streams
+from meshflow.models import caller
 from meshflow.models.awaited import taken_apart
 from meshflow.models.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
-from meshflow.models.kept_value import StandIn
-from meshflow.models.parcels import are_plain
 from meshflow.models.program import ProgramCode
 from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.pickling import manager_proxies, pickler, random_streams
+from meshflow.pickling.buffers import are_plain
+from meshflow.pickling.kept_value import StandIn
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 
@@ -114,7 +115,7 @@ class Prepared:
         trailer: bytes = b"",
         module_count: int = 0,
         profile: bytes = b"",
-        of_modules: Sequence[streams.Stream] = (),
+        of_modules: Sequence[random_streams.Stream] = (),
     ) -> None:
         """`trailer` describes the modules that the function imports (`program.py`). It is not older than
         `module_count`. `profile` is that of the program, and `of_modules` are the random generators in its modules.
@@ -126,7 +127,7 @@ class Prepared:
         if isinstance(function, WorkflowFunction):
             raise UsageError(f"{function.name!r} is a workflow: start a run of it by client.submit(workflow, {{...}})")
         self.module_count = module_count
-        managed_count = managed.pickled_count
+        managed_count = manager_proxies.pickled_count
         thread, own = caller.current(), list[object]()
         digest, self.code = dump_function(function, thread.trailer + trailer, own)
         if options.cache:
@@ -138,7 +139,7 @@ class Prepared:
         self._numbers: dict[int, dict[str, int]] = {}
         """Those of the calls that wait for their arguments, by `id`."""
         digest = here(digest)
-        self._held = None if managed_count == managed.pickled_count else function
+        self._held = None if managed_count == manager_proxies.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
         self._function = _described(digest, name, options, profile)
         self._key = function_key(function) if options.cache else None
@@ -155,8 +156,8 @@ class Prepared:
             ArgumentsAwaited: there are futures among the arguments.
             PickleFailed: an argument cannot be pickled.
         """
-        managed_count = managed.pickled_count
-        numbers = numbers or (streams.numbers(self._streams) if self._streams else None)
+        managed_count = manager_proxies.pickled_count
+        numbers = numbers or (random_streams.numbers(self._streams) if self._streams else None)
         uses: list[int] | None = None if self._copies_generators else []
         data = dump_arguments(arguments, keywords, numbers, uses)
         if self._key is None:
@@ -164,14 +165,14 @@ class Prepared:
         else:
             key = self._key and arguments_key(f"{self._key}{uses or ''}", arguments, keywords or {})
             call = KeyedCall(self._function, data, key=key, stream=str(numbers))
-        if self._held is not None or managed_count != managed.pickled_count:
+        if self._held is not None or managed_count != manager_proxies.pickled_count:
             call.held = self._held, arguments, keywords
         return call
 
     def plain_call(self, arguments: tuple[Any, ...]) -> Call | None:
         """The same as `call`, if there is nothing to do but to pickle numbers and short texts; otherwise None."""
         if self._key is None and self._held is None and not self._streams and are_plain(arguments):
-            return Call(self._function, payload.dump_simple((arguments, None)))
+            return Call(self._function, pickler.dump_simple((arguments, None)))
         return None
 
     def bring(self, trailer: bytes, call: Call) -> None:
@@ -188,7 +189,7 @@ class Prepared:
         """A call without arguments, for use with `fill`."""
         call = Call(self._function, b"") if self._key is None else KeyedCall(self._function, b"")
         if self._streams:  # In the order of submission, not in that of the results.
-            self._numbers[id(call)] = streams.numbers(self._streams)
+            self._numbers[id(call)] = random_streams.numbers(self._streams)
         return call
 
     def fill(self, call: Call, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None) -> None:
@@ -293,7 +294,7 @@ class Calls:
                     except ArgumentsAwaited:
                         made.append(self._submit_later(maker, prepared, row, {}))
                         continue
-                    if (count := len(payload.named) + len(payload.mentioned)) != named_count:
+                    if (count := len(pickler.named) + len(pickler.mentioned)) != named_count:
                         named_count, call = count, self._complete(prepared, call)
                 if prepared.code is not code:
                     if calls:

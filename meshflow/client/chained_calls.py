@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.call_results import CallFailed
 from meshflow.core.caller.call_batches import MAX_DEPTH, Call
-from meshflow.models import managed
 from meshflow.models.awaited import Blank, is_future, replaced
 from meshflow.models.calls import dump_arguments
-from meshflow.models.parcels import LARGE_BYTES, load
+from meshflow.pickling import manager_proxies
+from meshflow.pickling.buffers import LARGE_BYTES, load
 from meshflow.protocol.structs import replace
 
 if TYPE_CHECKING:
@@ -37,10 +37,10 @@ class AwaitedCall:
         self.futures: list[Any] = []
         self.call = prepared.blank()
         self._prepared = prepared
-        managed_count = managed.pickled_count
+        managed_count = manager_proxies.pickled_count
         positional, named = replaced((arguments, dict(keywords or {})), self._blank)
         self._rest = dump_arguments(positional, named, uses=[])
-        if managed_count != managed.pickled_count:
+        if managed_count != manager_proxies.pickled_count:
             self.call.held = arguments, keywords
 
     def _blank(self, part: Any) -> Any:

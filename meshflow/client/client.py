@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
     from meshflow.core.notices import Notice
-    from meshflow.models.kept_value import KeptValue, StandIn
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
+    from meshflow.pickling.kept_value import KeptValue, StandIn
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -192,7 +192,7 @@ class Client(Session):
         Raises:
             PickleFailed: it cannot be pickled.
         """
-        from meshflow.models.kept_value import KeptValue
+        from meshflow.pickling.kept_value import KeptValue
 
         return KeptValue(value)
 

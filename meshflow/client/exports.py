@@ -361,7 +361,7 @@ def _write_json(value: Any, file: BinaryIO) -> None:
 
 
 def _write_pickle(value: Any, file: BinaryIO) -> None:
-    from meshflow.models.payload import dump_to_file
+    from meshflow.pickling.pickler import dump_to_file
 
     dump_to_file(value, file)
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from meshflow.ids import NodeId
 from meshflow.models.calls import MAX_RESULT_BYTES, shown_results
-from meshflow.models.parcels import pack, unpack
+from meshflow.pickling.buffers import pack, unpack
 from meshflow.protocol.structs import Struct, field
 from meshflow.system import packet_queue
 from meshflow.system.packet_queue import MAX_FILES, JobQueue, is_own

@@ -27,7 +27,6 @@ from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
 from meshflow.interpreter.environment import REMOVED
 from meshflow.interpreter.variable_reads import as_read
-from meshflow.models import payload
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -43,6 +42,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord, State
@@ -190,11 +190,11 @@ class LoadFunction(LoadTask):
         (self._function,) = recipe.workflow.definitions.values()
         self._arguments, self._clears = dict(recipe.arguments), submission.spec.clear_data_store
         snapshot = recipe.code.snapshot and replace(recipe.code.snapshot, held=None)
-        self._code = payload.dumps(tuple(recipe.code._replace(snapshot=snapshot, settings=dict(recipe.code.settings))))
+        self._code = pickler.dumps(tuple(recipe.code._replace(snapshot=snapshot, settings=dict(recipe.code.settings))))
 
     def _pack(self) -> Submission:
         workflow = Workflow.from_function(self._function, clear_data_store=self._clears)
-        return pack(workflow, self._arguments, typed_in=self._folder, code=Code(*payload.loads(self._code)))
+        return pack(workflow, self._arguments, typed_in=self._folder, code=Code(*pickler.loads(self._code)))
 
 
 class LoadScript(LoadTask):
@@ -214,7 +214,7 @@ class LoadScript(LoadTask):
         self._variables = {**self._environment, **variables}
         self._variables.pop(REMOVED, None)
         with script.at_home():  # They may be objects of its modules.
-            self._arguments = payload.dumps(dict(recipe.arguments))
+            self._arguments = pickler.dumps(dict(recipe.arguments))
 
     def _pack(self) -> Submission:
         # The command names all folders of `sys.path`, and the observer would search them for seconds at each time.
@@ -223,9 +223,9 @@ class LoadScript(LoadTask):
         entered = None if self._snapshot is None else enter(Origin(self._snapshot.name, (), ()))
         enter(None)
         with tempfile.NamedTemporaryFile(prefix="meshflow-") as file:
-            given = payload.dumps((self, "" if entered is None else entered.folder))
+            given = pickler.dumps((self, "" if entered is None else entered.folder))
             code = subprocess.run([sys.executable, "-P", "-c", _START, file.name, *sys.path], input=given).returncode
-            made = payload.loads(data) if (data := file.read()) else f"the process of {self._path} ended with {code}"
+            made = pickler.loads(data) if (data := file.read()) else f"the process of {self._path} ended with {code}"
         if isinstance(made, str):
             raise WorkflowError(made)
         assert isinstance(made, Submission)
@@ -236,7 +236,7 @@ class LoadScript(LoadTask):
         script = StoredScript(Path(self._path), self._dotted, self._source, self._snapshot, folder)
         script.environment = self._environment | script.environment
         with script.at_home():
-            arguments = payload.loads(self._arguments)
+            arguments = pickler.loads(self._arguments)
         workflow = Workflow(clear_data_store=self._clears)
         workflow.take(script, arguments)
         return pack(workflow, warm=self._is_warm, typed_in=self._folder)
@@ -244,7 +244,7 @@ class LoadScript(LoadTask):
 
 def main(result_path: str) -> None:
     """The process of a `LoadScript`. It writes the submission, or the text of an error, to this file."""
-    task, folder = payload.loads(sys.stdin.buffer.read())
+    task, folder = pickler.loads(sys.stdin.buffer.read())
     made: Any
     try:
         packed = task.pack_here(folder)
@@ -253,7 +253,7 @@ def main(result_path: str) -> None:
         made = str(problem)
         if (cause := problem.__cause__) is not None:
             traceback.print_exception(cause)
-    Path(result_path).write_bytes(payload.dump_simple(made))
+    Path(result_path).write_bytes(pickler.dump_simple(made))
     for stream in (sys.stdout, sys.stderr):
         stream.flush()
     os._exit(0)  # The script may have started threads.

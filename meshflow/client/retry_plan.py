@@ -26,7 +26,6 @@ from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
 from meshflow.dependencies.places import Code
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError
 from meshflow.ids import RunId, flow_run_id, new_run_id
-from meshflow.models import payload
 from meshflow.models import submission as submissions
 from meshflow.models.bundles import Bundle
 from meshflow.models.datastore import decode
@@ -35,6 +34,7 @@ from meshflow.models.script import current_folder
 from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
@@ -358,7 +358,7 @@ class _Mending:
             variables, sent = Bundle(next(iter(dag.payloads.values()))).set_for_tasks()
             counted = next(iter((dag.spec.ingredients or {}).values()))
             variables = {name: text for name, text in variables.items() if f"variable {name}" in counted}
-            made = {name: payload.loads(each) for name, each in sent.items() if name in counted}
+            made = {name: pickler.loads(each) for name, each in sent.items() if name in counted}
             return submissions.Code(None, None, variables, settings=made)
         return None
 

@@ -12,8 +12,8 @@ from meshflow.client.results import Pickle, failure_of, kept_results, want_from
 from meshflow.client.run_handle import RunHandle
 from meshflow.errors import MeshflowError
 from meshflow.ids import flow_run_id
-from meshflow.models.parcels import load_data
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
+from meshflow.pickling.buffers import load_data
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import LoadRun
 from meshflow.rare_collection import rarely_collected

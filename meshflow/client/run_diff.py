@@ -118,8 +118,8 @@ class _Run:
 
     def result(self, task: _Task) -> Any:
         """Raises all exceptions of unpickling, and NotFound if it was not kept."""
-        from meshflow.models.parcels import load_data
         from meshflow.models.task_data import value_of
+        from meshflow.pickling.buffers import load_data
         from meshflow.volumes.made_files import without_files
 
         assert task.end is not None
@@ -192,7 +192,7 @@ def _is_gone(name: str, run: _Run) -> bool:
 
 
 def _unpickled(value: object) -> object:
-    from meshflow.models.payload import load_harmless, loads
+    from meshflow.pickling.pickler import load_harmless, loads
 
     if isinstance(value, Pickled):
         for load in (load_harmless, loads):

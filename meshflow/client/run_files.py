@@ -21,7 +21,7 @@ class RunFile(NamedTuple):
 def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunFile]:
     """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
     files are not known any more."""
-    from meshflow.models.parcels import load_data
+    from meshflow.pickling.buffers import load_data
     from meshflow.volumes.made_files import made_by
 
     found: list[RunFile] = []

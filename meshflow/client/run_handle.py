@@ -263,8 +263,8 @@ class RunHandle:
             NotFound: no such task has a result (yet), or it was removed with the run.
             Ambiguous: several dag runs have one; the text names them.
         """
-        from meshflow.models.parcels import load_data
         from meshflow.models.task_data import add_item, no_items, value_of
+        from meshflow.pickling.buffers import load_data
 
         if task is None:
             self.wait()

@@ -94,7 +94,7 @@ def value_fits(pattern: str, value: object) -> bool:
     """Whether an argument, or an element of it, is what a user has typed: the same text, number or time, the end of a
     path, or a pattern with `*`."""
     if isinstance(value, Pickled):
-        from meshflow.models.payload import load_harmless
+        from meshflow.pickling.pickler import load_harmless
 
         with suppress(ValueError):
             value = load_harmless(value.data)

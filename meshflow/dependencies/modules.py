@@ -16,7 +16,8 @@ from meshflow.dependencies.memos import Memo, place_of
 from meshflow.dependencies.places import Code, module_at, name_of
 from meshflow.dependencies.recording import NAMED
 from meshflow.interpreter.loaded_modules import file_of, spec_of
-from meshflow.models import by_value, entering
+from meshflow.models import entering
+from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import POSSIBLE, Dependency, Kind
 
 REFERENCE = "reference"
@@ -63,7 +64,7 @@ class Modules:
     @property
     def may_keep(self) -> bool:
         """Whether there is anything that could keep what a task reads."""
-        return bool(self._imports or by_value.lasting_objects())
+        return bool(self._imports or reducers.lasting_objects())
 
     @property
     def is_full(self) -> bool:
@@ -113,7 +114,7 @@ class Modules:
         for name in self._imports:
             if name not in self._memos and type(module := sys.modules.get(name)) is not entering.ScriptModule:
                 self._memos[name] = name, Memo(module, self.is_own)
-        for name, function in by_value.lasting_objects().items():
+        for name, function in reducers.lasting_objects().items():
             if id(function) not in self._memos:
                 self._memos[id(function)] = of_lasting(name).name, Memo(function, self.is_own)
 

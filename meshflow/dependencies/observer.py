@@ -39,7 +39,8 @@ from meshflow.dependencies.recording import Recording
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import by_value, distributions, entering, streams
+from meshflow.models import distributions, entering
+from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
 from meshflow.protocol.structs import Struct
@@ -182,10 +183,10 @@ class Observer:
         if self._recording is not None and (events := self._recording.events):
             self._code.references.update((each, None) for each in events if each.detail == REFERENCE)
             events[:] = [each for each in events if each.detail != REFERENCE]
-        while by_value.just_loaded:
-            self._code.references[modules.of_lasting(by_value.just_loaded.popitem()[0])] = None
+        while reducers.just_loaded:
+            self._code.references[modules.of_lasting(reducers.just_loaded.popitem()[0])] = None
         if is_loaded:
-            self._code.references |= dict.fromkeys(map(modules.of_lasting, by_value.lasting_objects()))
+            self._code.references |= dict.fromkeys(map(modules.of_lasting, reducers.lasting_objects()))
             for name in self._known().names():
                 self._known().note_import(name, (), is_new=False)
                 self._code.references[Dependency(Kind.MODULE, name, "", REFERENCE)] = None
@@ -204,7 +205,7 @@ class Observer:
         if recording is not None:
             if recording.has_programs or self._compiled.are_loaded():
                 self._handle(self._name_constants, ())
-            if streams.drawn():
+            if random_streams.drawn():
                 recording.events.append(stream())
             if self._new_packages:
                 recording.events += self._new_packages

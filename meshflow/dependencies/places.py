@@ -10,9 +10,10 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Self
 
-from meshflow.models import entering, settings, streams
+from meshflow.models import entering, settings
 from meshflow.models.description import digest_of
 from meshflow.models.snapshot import MOVED, Snapshot, is_installed
+from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import DIGITS, Dependency, Kind, Record, encode
 
 _SYSTEM = (
@@ -65,7 +66,7 @@ def record_of(found: Sequence[Dependency]) -> bytes:
 
 def stream() -> Dependency:
     """The seeded random numbers that the running task gets."""
-    return Dependency(Kind.STREAM, streams.identity(), digest_of(settings.applied_seeds())[:DIGITS])
+    return Dependency(Kind.STREAM, random_streams.identity(), digest_of(settings.applied_seeds())[:DIGITS])
 
 
 def module_at(name: str) -> str:

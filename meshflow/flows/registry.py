@@ -26,8 +26,8 @@ from meshflow.errors import UsageError
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.ids import RunId
-from meshflow.models import payload
 from meshflow.models.description import digest_of
+from meshflow.pickling import pickler
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, ListRuns, Refused, RemoveDocument, UpdateRun
 
@@ -70,7 +70,7 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
     """
     name = str(description["name"])
     key = digest_of([description, *(part for flow in flows.values() for part in flow.told())])
-    data = payload.dumps((description, {flow: shipped.plain() for flow, shipped in flows.items()}))
+    data = pickler.dumps((description, {flow: shipped.plain() for flow, shipped in flows.items()}))
     while True:
         records = _records(client, name)
         for record in records:
@@ -162,11 +162,11 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
     if not isinstance(data, bytes):
         raise RegisteredFlowUnreadable(f"the content of flow {registration} is gone from the store; {again}")
     try:
-        description, flows = payload.loads(data)
+        description, flows = pickler.loads(data)
         return description, {name: ShippedFlow.from_plain(name, plain) for name, plain in flows.items()}
     except Exception as exc:  # It may import missing modules.
         raise RegisteredFlowUnreadable(
-            f"flow {registration} cannot be loaded here: {payload.reason_of(exc)}; install the packages that it imports"
+            f"flow {registration} cannot be loaded here: {pickler.reason_of(exc)}; install the packages that it imports"
         ) from exc
 
 

@@ -14,7 +14,6 @@ from meshflow.flows.outline import Outline
 from meshflow.models.bundles import FOLDER, Bundle, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
-from meshflow.models.lasting import Reduced
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.relative_paths import with_relative_paths
 from meshflow.models.script import current_folder
@@ -22,6 +21,7 @@ from meshflow.models.submission import MAX_TASK_BYTES, Recipe, Submission, pack_
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 

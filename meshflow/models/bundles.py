@@ -26,11 +26,14 @@ from typing import Any
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
-from meshflow.models import class_states, entering, patches, settings, streams
+from meshflow.models import entering, patches, settings
 from meshflow.models.action import Named
 from meshflow.models.alike import NAME, series
 from meshflow.models.entering import Entered, Origin, enter
-from meshflow.models.payload import (
+from meshflow.models.profiling import References
+from meshflow.models.remaking import is_simple, moulded, remaker
+from meshflow.pickling import class_states, random_streams
+from meshflow.pickling.pickler import (
     MAX_PAYLOAD_BYTES,
     TaskPickler,
     TaskUnpickler,
@@ -40,8 +43,6 @@ from meshflow.models.payload import (
     reason_of,
     refusal_of,
 )
-from meshflow.models.profiling import References
-from meshflow.models.remaking import is_simple, moulded, remaker
 
 FOLDER = "MESHFLOW_TASK_FOLDER"
 """The environment variable that contains the folder in which tasks start, if it is not that of their node."""
@@ -278,7 +279,7 @@ def _for_all_instances(task: Named) -> list[object]:
     """The random generators among the arguments that all instances of a mapped task get."""
     parts = vars(task)
     arguments = [*parts["_arguments"], *parts["_keywords"].values()] if "_lists" in parts else []
-    return [each for value in arguments for each in streams.within(value)]
+    return [each for value in arguments for each in random_streams.within(value)]
 
 
 def _dump_code(code: list[object], user: Named, references: References) -> bytes:

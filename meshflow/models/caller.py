@@ -7,8 +7,9 @@ from types import FunctionType
 from typing import Any
 
 from meshflow.interpreter import user_code
-from meshflow.models import payload, program, settings, streams
-from meshflow.models.lasting import Reduced
+from meshflow.models import program, settings
+from meshflow.pickling import pickler, random_streams
+from meshflow.pickling.long_lived_objects import Reduced
 
 _MARK = b"mf:sets."
 
@@ -25,13 +26,15 @@ class Caller:
         sent, self._generators = settings.for_calls(is_launched=program.is_launched())
         last = _last
         if sent is not last[0]:
-            last = _last = sent, program.trailer_of(payload.dump_simple(sent), _MARK) if sent else b""
+            last = _last = sent, program.trailer_of(pickler.dump_simple(sent), _MARK) if sent else b""
         self.trailer = last[1]
         """The bytes that follow the pickle of a function."""
 
-    def generators(self, of_code: Sequence[object], of_modules: Sequence[streams.Stream]) -> list[streams.Stream]:
+    def generators(
+        self, of_code: Sequence[object], of_modules: Sequence[random_streams.Stream]
+    ) -> list[random_streams.Stream]:
         """The generators with a seed from which calls may draw, given those of their code and of modules."""
-        return [*self._generators, *of_modules, *(streams.seeded(of_code) if of_code else ())]
+        return [*self._generators, *of_modules, *(random_streams.seeded(of_code) if of_code else ())]
 
 
 class Batching(Caller):
@@ -42,23 +45,25 @@ class Batching(Caller):
         super().__init__()
         modules = [each for each in user_code.modules() if each.__name__ != program.MAIN]
         values = [value for module in modules for value in [*vars(module).values()]]
-        self._of_modules = streams.seeded(each for value in values for each in streams.within(value))
+        self._of_modules = random_streams.seeded(each for value in values for each in random_streams.within(value))
 
-    def generators(self, of_code: Sequence[object], of_modules: Sequence[streams.Stream]) -> list[streams.Stream]:
+    def generators(
+        self, of_code: Sequence[object], of_modules: Sequence[random_streams.Stream]
+    ) -> list[random_streams.Stream]:
         """None."""
         return []
 
     def numbered(self, functions: Iterable[Callable[..., Any]]) -> Iterator[Callable[..., Any]]:
         """What to call in place of the functions of the next calls."""
-        known: dict[int, tuple[_Code, list[streams.Stream], bool]] = {}
+        known: dict[int, tuple[_Code, list[random_streams.Stream], bool]] = {}
         for function in functions:
             if id(function) not in known:
-                is_sent = type(function) is FunctionType and not payload.is_by_reference(function)
-                pickled, own = payload.dump_function(function) if is_sent else (b"", [])
+                is_sent = type(function) is FunctionType and not pickler.is_by_reference(function)
+                pickled, own = pickler.dump_function(function) if is_sent else (b"", [])
                 found = super().generators(own, self._of_modules)
                 known[id(function)] = _Code(pickled if own else function), found, bool(own or found)
             code, found, may_draw = known[id(function)]
-            yield _Numbered(code, streams.numbers(found)) if may_draw else function
+            yield _Numbered(code, random_streams.numbers(found)) if may_draw else function
 
     @contextmanager
     def submitting(self) -> Iterator[None]:
@@ -75,7 +80,7 @@ class _Code:
 
     def __init__(self, function: Callable[..., Any] | bytes) -> None:
         self.function = function
-        self.generators: list[streams.Stream] = []
+        self.generators: list[random_streams.Stream] = []
 
 
 class _Numbered:
@@ -84,10 +89,10 @@ class _Numbered:
 
     def __call__(self, *arguments: object, **keywords: object) -> object:
         code = self._code
-        streams.begin(self._numbers, code.generators)
+        random_streams.begin(self._numbers, code.generators)
         if isinstance(function := code.function, bytes):
-            function = code.function = payload.loads(function)
-            code.generators = [*streams.of_code]
+            function = code.function = pickler.loads(function)
+            code.generators = [*random_streams.of_code]
         return function(*arguments, **keywords)
 
 
@@ -106,7 +111,7 @@ def current() -> Caller:
 def settings_in(code: bytes) -> settings.Sent:
     """The settings that come with a pickled function."""
     found = program.in_trailers(code, _MARK)
-    return payload.loads(found) if found else {}
+    return pickler.loads(found) if found else {}
 
 
 def numbered(keywords: Mapping[str, object] | None, numbers: Mapping[str, int]) -> Any:
@@ -115,5 +120,5 @@ def numbered(keywords: Mapping[str, object] | None, numbers: Mapping[str, int]) 
 
 
 def _begin(keywords: object, numbers: Mapping[str, int]) -> object:
-    streams.begin(numbers, [*streams.of_code])
+    random_streams.begin(numbers, [*random_streams.of_code])
     return keywords

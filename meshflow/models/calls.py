@@ -21,12 +21,13 @@ from typing import Any
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import python_version
-from meshflow.models import caller, cells, entering, module_values, parcels, payload, settings, streams
+from meshflow.models import caller, cells, entering, module_values, settings
 from meshflow.models.awaited import has_futures
-from meshflow.models.parcels import Moving, Returned
-from meshflow.models.payload import ValueRefused
 from meshflow.models.program import Brought, brought_by
 from meshflow.moved import stored_as
+from meshflow.pickling import buffers, pickler, random_streams
+from meshflow.pickling.buffers import Moving, Returned
+from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.system.memory_file import Parcel
 from meshflow.system.shared_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
@@ -41,7 +42,7 @@ Result = bytes | Parcel | Returned | _Error
 """The pickled result of a call, or its error."""
 Data = bytes | Parcel | Returned
 """The arguments of a call, pickled."""
-_RETURNED = (bytes, Parcel, Returned, parcels.Apart)
+_RETURNED = (bytes, Parcel, Returned, buffers.Apart)
 """The types of a result that is not an error."""
 _RAISED = (Exception, SystemExit, KeyboardInterrupt)
 """The exceptions of the user's code that are ignored if there is nobody to tell. Exceptions that end the process are
@@ -52,7 +53,7 @@ only a part of this time."""
 MAX_RESULT_BYTES = 1024 * 1024
 """When the results of a batch have this size, another process gets the rest of it, because the size of a message is
 limited."""
-_PACKED = parcels.pack(values=(b"",))[0][:1]
+_PACKED = buffers.pack(values=(b"",))[0][:1]
 """The first byte of packed values. No pickle begins with it."""
 FORK_S = 40e-6
 """No process can be started in less time, so after a shorter task or call there is no need to look for new processes:
@@ -100,7 +101,7 @@ def dump_function(
         raise TypeError(f"{function!r:.80} cannot be called; give a function, and its arguments behind it")
     if inspect.iscoroutinefunction(function):
         raise TypeError(f"{function!r:.80} is async; give a function that runs it by asyncio.run")
-    if payload.is_by_reference(function):
+    if pickler.is_by_reference(function):
         return _dump_reference(function.__module__, function.__qualname__, trailer)
     return _dump_code(function, trailer, generators)
 
@@ -114,10 +115,10 @@ def _dump_code(
     function: Callable[..., object], trailer: bytes, generators: list[object] | None = None
 ) -> tuple[str, bytes]:
     try:
-        pickled, found = payload.dump_function(function)
+        pickled, found = pickler.dump_function(function)
     except ValueRefused as refused:
         named = getattr(function, "__qualname__", type(function).__name__)
-        raise ValueRefused(f"function {named!r}", payload.refusal_of(function) or refused.reason) from None
+        raise ValueRefused(f"function {named!r}", pickler.refusal_of(function) or refused.reason) from None
     if generators is not None:
         generators += found
     code = python_version.marked(pickled) + trailer
@@ -162,29 +163,29 @@ def dump_arguments(
         ArgumentsAwaited: there are futures in them.
         PickleFailed: one of them cannot be pickled.
     """
-    if not keywords and parcels.are_plain(arguments):
-        return payload.dump_simple((arguments, caller.numbered(None, numbers) if numbers else None))
+    if not keywords and buffers.are_plain(arguments):
+        return pickler.dump_simple((arguments, caller.numbered(None, numbers) if numbers else None))
     try:
         if numbers:
-            return parcels.dump_shared((arguments, caller.numbered(keywords, numbers)), uses)
-        return parcels.dump_shared((arguments, dict(keywords) if keywords else None), uses)
+            return buffers.dump_shared((arguments, caller.numbered(keywords, numbers)), uses)
+        return buffers.dump_shared((arguments, dict(keywords) if keywords else None), uses)
     except ValueRefused:
         if has_futures((arguments, dict(keywords or {}))):
             raise ArgumentsAwaited("a future among the arguments", "give its result()") from None
         for name, value in [*enumerate(arguments, 1), *(keywords or {}).items()]:
-            if reason := payload.refusal_of(value):
+            if reason := pickler.refusal_of(value):
                 raise ValueRefused(f"argument {name!r} ({type(value).__name__})", reason) from None
         raise
 
 
 def pack_flat(results: Sequence[Result]) -> bytes:
     """The results as bytes, for another host; `unpack_flat` reads them."""
-    return parcels.pack(values=results)[0]
+    return buffers.pack(values=results)[0]
 
 
 def unpack_flat(value: bytes | list[Any]) -> list[Any]:
     """The results that were passed to `pack_flat`, or that `flat_results` has returned, each for `load_results`."""
-    return value if isinstance(value, list) else parcels.unpack(value)[1]
+    return value if isinstance(value, list) else buffers.unpack(value)[1]
 
 
 def load_results(results: Iterable[Any]) -> Iterator[tuple[bool, Any]]:
@@ -197,7 +198,7 @@ def load_results(results: Iterable[Any]) -> Iterator[tuple[bool, Any]]:
     for result in results:
         if isinstance(result, _RETURNED):
             try:
-                returned = parcels.load(result, is_own=True)
+                returned = buffers.load(result, is_own=True)
             except BaseException as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
                 yield False, exc
             else:
@@ -221,19 +222,19 @@ class Callee:
         self._problem: _Error = []
         self._brought: Brought | None = None
         self._settings: settings.Sent = {}
-        streams.begin("")
+        random_streams.begin("")
         try:
             python_version.check_mark(code)
             self._brought = brought_by(code)
             self._settings = caller.settings_in(code)
             self._take_place()
-            self._function = payload.loads(code)
+            self._function = pickler.loads(code)
             module_values.settle()
         except Terminated:
             raise
         except BaseException as exc:  # Also SystemExit, as in `_result`.
             self._function, self._problem = None, _dump_error(exc)
-        self._streams = [*streams.of_code]
+        self._streams = [*random_streams.of_code]
 
     def _take_place(self) -> None:
         if self._brought is not None:
@@ -262,7 +263,7 @@ class Callee:
             self._take_place()
         except Exception as exc:  # Unpickling may raise anything.
             return [_dump_error(exc)] * len(calls)
-        streams.of_code[:] = self._streams
+        random_streams.of_code[:] = self._streams
         if self._brought is not None and self._brought.entered is not None:
             self._brought.entered.code = (function,)
         results: list[Result] = []
@@ -285,7 +286,7 @@ class Callee:
             if now - before > FORK_S and os.getpid() != self._pid:  # A process that the call forked must stop.
                 break
             if notes is not None:
-                shown = result if type(result) is bytes else parcels.pack(values=(result,))[0]
+                shown = result if type(result) is bytes else buffers.pack(values=(result,))[0]
                 start, end = end, end + len(shown)
                 try:
                     notes[start:end] = shown
@@ -304,7 +305,7 @@ def shown_results(progress: Progress, count: int) -> list[Any]:
         if not end:
             break
         shown = bytes(progress.notes[start:end])
-        results.append(parcels.unpack(shown)[1][0] if shown[:1] == _PACKED else shown)
+        results.append(buffers.unpack(shown)[1][0] if shown[:1] == _PACKED else shown)
         start = end
     return results
 
@@ -317,18 +318,18 @@ def flat_results(function: Callable[..., object], packed: bytes) -> bytes | list
     results: list[Any] = [*(_result(function, data) for data in first), _result(function, last, _dump_last)]
     if sum(map(len, results)) <= MAX_WHOLE_BYTES:
         return pack_flat(results)
-    return [parcels.Apart.of(each) if isinstance(each, Parcel) else each for each in results]
+    return [buffers.Apart.of(each) if isinstance(each, Parcel) else each for each in results]
 
 
 def _dump_last(value: object, data: Data, may_move: bool) -> Any:
-    return parcels.dump_apart(value, MAX_WHOLE_BYTES)
+    return buffers.dump_apart(value, MAX_WHOLE_BYTES)
 
 
 def _result(
-    function: Callable[..., object], data: Data, dump: Callable[[object, Data, bool], Result] = parcels.dump_result
+    function: Callable[..., object], data: Data, dump: Callable[[object, Data, bool], Result] = buffers.dump_result
 ) -> Result:
     try:
-        arguments, keywords = parcels.load(data)
+        arguments, keywords = buffers.load(data)
         returned = function(*arguments, **keywords) if keywords else function(*arguments)
         try:
             result = dump(returned, data, True)
@@ -358,8 +359,8 @@ def _dump_error(exc: BaseException) -> _Error:
 
 def _pickled(exc: BaseException) -> bytes:
     try:
-        data = payload.dumps(exc)
-        payload.loads(data)  # Errors that need more arguments than they store fail only here.
+        data = pickler.dumps(exc)
+        pickler.loads(data)  # Errors that need more arguments than they store fail only here.
     except _RAISED:  # By the user's __reduce__ and __init__.
         return b""
     return data
@@ -388,7 +389,7 @@ def _load_error(data: bytes, message: str, text: str) -> BaseException:
     error: BaseException = RemoteError(message)
     if data:
         try:
-            made = payload.loads(data)
+            made = pickler.loads(data)
         except BaseException:  # An object that it needs is missing here, or raises any exception.
             made = None
         if isinstance(made, BaseException):

@@ -22,9 +22,10 @@ from uuid import UUID
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models import by_value, payload, statements, streams, unsent
+from meshflow.models import statements, unsent
 from meshflow.models.contents import Contents, attributes, is_array
 from meshflow.models.module_values import AT_ONCE, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
+from meshflow.pickling import pickler, random_streams, reducers
 
 _FIXED = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
 """The types of values that nobody can change, only replace."""
@@ -93,7 +94,7 @@ def _is_small(value: Any) -> bool:
         return bool(getattr(value, "nbytes", sys.maxsize) <= _MAX_COMPUTED_BYTES and value.dtype != object)
     if type(value) not in _CONTAINERS or len(value) > _MAX_COUNT:
         return False
-    return 0 < len(payload.dump_plain(value) or b"") <= _MAX_COMPUTED_BYTES
+    return 0 < len(pickler.dump_plain(value) or b"") <= _MAX_COMPUTED_BYTES
 
 
 def assigned_within(names: Mapping[str, object]) -> set[int]:
@@ -122,7 +123,7 @@ class Imported:
         """The pickled `Values`; empty: there are none. `assigned` is from `assigned_within`."""
         found: dict[str, Value | None] = {ENVIRONMENT: _pickled(self._read) if self._read else None}
         for name, value in _variables(self._module).items():
-            if streams.is_unseeded(value) and streams.is_unseeded(self._values.get(name)):
+            if random_streams.is_unseeded(value) and random_streams.is_unseeded(self._values.get(name)):
                 continue
             is_new = self._values.get(name, self) is not value
             if is_new or id(value) in assigned or (name in self._contents and not self._contents[name].are_same()):
@@ -149,14 +150,14 @@ def _is_data(value: object) -> bool:
 def _tell_unpicklable(module: ModuleType, name: str, value: object) -> None:
     """Warn, unless the module makes the value itself when it needs it."""
     if name not in _source(module).own:
-        unsent.tell(f"what was set in {module.__name__}.{name}", f"it cannot be pickled ({payload.refusal_of(value)})")
+        unsent.tell(f"what was set in {module.__name__}.{name}", f"it cannot be pickled ({pickler.refusal_of(value)})")
 
 
 def _pickled(value: object, *, is_new: bool = False, is_needed: bool = True) -> Value | None:
-    if (plain := payload.dump_plain(value)) is not None:
+    if (plain := pickler.dump_plain(value)) is not None:
         return Value(plain, True, is_new, is_needed)
     try:
-        pickled = payload.dump_with(payload.FunctionPickler, value)
+        pickled = pickler.dump_with(pickler.FunctionPickler, value)
     except Exception:  # A user's __reduce__ may raise anything.
         return None
     return Value(pickled, is_array(value) or (isinstance(value, _FIXED) and not _is_data(value)), is_new, is_needed)
@@ -169,13 +170,13 @@ def _dumped(module: ModuleType, found: dict[str, Value | None]) -> bytes:
         if elsewhere and user_code.asks_for_subclasses():
             found[f"{kind.__qualname__}.{SUBCLASSES}"] = _pickled(elsewhere)
     for name, value in [*vars(module).items()]:
-        if by_value.is_dispatching(value) and value.__module__ == module.__name__:
+        if reducers.is_dispatching(value) and value.__module__ == module.__name__:
             others = [each for each in value.registry.items() if each[1].__module__ != module.__name__]
             found[f"{name}.{REGISTRY}"] = _pickled(others) if others else None
     if _is_for_effects(module):
         found[AT_ONCE] = _pickled(())
     values = {name: value for name, value in found.items() if value is not None}
-    return payload.dumps(Values(values)) if values else b""
+    return pickler.dumps(Values(values)) if values else b""
 
 
 def _is_for_effects(module: ModuleType) -> bool:
@@ -238,7 +239,7 @@ def _is_of_program(value: object) -> bool:
 def _is_simple(value: Any, depth: int = 3) -> bool:
     """Whether a copy is as good as the value."""
     kind = type(value)
-    if value is None or issubclass(kind, (*_FIXED, Enum)) or is_array(value) or streams.is_generator(value):
+    if value is None or issubclass(kind, (*_FIXED, Enum)) or is_array(value) or random_streams.is_generator(value):
         return True
     if issubclass(kind, (FunctionType, type)):
         return _is_of_program(value) or getattr(sys.modules.get(value.__module__), value.__qualname__, None) is value
@@ -300,7 +301,11 @@ def unwatched(module: ModuleType, assigned: Collection[int]) -> bytes:
 
 def _may_differ(name: str, value: object) -> bool:
     """Whether the program may have changed a value of which the file shows nothing."""
-    if issubclass(type(value), (*_METHODS, type)) or streams.is_unseeded(value) or streams.global_name(value):
+    if (
+        issubclass(type(value), (*_METHODS, type))
+        or random_streams.is_unseeded(value)
+        or random_streams.global_name(value)
+    ):
         return False
     if name.endswith(("._fields", "._field_defaults", ".model_config")):  # Of named tuples and pydantic.
         return False
@@ -323,7 +328,7 @@ class OfProgram:
         self._contents: list[Contents] = []
         self._found: dict[str, bytes] = {}
         self._changes = b""
-        self.generators: list[streams.Stream] = []
+        self.generators: list[random_streams.Stream] = []
         """The random generators with a seed in the modules."""
 
     def has_modules_of(self, other: "OfProgram") -> bool:
@@ -342,7 +347,7 @@ class OfProgram:
         contents, generators = [], []
         for place, module in enumerate(self._modules):
             values = _variables(module).values()
-            generators += [each for value in values for each in streams.within(value)]
+            generators += [each for value in values for each in random_streams.within(value)]
             if place < len(self._contents) and self._contents[place].are_same():
                 contents.append(self._contents[place])
                 continue
@@ -351,6 +356,6 @@ class OfProgram:
             tables = [vars(module), *map(vars, _holders(module))]
             contents.append(found := Contents(watched, _MAX_COMPUTED_BYTES, tables))
             found.add(Contents(_written(module, assigned).values(), _MAX_ARRAY_BYTES))
-        self.generators = streams.seeded(generators)
-        self._changes, self._contents = payload.dumps(self._found), contents
+        self.generators = random_streams.seeded(generators)
+        self._changes, self._contents = pickler.dumps(self._found), contents
         return self._changes

@@ -8,8 +8,8 @@ from collections import Counter
 from contextlib import suppress
 from hashlib import blake2b
 
-from meshflow.models import payload
 from meshflow.models.description import digest_of
+from meshflow.pickling import pickler
 
 _counts = Counter[str]()
 """The number of classes with each content since `begin`. Two equal classes are still two."""
@@ -25,4 +25,4 @@ def identify(kind: type) -> None:
     with suppress(Exception):  # A user's __reduce__ may raise anything.
         content = digest_of(kind)
         _counts[content] += 1
-        payload.give_id(kind, blake2b(f"{content} {_counts[content]}".encode(), digest_size=16).hexdigest())
+        pickler.give_id(kind, blake2b(f"{content} {_counts[content]}".encode(), digest_size=16).hexdigest())

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
 
-from meshflow.models import streams
+from meshflow.pickling import random_streams
 
 _DEPTH = 4
 _MAX_COUNT = 10_000
@@ -50,8 +50,8 @@ class Contents:
 
     def _opened(self, value: Any) -> Iterable[object]:
         kind = type(value)
-        if streams.is_generator(value):
-            self._marked += [] if streams.global_name(value) else [value]
+        if random_streams.is_generator(value):
+            self._marked += [] if random_streams.global_name(value) else [value]
         elif is_array(value):
             self._marked += [value] if value.nbytes <= self._max_array_bytes else []
         elif issubclass(kind, tuple):
@@ -86,8 +86,8 @@ class Contents:
 
 
 def _mark(value: Any) -> object:
-    if streams.is_generator(value):
-        return streams.seed_of(value)
+    if random_streams.is_generator(value):
+        return random_streams.seed_of(value)
     if is_array(value):
         return value.shape, zlib.crc32(value.tobytes())
     if hasattr(value, "_mgr"):

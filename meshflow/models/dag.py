@@ -189,7 +189,7 @@ class Dag:
 
     def reduce_in_payload(self) -> tuple[object, ...]:
         """The pickled form of a dag that a task's function uses: everything except the graph, because a task can start
-        a dag but does not need its tasks (see `payload.py`)."""
+        a dag but does not need its tasks (see `pickling/pickler.py`)."""
         state = {"_autostart": self._autostart, "_queue": self._queue, "workflow_name": self.workflow_name}
         return (Dag, (self._name,), state)
 

@@ -19,7 +19,7 @@ from typing import Any
 
 from meshflow.errors import DataStoreDecodeUnknownType, DataStoreKeyError, DataStoreValueError, PickleFailed
 from meshflow.ids import RunId
-from meshflow.models import payload
+from meshflow.pickling import pickler
 from meshflow.protocol.requests import (
     Answer,
     ExtendField,
@@ -206,7 +206,7 @@ def _is_unicode(text: str) -> bool:
 
 def _pickle(value: object, key: str) -> Pickled:
     try:
-        return Pickled(payload.dumps(value))
+        return Pickled(pickler.dumps(value))
     except PickleFailed as exc:
         raise DataStoreValueError(
             f"the value for {key!r} cannot be stored: {type(value).__name__} cannot be pickled: {exc.reason}"
@@ -215,7 +215,7 @@ def _pickle(value: object, key: str) -> Pickled:
 
 def _unpickle(data: bytes, key: str) -> Any:
     try:
-        return payload.loads(data)
+        return pickler.loads(data)
     except Exception as exc:  # Unpickling runs code from the author of the value, which may raise anything.
         raise DataStoreDecodeUnknownType(
             f"the value at {key!r} cannot be read here: {type(exc).__name__}: {exc}"

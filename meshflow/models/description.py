@@ -34,9 +34,10 @@ from typing import Any, NamedTuple, TypeVar
 
 from meshflow.interpreter import annotations, byte_code
 from meshflow.interpreter.loaded_modules import file_of, places_of
-from meshflow.models import buffered, by_value, module_variables, shared_libraries, streams
-from meshflow.models.payload import PROTOCOL, CodePickler
+from meshflow.models import shared_libraries
 from meshflow.moved import stored_as
+from meshflow.pickling import arrays, module_variables, random_streams, reducers
+from meshflow.pickling.pickler import PROTOCOL, CodePickler
 
 _DIGEST_BYTES = 24
 
@@ -262,7 +263,7 @@ class _Pickler(CodePickler):
             return _mention, self._reference(obj)
         if (substitute := _substitute(obj)) is not None:
             return _mention, substitute
-        return buffered.reduced(obj) or super().reducer_override(obj)
+        return arrays.reduced(obj) or super().reducer_override(obj)
 
     def _reference(self, obj: object) -> tuple[object, ...]:
         if isinstance(obj, CodeType):
@@ -364,7 +365,7 @@ def _content(value: object) -> object:
             return "module", _globals(vars(value), sorted(vars(value))), *_compiled(value)
         case type():
             return _class_content(value)
-        case FunctionType() if by_value.is_dispatching(value):
+        case FunctionType() if reducers.is_dispatching(value):
             registry: Mapping[type, object] = vars(value)["registry"]
             return "dispatching", list(registry.items())
         case FunctionType():
@@ -458,7 +459,7 @@ def _used(function: FunctionType) -> list[object]:
 
 def _in_place_of(value: object) -> object:
     """What counts of a global whose state does not reach the task."""
-    if streams.is_unseeded(value):
+    if random_streams.is_unseeded(value):
         return "no seed"
     return value if isinstance(value, _PARTS) else module_variables.of_library(value) or value
 
@@ -517,7 +518,7 @@ def _is_installed_module(module: ModuleType) -> bool:
         return _is_installed(places[0])
     return module.__name__ != "__main__" and (
         sys.modules.get(module.__name__) is module
-        or (type(module) is not ModuleType and bool(by_value.reduce_module(module)))
+        or (type(module) is not ModuleType and bool(reducers.reduce_module(module)))
     )
 
 

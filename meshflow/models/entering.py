@@ -33,9 +33,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.import_hooks import has_been_imported
 from meshflow.interpreter.loaded_modules import places_of, spec_of, variable
-from meshflow.models import beside, module_values, payload, shared_libraries
+from meshflow.models import module_values, shared_libraries
 from meshflow.models.importing import looking, script_at
 from meshflow.models.snapshot import INSTALLED, MOVED, set_aside, unpacked
+from meshflow.pickling import pickler, user_modules
 
 if TYPE_CHECKING:
     from importlib.readers import FileReader
@@ -100,7 +101,7 @@ class Entered:
                 vars(sys.modules[_MAIN])["__getattr__"] = self._script.__getattr__
             if origin.file:
                 self.show_lines(f"{folder}/{origin.file}")
-        beside.modules.update({name: self.original(path) for name, path in tops})
+        user_modules.modules.update({name: self.original(path) for name, path in tops})
         # PYTHONPATH has priority over the standard library, so a script `queue.py` would do harm.
         harmful = [path.rpartition("/")[0] for _, path in standard if path == script]
         path = [*(root for root in self._roots if root not in harmful), os.environ.get("PYTHONPATH", "")]
@@ -123,7 +124,7 @@ class Entered:
         vars(sys.modules[_MAIN]).pop("__getattr__", None)
         sys.meta_path.remove(self._finder)
         sys.path[:] = [entry for entry in sys.path if entry not in self._roots]
-        beside.modules.clear()
+        user_modules.modules.clear()
         module_values.forget()
         for name, module in list(sys.modules.items()):
             places = [getattr(spec_of(module), "origin", None), *places_of(module)]
@@ -165,8 +166,8 @@ class Entered:
 
 def changed_in(changes: bytes, module: str) -> Mapping[str, object]:
     """The values for one module among the `changes` of an origin."""
-    pickled = payload.loads(changes).get(module) if changes else None
-    return dict(payload.loads(pickled)) if pickled else {}
+    pickled = pickler.loads(changes).get(module) if changes else None
+    return dict(pickler.loads(pickled)) if pickled else {}
 
 
 entered: Entered | None = None
@@ -396,7 +397,7 @@ class ScriptModule(ModuleType):
         return _Names(self)
 
     def __getattr__(self, name: str) -> Any:
-        if name.startswith("__") or beside.is_shipping():
+        if name.startswith("__") or user_modules.is_shipping():
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         for each in self._entered.code:
             if getattr(each, "__module__", None) != self.__name__:
@@ -405,7 +406,7 @@ class ScriptModule(ModuleType):
                 return each
             if isinstance(each, FunctionType) and name in each.__globals__:
                 return each.__globals__[name]
-        return payload.shipped_class(self.__name__, name) or self._from_file(name)
+        return pickler.shipped_class(self.__name__, name) or self._from_file(name)
 
     def _from_file(self, name: str) -> Any:
         """The value of this name in the file, if the file sets it at its top level."""

@@ -18,8 +18,8 @@ from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.interpreter.user_code import source_of
 from meshflow.models.description import Describer, digest_of
-from meshflow.models.initializer import Initialized
 from meshflow.models.task import LISTS, BaseTask
+from meshflow.pickling.initializer import Initialized
 from meshflow.protocol.graph import OF_LISTS, Ingredients
 
 _DIGITS = 24

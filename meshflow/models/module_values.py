@@ -21,8 +21,9 @@ from typing import Any, NamedTuple
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.variable_reads import as_read
-from meshflow.models import payload, settings, streams
+from meshflow.models import settings
 from meshflow.models.contents import attributes, is_array
+from meshflow.pickling import pickler, random_streams
 
 SUBCLASSES = "__subclasses__"
 """Stands for an attribute of a class that has its subclasses. They only need to exist."""
@@ -56,7 +57,7 @@ class Values(Mapping[str, object]):
         self.pickled = pickled
 
     def __getitem__(self, name: str) -> object:
-        return payload.loads(self.pickled[name].pickled)
+        return pickler.loads(self.pickled[name].pickled)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.pickled)
@@ -86,7 +87,7 @@ def adopt(changes: bytes, *, is_in_snapshot: bool = True) -> None:
     global _changes, _by_module
     if changes == _changes:
         return
-    before, _changes, _by_module = _by_module, changes, payload.loads(changes) if changes else {}
+    before, _changes, _by_module = _by_module, changes, pickler.loads(changes) if changes else {}
     for name in {**before, **_by_module}:
         if not is_in_snapshot and name not in _followed:
             _followed.add(name)
@@ -109,7 +110,7 @@ def forget() -> None:
     _changes, _by_module = b"", {}
     _set.clear()
     _waiting.clear()
-    streams.forget_modules()
+    random_streams.forget_modules()
 
 
 @contextmanager
@@ -120,7 +121,7 @@ def importing(module: ModuleType) -> Iterator[None]:
     _imports.depth += 1
     try:
         read = _values(name).get(ENVIRONMENT)
-        with streams.importing(name), as_read({} if read is None else payload.loads(read.pickled)):
+        with random_streams.importing(name), as_read({} if read is None else pickler.loads(read.pickled)):
             yield
     finally:
         _imports.depth -= 1
@@ -151,7 +152,7 @@ def settle() -> None:
             name = next(iter(_waiting))
             if (module := sys.modules.get(name)) is not None:
                 _give(module)
-                streams.adopt([*vars(module).values()])
+                random_streams.adopt([*vars(module).values()])
                 _share_units(module)
                 if name in _by_module:
                     settings.apply_again()
@@ -178,7 +179,7 @@ def _give(module: ModuleType, *, is_early: bool = False) -> None:
         known = _set.get((module.__name__, name))
         if (known is None or known[0] != value) and (value.is_plain or not is_early):
             try:
-                first, now = _put(module, name, payload.loads(value.pickled), is_new=value.is_new)
+                first, now = _put(module, name, pickler.loads(value.pickled), is_new=value.is_new)
             except Exception:  # Unpickling may raise anything.
                 if value.is_needed:
                     raise
@@ -187,10 +188,10 @@ def _give(module: ModuleType, *, is_early: bool = False) -> None:
 
 
 def _values(module: str) -> dict[str, Value]:
-    found = payload.loads(_by_module[module]) if _by_module.get(module) else {}
+    found = pickler.loads(_by_module[module]) if _by_module.get(module) else {}
     if isinstance(found, Values):
         return found.pickled
-    return {name: Value(payload.dumps(value), is_plain=True) for name, value in found.items()}  # From an earlier build.
+    return {name: Value(pickler.dumps(value), is_plain=True) for name, value in found.items()}  # From an earlier build.
 
 
 def _put(module: ModuleType, dotted: str, value: Any, *, is_new: bool) -> tuple[object, object]:
@@ -217,8 +218,8 @@ def _put(module: ModuleType, dotted: str, value: Any, *, is_new: bool) -> tuple[
 
 
 def _fill(there: Any, value: Any) -> bool:
-    if streams.is_generator(there):
-        streams.replace_state(value, there)
+    if random_streams.is_generator(there):
+        random_streams.replace_state(value, there)
     elif is_array(there) and (there.shape, there.dtype) == (value.shape, value.dtype) and there.flags.writeable:
         there[...] = value
     elif not callable(there) and not isinstance(there, str | int | float | tuple) and (own := attributes(there)):

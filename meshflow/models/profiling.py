@@ -24,10 +24,10 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
-from meshflow.models import beside
-from meshflow.models.lasting import LastingPickler
-from meshflow.models.payload import PROTOCOL
 from meshflow.models.snapshot import Snapshot, is_installed
+from meshflow.pickling import user_modules
+from meshflow.pickling.long_lived_objects import LastingPickler
+from meshflow.pickling.pickler import PROTOCOL
 from meshflow.protocol.profile import Profile
 
 _DIGEST_BYTES = 12
@@ -62,7 +62,7 @@ class References:
     def dump(self, code: object) -> bytes:
         """The pickle of functions and classes. Raises all exceptions of pickling."""
         file = io.BytesIO()
-        with beside.shipping():
+        with user_modules.shipping():
             _NotingPickler(file, self).dump(code)
         self.pickles.append(file.getvalue())
         return self.pickles[-1]

@@ -21,10 +21,11 @@ from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
 from meshflow.interpreter.environment import Circumstances, changed, environment
 from meshflow.interpreter.loaded_modules import file_of, spec_of
-from meshflow.models import entering, module_values, payload, profiling, settings, unsent
+from meshflow.models import entering, module_values, profiling, settings, unsent
 from meshflow.models.changed_values import OfProgram
 from meshflow.models.entering import Entered, Origin, enter
 from meshflow.models.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
+from meshflow.pickling import pickler
 from meshflow.protocol.structs import replace
 
 MAIN = "__main__"
@@ -52,7 +53,7 @@ def snapshot(functions: Iterable[object], modules: Iterable[str] = ()) -> tuple[
     """The files from which these functions of the program import, and the files of `modules`; and the information about
     them for task processes. Files that the program itself uses are in the state in which they were first read."""
     of = [str(getattr(function, "__module__", None) or "") for function in functions]
-    key = (*of, *sorted(modules), len(payload.mentioned), *map(id, _specs().values()))
+    key = (*of, *sorted(modules), len(pickler.mentioned), *map(id, _specs().values()))
     if (last := _last.get(key)) is not None and last[0].are_unchanged():
         return last[1], last[2]._replace(changes=last[3].changes())
     began_at = time.time()
@@ -90,7 +91,7 @@ def _snapshot(
             here = os.getcwd()
         folders = [here] if here and not {"", here}.isdisjoint(sys.path) else []
         modules = [module for name, module in list(sys.modules.items()) if _is_own(name, module)]
-        modules += [ModuleType(name) for name in payload.mentioned.copy() if folders and _is_beside(here, name)]
+        modules += [ModuleType(name) for name in pickler.mentioned.copy() if folders and _is_beside(here, name)]
     elif is_launched():
         folders = []
         is_sparing = not is_whole
@@ -313,14 +314,14 @@ class ProgramCode:
         """The number of the program's own modules of which calls have received objects, or may have. If it has
         increased since a function was prepared, the function may need a module that it does not bring. Any thread may
         call this."""
-        named_count = len(payload.named)
+        named_count = len(pickler.named)
         if named_count != self._named_count:
-            for name in payload.named.difference(self._modules, self._installed):
+            for name in pickler.named.difference(self._modules, self._installed):
                 if self._is_own(name):
                     self._modules[name] = None
             self._named_count = named_count  # Now: another thread may ask at the same time.
         # The file of a script contains its imports.
-        return len(self._modules) + (0 if self._is_script else len(payload.mentioned))
+        return len(self._modules) + (0 if self._is_script else len(pickler.mentioned))
 
     def _has_modules(self) -> bool:
         """Whether installed functions may also receive objects of the program's own modules."""
@@ -374,7 +375,7 @@ class ProgramCode:
 
 
 def _told(origin: Origin | None, circumstances: Circumstances) -> bytes:
-    told = payload.dump_simple((origin and tuple(origin), is_launched(), *circumstances))
+    told = pickler.dump_simple((origin and tuple(origin), is_launched(), *circumstances))
     return trailer_of(told, _MARK)
 
 
@@ -417,7 +418,7 @@ class Brought(NamedTuple):
 
 def origin_of(code: bytes) -> Origin | None:
     """The files that a pickled function brings; None: there are none."""
-    fields = payload.loads(pickled)[0] if (pickled := in_trailers(code, _MARK)) else None
+    fields = pickler.loads(pickled)[0] if (pickled := in_trailers(code, _MARK)) else None
     return None if fields is None else Origin(*fields)
 
 
@@ -426,7 +427,7 @@ def brought_by(code: bytes) -> Brought | None:
     brings nothing."""
     if not (pickled := in_trailers(code, _MARK)):
         return None
-    fields, was_launched, *told = payload.loads(pickled)
+    fields, was_launched, *told = pickler.loads(pickled)
     circumstances = Circumstances(*told)
     circumstances.take_place()
     if fields is None:

@@ -10,9 +10,9 @@ import mmap
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from meshflow.models import parcels, payload
-from meshflow.models.payload import Large
 from meshflow.moved import stored_as
+from meshflow.pickling import buffers, pickler
+from meshflow.pickling.pickler import Large
 from meshflow.protocol.keys import Part, part_key
 from meshflow.protocol.records import Value
 from meshflow.system.memory_file import Parcel, filed
@@ -42,16 +42,16 @@ def dump_rows(
     file, room_bytes = filed([]), _INLINE_BYTES
     made: list[Value | tuple[int, int]] = []
     for row in rows:
-        parts, large = payload.dump_parts(row, parcels.LARGE_BYTES)
+        parts, large = pickler.dump_parts(row, buffers.LARGE_BYTES)
         found = _within(largest, parts, large) if large else None
-        if found is not None and len(found.inline) <= min(room_bytes, parcels.LARGE_BYTES):
+        if found is not None and len(found.inline) <= min(room_bytes, buffers.LARGE_BYTES):
             room_bytes -= len(found.inline)
             made.append(found)
             continue
         if large:  # Only whole pages can be mapped.
             file.resize(len(file) + -len(file) % mmap.PAGESIZE)
         start = len(file)
-        file.append(*(parcels.pieces_of(parts, large) if large else parts))
+        file.append(*(buffers.pieces_of(parts, large) if large else parts))
         made.append((start, len(file) - start))
     values = [
         each if isinstance(each, Value) else Value(b"", part_key(Part(key, len(file), *each)), each[1]) for each in made
@@ -62,17 +62,17 @@ def dump_rows(
 def _within(sources: Sequence[tuple[Parcel, Value]], parts: Sequence[bytes], large: Sequence[Large]) -> Value | None:
     """The row with this pickle and these objects as a part of a result; None: they are not close together in one."""
     for parcel, value in sources:
-        if spans := parcels.places_in(parcel, large):
+        if spans := buffers.places_in(parcel, large):
             start = min(span.offset for span in spans) // mmap.PAGESIZE * mmap.PAGESIZE
             size_bytes = max(span.offset + span.size for span in spans) - start
             if size_bytes <= 2 * sum(span.size for span in spans):
-                rest = parcels.rest_of(b"".join(parts), [span._replace(offset=span.offset - start) for span in spans])
+                rest = buffers.rest_of(b"".join(parts), [span._replace(offset=span.offset - start) for span in spans])
                 return Value(rest, part_key(Part(value.blob, len(parcel), start, size_bytes)), size_bytes, value.holder)
     return None
 
 
-def row_of(value: Value, files: Mapping[str, Parcel]) -> bytes | Parcel | parcels.Returned:
+def row_of(value: Value, files: Mapping[str, Parcel]) -> bytes | Parcel | buffers.Returned:
     """A row in the form for `parcels.load`. `files` contains its blob."""
     if not value.blob:
         return value.inline
-    return parcels.beside(files[value.blob], value.inline) if value.inline else files[value.blob]
+    return buffers.beside(files[value.blob], value.inline) if value.inline else files[value.blob]

@@ -21,7 +21,8 @@ from meshflow.interpreter import environment, library_settings
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.library_settings import TABLE, Row, Unsendable, Values
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import payload, streams, unsent
+from meshflow.models import unsent
+from meshflow.pickling import pickler, random_streams
 
 Sent = Mapping[str, bytes]
 """Settings on their way. Each is pickled separately, because it may need its library."""
@@ -38,7 +39,7 @@ _is_writing = False
 @cache
 def watch() -> None:
     """From now on, follow the libraries that this process imports."""
-    streams.watch()
+    random_streams.watch()
     for row in TABLE:
         once_imported(row.module, partial(_load, row))
 
@@ -115,7 +116,7 @@ def _can_be_sent(name: str, value: object) -> bool:
         unsent.tell_of_logging(value.what)
         return False
     try:
-        payload.dumps(value)
+        pickler.dumps(value)
     except PickleFailed as problem:
         unsent.tell(f"the setting {name}", f"it cannot be pickled ({problem.reason})")
         return False
@@ -124,12 +125,12 @@ def _can_be_sent(name: str, value: object) -> bool:
 
 def _seeded() -> dict[str, Any]:
     """The global generators that have a seed, by the names of their settings."""
-    names = [name for name in streams.GLOBAL if name in sys.modules and streams.is_seeded(name)]
-    return {f"{_SEED} {name}": streams.GLOBAL[name](sys.modules[name]) for name in names}
+    names = [name for name in random_streams.GLOBAL if name in sys.modules and random_streams.is_seeded(name)]
+    return {f"{_SEED} {name}": random_streams.GLOBAL[name](sys.modules[name]) for name in names}
 
 
 def _seeds() -> dict[str, str]:
-    return {name: streams.seed_of(generator) for name, generator in _seeded().items()}
+    return {name: random_streams.seed_of(generator) for name, generator in _seeded().items()}
 
 
 def of_program(*, is_launched: bool) -> dict[str, Any]:
@@ -145,7 +146,7 @@ def is_seed(name: str) -> bool:
 
 def dumped(settings: Mapping[str, object]) -> dict[str, bytes]:
     """Settings in the form for `apply`."""
-    return {name: payload.dumps(value) for name, value in settings.items()}
+    return {name: pickler.dumps(value) for name, value in settings.items()}
 
 
 class OfScript:
@@ -161,10 +162,10 @@ class OfScript:
         """Within the block, this process has them, and they may be changed."""
         watch()
         before = self._of_host = {name: _read(name) for name in [*_loaded]}
-        seeds = {name: streams.saved(name) for name in streams.GLOBAL if name in sys.modules}
+        seeds = {name: random_streams.saved(name) for name in random_streams.GLOBAL if name in sys.modules}
         of_host = [name.partition(" ")[2] for name in _seeded()]
         for name in of_host:
-            streams.unseed(name)
+            random_streams.unseed(name)
         for name, values in self._own.items():
             _write(name, values)
         for restore in self._seeds:
@@ -178,9 +179,9 @@ class OfScript:
                     with suppress(Exception):  # A sink of loguru cannot always be added again.
                         _restore(name, first)
             seeded = [name.partition(" ")[2] for name in _seeded()]
-            self._seeds = [*map(streams.saved, seeded)]
+            self._seeds = [*map(random_streams.saved, seeded)]
             for name in dict.fromkeys([*seeded, *of_host]):
-                seeds.get(name, partial(streams.unseed, name))()
+                seeds.get(name, partial(random_streams.unseed, name))()
 
     def values(self) -> dict[str, Any]:
         """The settings for its tasks. Must be called within `in_force`."""
@@ -191,12 +192,12 @@ _for_calls: tuple[object, dict[str, bytes]] = None, {}
 """The last stamps of all rows, and the settings at that time."""
 
 
-def for_calls(*, is_launched: bool) -> tuple[Sent, list[streams.Stream]]:
+def for_calls(*, is_launched: bool) -> tuple[Sent, list[random_streams.Stream]]:
     """The settings that this thread of the program has now, and its global generators that have a seed. This is quick
     if nothing has changed, and then the first result is the same object."""
     global _for_calls
     watch()
-    seeded = {name: streams.Stream(each, streams.call_seed(each)) for name, each in _seeded().items()}
+    seeded = {name: random_streams.Stream(each, random_streams.call_seed(each)) for name, each in _seeded().items()}
     seeds = {name: stream.seed for name, stream in seeded.items()}
     try:
         stamps: object = [(row.stamp or row.read)(module) for row, module, _ in [*_loaded.values()]], seeds
@@ -233,7 +234,7 @@ def serve(is_by_task: Callable[[], bool]) -> None:
 
     def imported_generator(name: str, module: Any) -> None:
         for path in _SEEDERS:
-            wrap(module, path, before=partial(note, name, lambda: partial(streams.unseed, name)))
+            wrap(module, path, before=partial(note, name, lambda: partial(random_streams.unseed, name)))
         _apply_seed(name)
 
     once_imported("dotenv.main", environment.let_dotenv_look_beside)
@@ -241,7 +242,7 @@ def serve(is_by_task: Callable[[], bool]) -> None:
     watch()
     for row in TABLE:
         once_imported(row.module, partial(imported, row))
-    for name in streams.GLOBAL:
+    for name in random_streams.GLOBAL:
         once_imported(name, partial(imported_generator, name))
 
 
@@ -264,7 +265,7 @@ def apply(sent: Sent) -> None:
     except WorkflowImportError:
         _applied = {}  # The next task must fail too.
         raise
-    for name in streams.GLOBAL:
+    for name in random_streams.GLOBAL:
         if name in sys.modules and before.get(f"{_SEED} {name}") != sent.get(f"{_SEED} {name}"):
             _apply_seed(name)
 
@@ -286,16 +287,16 @@ def _apply_row(name: str) -> None:
         now = _read(name)
         _replaced.setdefault(name, {key: now.get(key) for key in named})
         try:
-            _write(name, {key: payload.loads(each) for key, each in named.items()})
+            _write(name, {key: pickler.loads(each) for key, each in named.items()})
         except Exception as exc:  # A library may raise anything.
             raise WorkflowImportError(
-                f"the script has set {name} {', '.join(named)}, which fails here: {payload.reason_of(exc)}"
+                f"the script has set {name} {', '.join(named)}, which fails here: {pickler.reason_of(exc)}"
             ) from exc
 
 
 def _apply_seed(name: str) -> None:
     seed = _applied.get(f"{_SEED} {name}")
-    streams.adopt_global(name, None if seed is None else payload.loads(seed))
+    random_streams.adopt_global(name, None if seed is None else pickler.loads(seed))
 
 
 def undo_all() -> bool:

@@ -17,7 +17,7 @@ from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.models import class_ids, payload, profiling, program, settings
+from meshflow.models import class_ids, profiling, program, settings
 from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
@@ -27,6 +27,7 @@ from meshflow.models.relative_paths import from_elsewhere, with_relative_paths, 
 from meshflow.models.script import current_folder
 from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow import Workflow, require_arguments
+from meshflow.pickling import pickler
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
@@ -182,7 +183,7 @@ def pack_dag(
     Raises: as `pack`.
     """
     if function is not None:
-        snapshot, origin = program.snapshot([function], payload.named)
+        snapshot, origin = program.snapshot([function], pickler.named)
         code = Code(snapshot, origin, circumstances.set_by_program(), settings=program.library_settings())
     code = code or Code(None, None, {})
     definition = _definition(name, dag, max_bytes, True, code, folder)

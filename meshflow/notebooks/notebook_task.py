@@ -12,7 +12,6 @@ from meshflow.config.spelling import unspelled
 from meshflow.config.texts import read_text
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError, WorkflowError
-from meshflow.models import payload
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -21,6 +20,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.notebooks.excerpt import excerpt
 from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
+from meshflow.pickling import pickler
 from meshflow.system.output_stream import KeptOutput
 from meshflow.system.process_group import StopWatch, abort_watch
 from meshflow.tasks.executor import StepExecutor
@@ -203,7 +203,7 @@ class NotebookTask(Step):
         if not self._results:
             return {}
         try:
-            loaded: dict[str, Any] = payload.loads(values.read_bytes())
+            loaded: dict[str, Any] = pickler.loads(values.read_bytes())
         except Exception as exc:  # Unpickling runs code of the user.
             raise WorkflowError(f"the results of task {self.name!r} cannot be read where it runs: {exc!r}") from exc
         return loaded

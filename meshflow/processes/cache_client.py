@@ -15,12 +15,12 @@ from meshflow.dependencies.observer import observer
 from meshflow.dependencies.places import Code, record_of
 from meshflow.errors import MeshflowError
 from meshflow.ids import dag_run_name, workflow_of
-from meshflow.models import streams
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.description import digest_of
-from meshflow.models.parcels import dump_data, load_data
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
+from meshflow.pickling import random_streams
+from meshflow.pickling.buffers import dump_data, load_data
 from meshflow.processes.node_line import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
 from meshflow.protocol.dependencies import Dependency, Kind
@@ -72,7 +72,9 @@ class CacheEntry:
         """Empty: the result is not kept."""
         with suppress(Exception):  # The task will report the problem, or a user's __reduce__ has raised something.
             store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
-            own = streams.identity() if any(not each.seed for each in streams.of_code) else ""  # for replicates
+            own = (
+                random_streams.identity() if any(not each.seed for each in random_streams.of_code) else ""
+            )  # for replicates
             self._key = fingerprint and f"task/{digest_of((fingerprint, own, task.inputs_of(data, store)))}"
         self._inputs = _of_the_key(observer.events)
 

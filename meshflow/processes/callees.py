@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from meshflow.core.caller.shared_files import parted
 from meshflow.models.calls import Callee, Data, Result, folder_of, here
-from meshflow.models.parcels import beside
+from meshflow.pickling.buffers import beside
 from meshflow.system.memory_file import Parcel, filed
 
 _MAX_LEASED_BYTES = 64 * 1024 * 1024

@@ -34,7 +34,7 @@ from meshflow.core import spans
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
-from meshflow.models import bundles, class_states, entering, parcels, payload, streams
+from meshflow.models import bundles, entering
 from meshflow.models.calls import FORK_S, Terminated
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -42,6 +42,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import no_items
 from meshflow.passwords import hide_passwords
+from meshflow.pickling import buffers, class_states, pickler, random_streams
 from meshflow.processes import cache_client, exit, lease
 from meshflow.processes.cache_client import CacheEntry, Outcome
 from meshflow.processes.call_outcome import outcome_of_calls
@@ -332,7 +333,7 @@ class TaskRunner:
         if not job.mapped and isinstance(task, MappedTask):
             rows, file, labels = rows_of(task, job, name, files)
             observer.end()
-            empty = payload.dump_data(no_items())
+            empty = pickler.dump_data(no_items())
             return Outcome(State.COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
         client, data, entry = TaskClient(self._link, number), input_of(job, name, files), None
         kept = cache_client.reused(client, job, task.row) if job.is_reusing and isinstance(task, MappedTask) else None
@@ -360,8 +361,8 @@ class TaskRunner:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
-        value = parcels.dump_data(action.data, may_move=True)
-        if isinstance(value, parcels.Moving):
+        value = buffers.dump_data(action.data, may_move=True)
+        if isinstance(value, buffers.Moving):
             del action, raised
             value.copy.finish()
         outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None, dependencies=record)
@@ -375,7 +376,7 @@ class TaskRunner:
         if bundle is None:
             bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
-        streams.begin(f"{self._dag_name}/{name}")
+        random_streams.begin(f"{self._dag_name}/{name}")
         task: BaseTask = bundle.task(job.mapped or name, bool(job.mapped))
         observer.note_code(digest, bundle.take_code())
         self._surroundings.keep_path()

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from meshflow.core.worker.pace import BYTES_PER_S
-from meshflow.models.parcels import pack, unpack
+from meshflow.pickling.buffers import pack, unpack
 from meshflow.processes.callees import Callees
 from meshflow.system import packet_queue
 from meshflow.system.packet_queue import MAX_FILES, is_own

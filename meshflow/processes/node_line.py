@@ -25,9 +25,10 @@ from meshflow.core.worker.lent_slots import LEND_SLOT, WANT_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import RunId
-from meshflow.models import entering, managed, payload
-from meshflow.models.parcels import files
+from meshflow.models import entering
 from meshflow.models.signal import Request, Response
+from meshflow.pickling import manager_proxies, pickler
+from meshflow.pickling.buffers import files
 from meshflow.processes import code_folder
 from meshflow.processes.notes import Notes
 from meshflow.processes.pipes import (
@@ -108,7 +109,7 @@ class NodeLink:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
         entering.provider = entering.Provider(self._fetch_code, code_folder.path, observer.paused)
-        managed.runs_tasks = True
+        manager_proxies.runs_tasks = True
         while True:
             if files and not select.select([self._jobs], [], [], _REST_S)[0]:
                 files.clear()
@@ -374,7 +375,7 @@ class TaskClient:
         data = arguments.pop("data", None)
         if request.action == "start_dag" and (record := observer.since_last()):
             arguments["dependencies"] = record
-        pickled = None if data is None else payload.dump_data(data)
+        pickled = None if data is None else pickler.dump_data(data)
         answered = self._link.ask(self._number, Signalled, request.action, wire.encode_value(arguments), pickled)
         if answered.error:
             refusal = {"error": answered.error, "kind": _REFUSAL_KINDS.get(request.action)}

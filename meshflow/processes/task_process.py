@@ -251,7 +251,7 @@ class TaskProcess:
 
     def large_value(self, ended: TaskEnded) -> Parcel:
         """The large result of a task that has ended. It is in a file that nobody can change any more, or in one that
-        the process lends, and fills again when no other process has it (`memory_files.py`).
+        the process lends, and fills again when no other process has it (`pickling/file_pool.py`).
 
         Raises:
             PeerError: there is no such file.

@@ -25,7 +25,8 @@ from typing import Any
 
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import patches, payload, settings
+from meshflow.models import patches, settings
+from meshflow.pickling import pickler
 from meshflow.processes.exit import is_installed
 
 _OWN_THREAD = "meshflow-answers"
@@ -112,7 +113,7 @@ def _change_asyncio(asyncio: Any) -> None:
 def watch() -> None:
     """From now on, note changes of settings, and of values that take long to check."""
     settings.serve(_is_by_task)
-    payload.keep_classes()
+    pickler.keep_classes()
     when_imported("asyncio", _change_asyncio)
     for module, names in _SETTERS.items():
         for name in names:

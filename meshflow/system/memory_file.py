@@ -1,5 +1,5 @@
 """A large value in a file, usually a file in memory. A node passes on these bytes and never unpickles them
-(`parcels.py` does)."""
+(`pickling/buffers.py` does)."""
 
 import errno
 import fcntl

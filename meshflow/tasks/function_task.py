@@ -19,17 +19,17 @@ from weakref import WeakKeyDictionary
 
 from meshflow.errors import PickleFailed, TaskReturnActionInvalid, UsageError
 from meshflow.interpreter import annotations
-from meshflow.models import streams
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.parcels import Returned, load
-from meshflow.models.payload import MAX_PAYLOAD_BYTES, dumps
 from meshflow.models.rows import Element
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, current, replaced
+from meshflow.pickling import random_streams
+from meshflow.pickling.buffers import Returned, load
+from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, dumps
 from meshflow.system.memory_file import Parcel
 from meshflow.tasks.options import TaskOptions
 
@@ -125,7 +125,7 @@ class DecoratedTask(BaseTask):
         """
         values = _taken(data, self._parents)
         if self._shared:
-            streams.share(map(values.get, self._shared))
+            random_streams.share(map(values.get, self._shared))
         present = {"store": store, "signal": signal, "context": context}
         given = {name: present[name] for name in _given_names(self._function)}
 
@@ -207,7 +207,7 @@ class MappedTask(DecoratedTask):
             UsageError: an argument of `map` is not a list, the lists have different lengths, or they are too long.
         """
         values = _taken(data, self._parents) | {parent: [Element] * count for parent, count in counts.items()}
-        streams.share(map(values.get, self._shared))
+        random_streams.share(map(values.get, self._shared))
         lists = [replaced(each, lambda leaf: self._filled(leaf, values)) for each in self._lists]
         for place, each in enumerate(lists, 1):
             if not isinstance(each, _LISTS):
@@ -225,9 +225,9 @@ class MappedTask(DecoratedTask):
                 f"task {self.name!r} is mapped over {lengths[0]} elements, more than {MAX_ROWS}; {_CHUNKS}"
             )
         rows = list(zip(*lists, strict=True))
-        if all(map(streams.are_leaves, lists)):
+        if all(map(random_streams.are_leaves, lists)):
             return rows
-        return [*map(functools.partial(_with_own_streams, streams.Uses()), rows)]
+        return [*map(functools.partial(_with_own_streams, random_streams.Uses()), rows)]
 
     def labels(self, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         """A short text for each row, with the names of the function's parameters; none if all elements come later."""
@@ -290,18 +290,18 @@ class MappedTask(DecoratedTask):
 
 
 def _has_generators(returned: Sequence[object] | None) -> bool:
-    return returned is not None and any(streams.within(returned[0]))
+    return returned is not None and any(random_streams.within(returned[0]))
 
 
-def _with_own_streams(uses: streams.Uses, row: tuple[Any, ...]) -> tuple[Any, ...]:
+def _with_own_streams(uses: random_streams.Uses, row: tuple[Any, ...]) -> tuple[Any, ...]:
     """The row, with other streams of the random generators that earlier rows have."""
-    if not (found := [each for cell in row for each in streams.within(cell)]):
+    if not (found := [each for cell in row for each in random_streams.within(cell)]):
         return row
     earlier = uses.counted(found)
-    copies = {id(each): streams.for_use(each, earlier[id(each)]) for each in found if earlier[id(each)]}
+    copies = {id(each): random_streams.for_use(each, earlier[id(each)]) for each in found if earlier[id(each)]}
 
     def own(leaf: object) -> object:
-        return copy.deepcopy(leaf, copies) if any(streams.within(leaf)) else leaf
+        return copy.deepcopy(leaf, copies) if any(random_streams.within(leaf)) else leaf
 
     return tuple(replaced(row, own)) if copies else row
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from functools import cache
 
 from meshflow.errors import WorkflowError
-from meshflow.models import payload
+from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
@@ -44,5 +44,5 @@ def put_back(saved: Iterable[Dependency]) -> bool:
 
 
 def _volume(detail: str) -> Volume:
-    name, url, options = payload.loads(bytes.fromhex(detail))
+    name, url, options = pickler.loads(bytes.fromhex(detail))
     return Volume(name, url, dict(options))

@@ -25,7 +25,7 @@ from uuid import uuid4
 
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, WorkflowError
-from meshflow.models import payload
+from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.volumes import kept_files
 from meshflow.volumes.file_ref import FileRef
@@ -186,7 +186,7 @@ class Storage:
     @cached_property
     def _description(self) -> str:
         volume = self._volume
-        return payload.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
+        return pickler.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
 
     def put_back(self, ref: FileRef) -> bool:
         """Restore this version of the file under its key. False: it no longer exists.

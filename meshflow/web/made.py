@@ -27,9 +27,9 @@ from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
 from meshflow.labels import without_secrets
 from meshflow.models.datastore import decode
-from meshflow.models.parcels import load_data
 from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_of
 from meshflow.passwords import hide_passwords, is_secret_name
+from meshflow.pickling.buffers import load_data
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key

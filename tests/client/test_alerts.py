@@ -136,6 +136,6 @@ assert not [name for name in sys.modules if name.startswith(("opentelemetry", "s
 def test_the_aide_of_a_node_loads_nothing_of_ours_that_unpickles() -> None:
     program = """\
 import sys, meshflow.client.aide_process
-assert not {"meshflow.models.payload", "cloudpickle"} & set(sys.modules)
+assert not {"meshflow.pickling.pickler", "cloudpickle"} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})

@@ -14,7 +14,7 @@ from meshflow.client.call_results import CallFailed, settle
 from meshflow.client.calls import CallOptions, Calls, Options, as_completed, gather
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
-from meshflow.models.parcels import load
+from meshflow.pickling.buffers import load
 
 
 class Point(NamedTuple):

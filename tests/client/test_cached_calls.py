@@ -12,8 +12,8 @@ from meshflow.client.cached_calls import MAX_BYTES, CallCache, KeyedCall
 from meshflow.client.calls import Calling, CallOptions, Calls, Prepared
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.upkeep.result_generations import PERIOD_S, generation, keep, look_up
-from meshflow.models import parcels
-from meshflow.models.payload import dumps
+from meshflow.pickling import buffers
+from meshflow.pickling.pickler import dumps
 from meshflow.protocol.requests import PutBlob
 from tests.client.asked_store import AskedStore
 
@@ -51,7 +51,7 @@ class Maker(AskedStore):
             data = call.data
             future: Any = call.mark
             assert isinstance(data, bytes)
-            arguments, _ = parcels.load(data)
+            arguments, _ = buffers.load(data)
             self.made.append(arguments)
             try:
                 future.set_result([self.function(*arguments)])

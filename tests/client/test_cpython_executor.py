@@ -21,7 +21,7 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
-from meshflow.models import payload
+from meshflow.pickling import pickler
 
 pytestmark = pytest.mark.system
 
@@ -194,4 +194,4 @@ def alone(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> No
     """If earlier tests have sent their own objects, even `time.sleep` takes all modules of this suite along. That takes
     a second, and this test expects to submit faster than its calls end."""
     if request.node.name == "test_cancel_futures":
-        monkeypatch.setattr(payload, "named", set())
+        monkeypatch.setattr(pickler, "named", set())

@@ -8,12 +8,12 @@ from meshflow.config.config import Config
 from meshflow.errors import WorkflowArgumentError
 from meshflow.flows import Flow
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.models import payload
+from meshflow.pickling import pickler
 
 
 def shipped(config: Config, name: str, queue: str = "task") -> ShippedFlow:
     """As it arrives in a task."""
-    flow = payload.loads(payload.dumps(replace(Flow(name).ship(config), queue=queue)))
+    flow = pickler.loads(pickler.dumps(replace(Flow(name).ship(config), queue=queue)))
     assert isinstance(flow, ShippedFlow)
     return flow
 

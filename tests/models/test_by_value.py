@@ -6,7 +6,7 @@ from pathlib import Path
 
 PROGRAM = '''
 import dataclasses, enum, functools, msgspec, subprocess, sys, typing
-from meshflow.models import payload
+from meshflow.pickling import pickler as payload
 
 P = typing.ParamSpec("P")
 Number = typing.NewType("Number", int)
@@ -62,7 +62,7 @@ def fail():
 
 OTHER = """
 import functools, sys, traceback
-from meshflow.models import payload
+from meshflow.pickling import pickler as payload
 fibonacci, shape, point, sub, hidden, row, depth, fail = payload.loads(sys.stdin.buffer.read())
 made = [fibonacci(80), fibonacci.cache_parameters()["maxsize"], shape.area(), point, sub, hidden, row, depth([1, [2]])]
 try:

@@ -30,7 +30,7 @@ from meshflow.models.calls import (
     shown_results,
     unpack_flat,
 )
-from meshflow.models.parcels import LARGE_BYTES
+from meshflow.pickling.buffers import LARGE_BYTES
 from meshflow.system.shared_progress import BEGUN, BITS, HALT, Progress
 
 

@@ -12,8 +12,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from meshflow.models import parcels, payload
-from meshflow.models.parcels import HUGE_BYTES, Moving, Returned, Unwritten
+from meshflow.pickling import buffers, pickler
+from meshflow.pickling.buffers import HUGE_BYTES, Moving, Returned, Unwritten
 from meshflow.system.memory_file import Parcel, filed
 from meshflow.system.move import Move
 
@@ -86,21 +86,21 @@ def test_if_the_copying_process_is_killed_there_is_no_result() -> None:
 
 
 def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:
-    moving = parcels.dump_result(np.ones(HUGE_BYTES // 8), b"", may_move=True)
+    moving = buffers.dump_result(np.ones(HUGE_BYTES // 8), b"", may_move=True)
     assert isinstance(moving, Moving)
     moving.copy.finish()
-    result = parcels.load(moving, is_own=True)
-    unchanged = parcels.dump_shared((result, 1))
+    result = buffers.load(moving, is_own=True)
+    unchanged = buffers.dump_shared((result, 1))
     assert isinstance(unchanged, Returned)
     assert unchanged.file is moving
     result[77] = 5
-    assert parcels.load(unchanged)[0][77] == 1
-    assert parcels.load(parcels.dump_shared((result, 1)))[0][77] == 5
+    assert buffers.load(unchanged)[0][77] == 1
+    assert buffers.load(buffers.dump_shared((result, 1)))[0][77] == 5
 
 
 def test_the_content_of_a_parcel_can_be_read_without_the_parcel() -> None:
     value = [np.arange(100_000), b"x" * 70_000, "text"]
-    content, parcel = Unwritten(*payload.dump_parts(value, parcels.LARGE_BYTES)), parcels.dump(value)
+    content, parcel = Unwritten(*pickler.dump_parts(value, buffers.LARGE_BYTES)), buffers.dump(value)
     assert isinstance(parcel, Parcel)
     pieces = [content.read(start, min(4096, len(content) - start)) for start in range(0, len(content), 4096)]
     assert b"".join(pieces) == parcel.flatten()
@@ -108,10 +108,10 @@ def test_the_content_of_a_parcel_can_be_read_without_the_parcel() -> None:
 
 def again(value: object) -> Any:
     """The value after a transfer, in which its data was not copied into the pickle."""
-    parts, large = payload.dump_parts(value, parcels.LARGE_BYTES)
+    parts, large = pickler.dump_parts(value, buffers.LARGE_BYTES)
     assert sum(map(len, parts)) < 10_000
     assert [type(each) for each in large] == [memoryview]
-    return parcels.load(parcels.dump(value))
+    return buffers.load(buffers.dump(value))
 
 
 @pytest.mark.parametrize("kind", ["M8[ns]", "m8[s]", ">M8[D]"])
@@ -132,4 +132,4 @@ def test_large_tensors_are_not_copied_and_keep_their_properties() -> None:
         assert (found.requires_grad, found.is_leaf) == (tensor.requires_grad, True)
     assert torch.equal(again(plain).add_(1).share_memory_(), plain + 1)
     conjugate = torch.complex(plain, plain).conj()
-    assert torch.equal(parcels.load(parcels.dump(conjugate)), conjugate)
+    assert torch.equal(buffers.load(buffers.dump(conjugate)), conjugate)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshflow.models.memory_files import MIN_BYTES, MemoryFiles
+from meshflow.pickling.file_pool import MIN_BYTES, MemoryFiles
 
 SIZE = 2 * MIN_BYTES
 

@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.errors import PickleFailed
-from meshflow.models import parcels
-from meshflow.models.parcels import LARGE_BYTES, Returned, dump, dump_result, load
+from meshflow.pickling import buffers
+from meshflow.pickling.buffers import LARGE_BYTES, Returned, dump, dump_result, load
 from meshflow.system.memory_file import Parcel, filed
 
 numpy = pytest.importorskip("numpy")
@@ -25,7 +25,7 @@ LARGE = 4 * LARGE_BYTES
 @pytest.fixture(autouse=True)
 def _no_files() -> None:
     """None of them is kept from another test."""
-    parcels.files.clear()
+    buffers.files.clear()
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_files_are_closed_with_their_parcels() -> None:
     gc.collect()
     before = mapped()  # An earlier test may have left some to the garbage collector.
     held = [dump(bytearray(LARGE)) for _ in range(5)]
-    parcels.files.clear()
+    buffers.files.clear()
     assert len(mapped() - before) == 5
     del held
     gc.collect()
@@ -169,7 +169,7 @@ def test_files_are_closed_with_their_parcels() -> None:
 
 
 def test_beyond_a_number_of_files_values_are_copied(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(parcels, "_MAX_OPEN", 0)
+    monkeypatch.setattr(buffers, "_MAX_OPEN", 0)
     value = numpy.arange(LARGE)
     data = dump(value)
     assert isinstance(data, bytes)
@@ -195,16 +195,16 @@ def mapped() -> set[int]:
 
 
 def test_what_is_mapped_takes_a_bounded_number_of_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
-    parcels.files.clear()  # of other tests
+    buffers.files.clear()  # of other tests
     gc.collect()
-    monkeypatch.setattr(parcels, "_MAX_OPEN", 3)
+    monkeypatch.setattr(buffers, "_MAX_OPEN", 3)
     before = mapped()  # What earlier tests still hold counts, too.
     held: list[Any] = []
     for number in range(10):
         data = dump(numpy.full(LARGE, number))
         held.append(load(data, is_own=True))
         del data
-    parcels.files.clear()
+    buffers.files.clear()
     assert 0 < len(mapped() - before) <= 3
     assert [int(each[-1]) for each in held] == list(range(10))
     held[9] += 1
@@ -219,5 +219,5 @@ def test_where_nothing_can_be_mapped_values_are_copied(monkeypatch: pytest.Monke
             raise OSError(24, "Too many open files")
 
     data = dump(numpy.arange(LARGE))
-    monkeypatch.setattr("meshflow.models.parcels.mmap.mmap", Refused)
+    monkeypatch.setattr("meshflow.pickling.buffers.mmap.mmap", Refused)
     assert (load(data) == numpy.arange(LARGE)).all()

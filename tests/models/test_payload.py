@@ -14,11 +14,11 @@ import pytest
 
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.models import bundles as bundling
-from meshflow.models import payload
 from meshflow.models.dag import Dag
 from meshflow.models.script import import_script
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.pickling import pickler
 from tests.models.conftest import WriteScript
 
 SCRIPT = """
@@ -264,7 +264,7 @@ def test_data_comes_back_with_aliases_default_and_history() -> None:
     data = MultiTaskData(dataset=TaskData({"x": {1, 2}}, task_history=["a"]), aliases=["a"])
     data.add_dataset("b", TaskData({"y": lambda: 7}))
     data.set_default_by_alias("b")
-    back = payload.load_data(payload.dump_data(data))
+    back = pickler.load_data(pickler.dump_data(data))
     assert isinstance(back, MultiTaskData)
     assert (back("a")["x"], back("a").task_history, back["y"]()) == ({1, 2}, ["a"], 7)
 
@@ -274,7 +274,7 @@ PLAIN = {"numbers": [1, -(2**70), 0.5, True, None], "bytes": (b"b", bytearray(b"
 
 def test_a_large_array_may_stay_in_the_pickle() -> None:
     array = numpy.arange(100_000, dtype=numpy.int32)
-    back = payload.load_data(payload.dump_data(MultiTaskData(dataset=TaskData({"array": array}))))
+    back = pickler.load_data(pickler.dump_data(MultiTaskData(dataset=TaskData({"array": array}))))
     assert (back["array"] == array).all()
 
 
@@ -282,14 +282,14 @@ def test_plain_data_comes_back_equal_and_cloudpickle_is_not_asked(monkeypatch: p
     monkeypatch.setattr(cloudpickle.Pickler, "dump", None)
     shared = [1]
     data = MultiTaskData(dataset=TaskData(PLAIN | {"one": shared, "two": shared}), aliases=["a"])
-    back = payload.load_data(payload.dump_data(data))
+    back = pickler.load_data(pickler.dump_data(data))
     assert back.default_dataset.data == data.default_dataset.data
     assert back["one"] is back["two"]
 
 
 PROGRAM = """
 import enum, pickle, sys
-from meshflow.models import payload
+from meshflow.pickling import pickler as payload
 from meshflow.models.task_data import MultiTaskData, TaskData
 
 def double(x):
@@ -320,7 +320,7 @@ sys.stdout.buffer.write(pickle.dumps(made))
 def test_what_a_program_defines_goes_with_its_data_wherever_it_stands() -> None:
     """It can be found by name where it is pickled, as `__main__`, but not where it is read."""
     made = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=True).stdout
-    read = "import pickle, sys; from meshflow.models.payload import loads; "
+    read = "import pickle, sys; from meshflow.pickling.pickler import loads; "
     show = "print(*map(loads, pickle.loads(sys.stdin.buffer.read())), sep='\\n')"
     done = subprocess.run([sys.executable, "-c", read + show], input=made, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
@@ -333,7 +333,7 @@ def test_an_object_of_a_class_of_a_script_comes_back_as_the_class_its_tasks_have
     """Of a class shipped by value there is one per process, however many tasks and data bring it along."""
     (digest,), bundles = pack(("t", script.current_mode))
     task = bundling.load_task(bundles[digest], "t")
-    assert payload.loads(payload.dumps(task.mode)) is bundling.load_task(bundles[digest], "t").mode
+    assert pickler.loads(pickler.dumps(task.mode)) is bundling.load_task(bundles[digest], "t").mode
 
 
 def test_the_key_of_a_value_that_cannot_be_pickled_is_named() -> None:
@@ -341,14 +341,14 @@ def test_the_key_of_a_value_that_cannot_be_pickled_is_named() -> None:
     with pytest.raises(
         PickleFailed, match=r"the value under 'lock' \(lock\) cannot be pickled: TypeError: cannot pickle"
     ):
-        payload.dump_data(data)
+        pickler.dump_data(data)
 
 
 def test_data_that_is_too_large_as_a_whole_has_no_key_to_name() -> None:
     data = MultiTaskData(dataset=TaskData({"a": "x" * 100, "b": "x" * 100}))
     with pytest.raises(PickleFailed, match=r"the result of the task cannot be pickled: it takes .* limit of 100"):
-        payload.dump_data(data, max_bytes=100)
-    assert payload.load_data(payload.dump_data(data)).default_dataset.data == data.default_dataset.data
+        pickler.dump_data(data, max_bytes=100)
+    assert pickler.load_data(pickler.dump_data(data)).default_dataset.data == data.default_dataset.data
 
 
 class Large:
@@ -364,12 +364,12 @@ class Large:
 def test_data_that_is_too_large_is_not_pickled_again_to_say_so() -> None:
     large = Large()
     with pytest.raises(PickleFailed, match="limit of 100"):
-        payload.dump_data(MultiTaskData(dataset=TaskData({"a": large})), max_bytes=100)
+        pickler.dump_data(MultiTaskData(dataset=TaskData({"a": large})), max_bytes=100)
     assert large.count == 1
 
 
 def test_code_that_is_shipped_keeps_its_file_so_that_tracebacks_show_lines() -> None:
-    outer = payload.loads(payload.dumps(lambda: lambda: 1))
+    outer = pickler.loads(pickler.dumps(lambda: lambda: 1))
     assert outer.__code__.co_filename == outer().__code__.co_filename == __file__
 
 
@@ -378,4 +378,4 @@ def test_recursion_too_deep_is_a_failure_like_any_other() -> None:
     for _ in range(100_000):
         value = [value]
     with pytest.raises(PickleFailed, match="deep"):
-        payload.dumps(value)
+        pickler.dumps(value)

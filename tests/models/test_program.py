@@ -10,9 +10,10 @@ from types import ModuleType
 import pytest
 
 from meshflow.interpreter import environment
-from meshflow.models import payload, program
+from meshflow.models import program
 from meshflow.models.program import ProgramCode, brought_by
 from meshflow.models.snapshot import Snapshot, unpacked
+from meshflow.pickling import pickler
 
 NAME = "imported_a_moment_ago"
 
@@ -51,7 +52,7 @@ def test_what_a_function_of_a_prompt_imports_goes_along(tmp_path: Path, monkeypa
     code = ProgramCode(kept.append)
     code.trailer(main.call)
     count = code.module_count()
-    payload.dumps(main.call)
+    pickler.dumps(main.call)
     assert code.module_count() > count
     code.trailer(main.call)
     assert any(path.endswith(f"/{NAME}.py") for path in kept[-1].digests)
@@ -62,14 +63,14 @@ def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
 ) -> None:
     (tmp_path / f"{NAME}.py").write_text("class Frame: pass")
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(payload, "named", set())
-    monkeypatch.setattr(payload, "mentioned", set())
+    monkeypatch.setattr(pickler, "named", set())
+    monkeypatch.setattr(pickler, "mentioned", set())
     kept: list[Snapshot] = []
     code = ProgramCode(kept.append)
     before = code.trailer(copy.copy)
     assert (code.module_count(), kept) == (0, [])
     try:
-        payload.dumps(importlib.import_module(NAME).Frame())
+        pickler.dumps(importlib.import_module(NAME).Frame())
         assert code.module_count() == 1
         assert code.trailer(copy.copy) == code.known_trailer(copy.copy) != before
     finally:
@@ -90,7 +91,7 @@ def test_what_the_program_has_set_in_its_environment_goes_along(monkeypatch: pyt
     assert told[1] == told[2] != told[0]
 
     os.environb.update({b"DETECTOR": b"8", b"GONE": b"2"})
-    brought = brought_by(payload.dumps(copy.copy) + told[2])
+    brought = brought_by(pickler.dumps(copy.copy) + told[2])
     assert brought is not None
     assert brought.entered is None
     assert os.environb == {b"PATH": b"/bin", b"DETECTOR": b"7", b"MESHFLOW_TASK_PROCESS": b"7"}
@@ -144,7 +145,7 @@ def test_files_are_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
     monkeypatch.setattr(program, "_SETTLED_S", -1.0)
     (tmp_path / NAME).mkdir()
     (tmp_path / NAME / "__init__.py").write_text("")
-    payload.dumps(main.call)
+    pickler.dumps(main.call)
     kept: list[Snapshot] = []
     code = ProgramCode(kept.append)
     for _ in range(2):  # The first look imports modules.

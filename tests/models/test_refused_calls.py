@@ -8,7 +8,7 @@ import pytest
 
 from meshflow.errors import PickleFailed
 from meshflow.models.calls import dump_arguments, dump_function
-from meshflow.models.initializer import dump_initargs
+from meshflow.pickling.initializer import dump_initargs
 
 
 def test_an_argument_that_cannot_be_pickled_is_refused_by_name_where_it_is_given() -> None:

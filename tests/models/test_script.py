@@ -10,8 +10,8 @@ from zipfile import ZipFile
 import pytest
 
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
-from meshflow.models import payload
 from meshflow.models.script import Script, find_script, import_script, list_scripts
+from meshflow.pickling import pickler
 from tests.models.conftest import WriteScript
 
 TASK = "from meshflow.models import BaseTask\n"
@@ -356,8 +356,8 @@ def test_functions_of_a_script_and_of_its_neighbours_are_shipped_by_value(kind: 
         write_script(name, text)
     head = "import beside.shift\nbeside.shift = beside.shift.shift\n" if "without" in kind else "import beside\n"
     module = import_script(write_script("flow.py", head + "def f(x):\n    return beside.shift(x)\n"))
-    code = "import sys; from meshflow.models.payload import loads; print(loads(sys.stdin.buffer.read())(1.5))"
-    done = subprocess.run([sys.executable, "-c", code], input=payload.dumps(module.f), capture_output=True, check=True)
+    code = "import sys; from meshflow.pickling.pickler import loads; print(loads(sys.stdin.buffer.read())(1.5))"
+    done = subprocess.run([sys.executable, "-c", code], input=pickler.dumps(module.f), capture_output=True, check=True)
     assert done.stdout == b"11\n"
 
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from meshflow.models import parcels
 from meshflow.models.calls import Callee, dump_arguments, dump_function, load_results
-from meshflow.models.kept_value import KeptValue
-from meshflow.models.parcels import LARGE_BYTES, Returned, load
+from meshflow.pickling import buffers
+from meshflow.pickling.buffers import LARGE_BYTES, Returned, load
+from meshflow.pickling.kept_value import KeptValue
 from meshflow.system.memory_file import Parcel
 
 numpy = pytest.importorskip("numpy")
@@ -81,13 +81,13 @@ def test_two_values_that_go_together_again_and_again_share_a_file() -> None:
 
 def test_nothing_stays_when_the_calls_have_ended() -> None:
     value = numpy.zeros(LARGE)
-    parcels.files.clear()
+    buffers.files.clear()
     gc.collect()
     before = Parcel.open_count
     calls = [dump_arguments((value,)) for _ in range(3)]
     assert Parcel.open_count > before
     calls.clear()
-    parcels.files.clear()
+    buffers.files.clear()
     assert Parcel.open_count == before
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from meshflow import task
 from meshflow.client.calls import CallOptions, Prepared
-from meshflow.models import parcels, payload, streams
 from meshflow.models.action import Action
 from meshflow.models.bundles import load_task, pack_tasks
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import recording
+from meshflow.pickling import buffers, pickler, random_streams
 
 pytestmark = pytest.mark.parametrize(
     "make", [random.Random, np.random.default_rng, np.random.PCG64, np.random.SeedSequence]
@@ -24,10 +24,10 @@ NOTHING: Any = None
 
 @pytest.fixture(autouse=True)
 def watched() -> Iterator[None]:
-    streams.watch()
+    random_streams.watch()
     yield
-    streams.forget_modules()
-    streams.begin("")
+    random_streams.forget_modules()
+    random_streams.begin("")
 
 
 def draw(source: Any, _: object = None) -> float:
@@ -41,7 +41,7 @@ def test_calls_that_share_an_argument(make: Make) -> None:
         prepared, shared = Prepared(CallOptions(), draw), make(1)
         calls = [prepared.call(([{"rng": shared}],)) for _ in range(count)]
         assert draw(shared) == draw(make(1))
-        return [draw(parcels.load(call.data)[0][0][0]["rng"]) for call in calls]
+        return [draw(buffers.load(call.data)[0][0][0]["rng"]) for call in calls]
 
     assert len({*drawn(3)}) == 3
     assert drawn(3) == drawn(3)
@@ -55,7 +55,7 @@ def test_such_calls_do_not_share_a_stored_result(make: Make) -> None:
 
 
 def test_a_generator_is_remembered_as_long_as_it_exists(make: Make) -> None:
-    uses, kept = streams.Uses(limit=2), make(1)
+    uses, kept = random_streams.Uses(limit=2), make(1)
     counts = [uses.counted([kept, make(2)])[id(kept)] for _ in range(20)]
     assert counts == [*range(20)]
     assert len(uses._counts) < 6
@@ -63,11 +63,11 @@ def test_a_generator_is_remembered_as_long_as_it_exists(make: Make) -> None:
 
 def test_a_generator_at_the_top_of_a_script(make: Make) -> None:
     source = make(1)
-    code = payload.dump_function(lambda: draw(source))[0]
+    code = pickler.dump_function(lambda: draw(source))[0]
 
     def drawn(name: str) -> Any:
-        streams.begin(name)
-        return payload.loads(code)()
+        random_streams.begin(name)
+        return pickler.loads(code)()
 
     assert drawn("a") == drawn("a") != drawn("b")
 
@@ -79,8 +79,8 @@ def test_generators_in_closures_and_defaults_of_modules(make: Make) -> None:
         def function(default: object = first, *, keyword: object = second) -> tuple[float, ...]:
             return draw(enclosed), draw(default), draw(keyword)
 
-        streams.begin(name)
-        streams.adopt([function])
+        random_streams.begin(name)
+        random_streams.adopt([function])
         return function()
 
     assert drawn("a") == drawn("a")
@@ -95,9 +95,9 @@ def loaded(build: Callable[[Any], object], returned: object) -> Callable[[str], 
     digests, bundles = pack_tasks([*wiring._tasks.values()])
 
     def load(name: str) -> tuple[Any, MultiTaskData]:
-        streams.begin(name)
+        random_streams.begin(name)
         data, name = MultiTaskData(), name.partition("[")[0]
-        result = parcels.load_data(parcels.dump_data(Action.of(returned).data))
+        result = buffers.load_data(buffers.dump_data(Action.of(returned).data))
         data.add_dataset("source", result.default_dataset)
         return load_task(bundles[digests[[*wiring._tasks].index(name)]], name), data
 
@@ -123,7 +123,7 @@ def test_a_result_that_all_instances_get(make: Make) -> None:
 
     def drawn(name: str) -> Any:
         made, data = load(name)
-        made.become(name, payload.dumps((0,)))
+        made.become(name, pickler.dumps((0,)))
         return result_of(made, data)
 
     assert drawn("draw[0]") == drawn("draw[0]") != drawn("draw[1]")
@@ -131,5 +131,5 @@ def test_a_result_that_all_instances_get(make: Make) -> None:
 
 def test_a_list_that_has_one_generator_several_times(make: Make) -> None:
     made, data = loaded(task(draw).map, [make(1)] * 3 + [make(2)])("draw")
-    drawn = [draw(*payload.loads(row)) for row in made.split(data)]
+    drawn = [draw(*pickler.loads(row)) for row in made.split(data)]
     assert (len({*drawn}), drawn[0], drawn[3]) == (4, draw(make(1)), draw(make(2)))

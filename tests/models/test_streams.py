@@ -8,39 +8,41 @@ from typing import Any
 import numpy as np
 import pytest
 
-from meshflow.models import streams
+from meshflow.pickling import random_streams
 
 MAKERS = [random.Random, np.random.default_rng, np.random.RandomState]
 
 
 @pytest.fixture(autouse=True)
 def watched() -> Iterator[None]:
-    streams.watch()
+    random_streams.watch()
     yield
-    streams.begin("")
+    random_streams.begin("")
 
 
 def in_task(name: str, generator: object) -> Any:
-    make, arguments = streams.reduced(generator)
-    streams.begin(name)
+    make, arguments = random_streams.reduced(generator)
+    random_streams.begin(name)
     return make(*arguments)
 
 
 @pytest.mark.parametrize("make", MAKERS)
 def test_a_seed_that_looks_like_chance_is_a_seed(make: Callable[..., Any]) -> None:
-    assert streams.is_unseeded(make())
-    assert not streams.is_unseeded(make(7 if make is np.random.RandomState else 0x87351080E25CB0FAD77A44A3BE03B491))
+    assert random_streams.is_unseeded(make())
+    assert not random_streams.is_unseeded(
+        make(7 if make is np.random.RandomState else 0x87351080E25CB0FAD77A44A3BE03B491)
+    )
 
 
 @pytest.mark.parametrize("make", MAKERS)
 def test_an_import_draws_the_same_in_any_task_and_takes_no_numbers_of_it(make: Callable[..., Any]) -> None:
     def draws(name: str, *, is_importing: bool = True) -> tuple[float, float]:
-        streams.begin(name)
-        streams.adopt([generator := make(1)])
+        random_streams.begin(name)
+        random_streams.adopt([generator := make(1)])
         generator.random()
-        with streams.importing("table"):
+        with random_streams.importing("table"):
             of_import = generator.random() if is_importing else 0.0
-        streams.forget_modules()
+        random_streams.forget_modules()
         return of_import, generator.random()
 
     assert draws("a")[0] == draws("b")[0]
@@ -49,15 +51,15 @@ def test_an_import_draws_the_same_in_any_task_and_takes_no_numbers_of_it(make: C
 
 @pytest.mark.parametrize("make", MAKERS)
 def test_generators_without_a_seed_are_sent_alike(make: Callable[..., Any]) -> None:
-    assert pickle.dumps(streams.reduced(make())) == pickle.dumps(streams.reduced(make()))
-    assert streams.is_unseeded(in_task("a", make()))
+    assert pickle.dumps(random_streams.reduced(make())) == pickle.dumps(random_streams.reduced(make()))
+    assert random_streams.is_unseeded(in_task("a", make()))
 
 
 @pytest.mark.parametrize("make", MAKERS)
 def test_only_numbers_from_a_seed_count_as_drawn(make: Callable[..., Any]) -> None:
     in_task("a", make()).random()
-    assert streams.drawn() == ""
+    assert random_streams.drawn() == ""
     generator = in_task("a", make(1))
-    assert (streams.drawn(), streams.identity()) == ("", "a")
+    assert (random_streams.drawn(), random_streams.identity()) == ("", "a")
     generator.random()
-    assert streams.drawn() == "a"
+    assert random_streams.drawn() == "a"

@@ -19,9 +19,9 @@ from meshflow.errors import (
 )
 from meshflow.models.bundles import load_task
 from meshflow.models.fingerprint import Fingerprints
-from meshflow.models.payload import loads
 from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.pickling.pickler import loads
 from meshflow.protocol.graph import Edge, WorkflowSpec
 from meshflow.protocol.requests import Pickled
 from tests.models.conftest import WriteScript

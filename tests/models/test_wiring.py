@@ -9,9 +9,9 @@ import pytest
 
 from meshflow.errors import UsageError
 from meshflow.models.dag import Dag
-from meshflow.models.payload import ValueRefused, dumps
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import Handle, ValueOf, Wiring, current, recording, replaced
+from meshflow.pickling.pickler import ValueRefused, dumps
 from meshflow.protocol.graph import Edge
 
 Pair = namedtuple("Pair", "left right")

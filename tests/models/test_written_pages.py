@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshflow.models.written_pages import address_of, is_unwritten
+from meshflow.pickling.buffer_reuse import address_of, is_unwritten
 from meshflow.system import linux
 
 PAGES = 64

@@ -11,10 +11,11 @@ from dataclasses import replace
 from typing import Any
 
 from meshflow.ids import RunId
-from meshflow.models import bundles, payload
-from meshflow.models.parcels import load_data
+from meshflow.models import bundles
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.pickling import pickler
+from meshflow.pickling.buffers import load_data
 from meshflow.processes.fleet import ExecutorSettings
 from meshflow.processes.task_runner import TaskRunner
 from meshflow.protocol.attempts import Attempt
@@ -132,7 +133,7 @@ class ExecutorBench:
                 *(Input(name, slot, value_of(data)) for name, slot, data in inputs),
                 *(Input(name, None, Value(b"", name, len(file))) for name, file in (files or {}).items()),
             ),
-            initial=None if initial is None else Value(payload.dump_data(initial)),
+            initial=None if initial is None else Value(pickler.dump_data(initial)),
             timeout_s=timeout_s,
             profile=b"" if profile is None else profile.encoded(),
         )
@@ -252,7 +253,7 @@ class ExecutorBench:
 
 def value_of(data: Mapping[str, object]) -> Value:
     """What a task that returned `data` has handed on."""
-    pickled = payload.dump_data(MultiTaskData(dataset=TaskData(dict(data))))
+    pickled = pickler.dump_data(MultiTaskData(dataset=TaskData(dict(data))))
     return Value(pickled, size_bytes=len(pickled))
 
 

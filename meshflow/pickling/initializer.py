@@ -16,8 +16,8 @@ from functools import partial
 from typing import Generic, TypeVar
 
 from meshflow.errors import WorkflowError
-from meshflow.models import payload
 from meshflow.moved import stored_as
+from meshflow.pickling import pickler
 
 T = TypeVar("T")
 
@@ -41,7 +41,7 @@ class _Ready:
     def run(self, initializer: Callable[..., object], arguments: bytes) -> None:
         """Call the initializer, and keep its changes. Raises all its exceptions."""
         environment, folder, path = dict(os.environ), _current_folder(), list(sys.path)
-        initializer(*payload.loads(arguments))
+        initializer(*pickler.loads(arguments))
         self._variables = {name: value for name, value in os.environ.items() if environment.get(name) != value}
         self._removed = [name for name in environment if name not in os.environ]
         self._folder = now if (now := _current_folder()) != folder else ""
@@ -115,9 +115,9 @@ def dump_initargs(arguments: Iterable[object]) -> bytes:
         PickleFailed: one of them cannot be pickled.
     """
     try:
-        return payload.dumps(tuple(arguments))
-    except payload.ValueRefused as refused:
-        raise payload.ValueRefused("initargs", refused.reason) from None
+        return pickler.dumps(tuple(arguments))
+    except pickler.ValueRefused as refused:
+        raise pickler.ValueRefused("initargs", refused.reason) from None
 
 
 def _is_by_value(function: Callable[..., object]) -> bool:

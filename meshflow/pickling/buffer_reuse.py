@@ -8,22 +8,112 @@ Invariants:
 1. Only data with exactly the same bytes is shared, because an array may have changed, or a different one may be at its
    address.
 2. No file is kept only for this purpose. It is deleted when its calls have ended, or with its result.
+
+Remembers the file that each object was loaded from, so that unchanged objects can be returned in the same file.
+
+Checks whether data in a private mapping of a file is still the same as in the file.
+
+When a page of such a mapping is changed in any way, the kernel copies it, and it reports which pages it has copied.
+
+Source: Linux, Documentation/admin-guide/mm/pagemap.rst.
 """
 
 import io
 import mmap
-from collections.abc import Iterator, Sequence
+import os
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import pairwise
 from pickle import PickleBuffer, Pickler
-from weakref import WeakKeyDictionary, WeakValueDictionary
+from typing import NamedTuple
+from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
-from meshflow.models import payload
-from meshflow.models.arrived import Span
-from meshflow.models.buffered import Reduced
-from meshflow.models.payload import Large
-from meshflow.models.written_pages import address_of, is_unwritten
+from meshflow.pickling import pickler
+from meshflow.pickling.arrays import Reduced
+from meshflow.pickling.pickler import Large
 from meshflow.system.buffers import start_of
 from meshflow.system.memory_file import Parcel
+
+_ENTRY_BYTES = 8
+_PRESENT, _SWAPPED, _OF_FILE = 0x80, 0x40, 0x20
+"""Bits in the last byte of the entry of a page."""
+
+_UNWRITTEN = bytes(
+    bits for bits in range(256) if not bits & (_PRESENT | _SWAPPED) or bits & (_PRESENT | _SWAPPED | _OF_FILE) == 0xA0
+)
+"""The value of this byte for a page that was never used, and for a page that was only read."""
+
+
+def address_of(buffer: "mmap.mmap | memoryview") -> int | None:
+    """The start address of a buffer; None: the buffer is read-only, and does not provide it."""
+    import ctypes  # Programs with large arrays have already imported it.
+
+    try:
+        return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+    except TypeError:
+        return None
+
+
+def is_unwritten(address: int, size: int) -> bool:
+    """Whether no page of this part of a private mapping was written to; False, too, if the kernel does not say."""
+    first = address // mmap.PAGESIZE
+    count = -(-(address + size) // mmap.PAGESIZE) - first
+    try:
+        fileno = os.open("/proc/self/pagemap", os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        entries = os.pread(fileno, count * _ENTRY_BYTES, first * _ENTRY_BYTES)
+    except OSError:
+        return False
+    finally:
+        os.close(fileno)
+    kinds = entries[_ENTRY_BYTES - 1 :: _ENTRY_BYTES]
+    return len(kinds) == count and not kinds.translate(None, _UNWRITTEN)
+
+
+class Span(NamedTuple):
+    """The place of a large object in a file."""
+
+    offset: int
+    size: int
+    is_bytes: bool
+    """Whether it is an object of type `bytes`; otherwise a buffer."""
+
+
+class Arrived:
+    """A file that was mapped privately (None: it was copied), and the objects that were created from it."""
+
+    def __init__(self, size_bytes: int, mapped: mmap.mmap | None, made: Iterable[tuple[Large, Span]]) -> None:
+        self._size_bytes = size_bytes
+        self._mapped = None if mapped is None else ref(mapped)
+        self._made = {id(each): (each, span) for each, span in made if span.is_bytes}
+
+    def spans(self, large: Sequence[Large]) -> list[Span] | None:
+        """The places of all these objects in the file. None in three cases: an object is not in the file or was
+        changed; two objects share a part of it, because a receiver may change one of them; or the objects are a small
+        part of the file, because the whole file would have to be kept for them."""
+        found = self.places(large)
+        return None if found is None or 2 * sum(span.size for span in found) < self._size_bytes else found
+
+    def places(self, large: Sequence[Large]) -> list[Span] | None:
+        """The same, however small a part of the file the objects are."""
+        found = [span for each in large if (span := self._find(each)) is not None]
+        if len(found) < len(large):
+            return None
+        if any(one.offset + one.size > other.offset for one, other in pairwise(sorted(found))):
+            return None
+        return found
+
+    def _find(self, large: Large) -> Span | None:
+        if isinstance(large, bytes):
+            return self._made[id(large)][1] if id(large) in self._made else None
+        mapped = None if self._mapped is None else self._mapped()
+        start, at = None if mapped is None else address_of(mapped), address_of(large)
+        if mapped is None or start is None or at is None or not start <= at <= start + len(mapped) - len(large):
+            return None
+        return Span(at - start, len(large), False) if is_unwritten(at, len(large)) else None
+
 
 _SAMPLE_BYTES = 64
 
@@ -129,9 +219,9 @@ def _without(parts: Sequence[bytes], large: Sequence[Large], offsets: dict[int, 
     if all(id(piece) in offsets for piece in large) and not any(id(part) in offsets for part in parts):
         return b"".join(parts), [Span(offsets[id(each)], len(each), isinstance(each, bytes)) for each in large]
     joined = Reduced(b"".join, [left(part, is_bytes=False) for part in parts])
-    whole = Reduced(payload.loads, joined, [left(each, is_bytes=isinstance(each, bytes)) for each in large])
+    whole = Reduced(pickler.loads, joined, [left(each, is_bytes=isinstance(each, bytes)) for each in large])
     file = io.BytesIO()
-    Pickler(file, payload.PROTOCOL, buffer_callback=lambda _: None).dump(whole)
+    Pickler(file, pickler.PROTOCOL, buffer_callback=lambda _: None).dump(whole)
     return file.getvalue(), spans
 
 

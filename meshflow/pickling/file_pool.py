@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
 
-from meshflow.models.payload import Large
+from meshflow.pickling.pickler import Large
 from meshflow.system import linux
 from meshflow.system.memory_file import Parcel, filed
 

@@ -11,8 +11,8 @@ from typing import Any
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.library_settings import TABLE
-from meshflow.models import streams
-from meshflow.models.library_variables import Variable
+from meshflow.pickling import random_streams
+from meshflow.pickling.library_variables import Variable
 
 _COPIED = (FunctionType, ModuleType, str, bytes, int, float, type(None))
 _LIBRARIES = frozenset(("os", *(row.module for row in TABLE)))
@@ -53,7 +53,7 @@ def _variable(modules: list[ModuleType], value: object) -> Variable | None:
 
 
 def _is_single(value: object, can_be_pickled: Callable[[object], bool]) -> bool:
-    if type(value) is object or streams.is_generator(value):
+    if type(value) is object or random_streams.is_generator(value):
         return True
     if id(value) not in _tried:
         if len(_tried) >= _MAX_TRIED:

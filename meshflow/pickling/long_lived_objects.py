@@ -15,7 +15,7 @@ from hashlib import blake2b
 from importlib import import_module
 from typing import Any
 
-from meshflow.models import by_value, payload
+from meshflow.pickling import pickler, reducers
 
 _KEY_BYTES = 16
 
@@ -24,7 +24,7 @@ _COMPILERS = (_NUMBA, "PjitFunction")
 """The names of the classes of compiled functions."""
 
 
-class LastingPickler(payload.FunctionPickler, payload.CodePickler):
+class LastingPickler(pickler.FunctionPickler, pickler.CodePickler):
     """Pickles the code of tasks."""
 
     def __init__(self, file: io.BytesIO, protocol: int, *, is_warm: bool = False) -> None:
@@ -34,15 +34,15 @@ class LastingPickler(payload.FunctionPickler, payload.CodePickler):
     def reducer_override(self, obj: Any) -> Any:
         """The pickled form of `obj`. Called by `pickle`."""
         if type(obj) is functools._lru_cache_wrapper:
-            reduced = by_value.reduce_cached(obj)
+            reduced = reducers.reduce_cached(obj)
         elif self._is_warm and type(obj).__name__ in _COMPILERS:
-            reduced = obj.__reduce_ex__(payload.PROTOCOL)
+            reduced = obj.__reduce_ex__(pickler.PROTOCOL)
         else:
             return super().reducer_override(obj)
         if not isinstance(reduced, tuple):
             return reduced
         key = io.BytesIO()
-        _KeyPickler(key, payload.PROTOCOL, is_warm=self._is_warm).dump(obj)
+        _KeyPickler(key, pickler.PROTOCOL, is_warm=self._is_warm).dump(obj)
         name = getattr(obj, "__qualname__", None) or obj.__name__
         digest = blake2b(key.getvalue(), digest_size=_KEY_BYTES).hexdigest()
         return operator.call, (_LASTING, f"{name} {digest}", Reduced(reduced))
@@ -55,7 +55,7 @@ class _KeyPickler(LastingPickler):
         if type(obj).__name__ == _NUMBA:
             signatures = [] if obj._can_compile else list(map(str, obj.signatures))
             return list, (), None, iter((obj.py_func, repr(obj.targetoptions), repr(obj.locals), signatures))
-        return payload.FunctionPickler.reducer_override(self, obj)
+        return pickler.FunctionPickler.reducer_override(self, obj)
 
 
 class Reduced:
@@ -71,6 +71,6 @@ class Reduced:
         return self._reduced
 
 
-_STORED_MODULE = Reduced((import_module, (by_value._remembering.__module__,)))
+_STORED_MODULE = Reduced((import_module, (reducers._remembering.__module__,)))
 _LASTING = Reduced((getattr, (_STORED_MODULE, "lasting", dict[str, object]().get)))
 """Becomes `by_value.lasting`. On a node of 0.1.0 it becomes a function that returns the new object."""

@@ -4,9 +4,9 @@ from collections.abc import Mapping, Sequence
 from pickle import PickleBuffer
 from typing import Any, Generic, Protocol, TypeVar
 
-from meshflow.models import payload
-from meshflow.models.parcels import dump_kept, parts_of
-from meshflow.models.payload import Large
+from meshflow.pickling import pickler
+from meshflow.pickling.buffers import dump_kept, parts_of
+from meshflow.pickling.pickler import Large
 
 T = TypeVar("T")
 
@@ -26,7 +26,7 @@ class KeptValue(Generic[T]):
         if self._parts is None:
             self._parts = parts_of(self._data)
         pickled, large = self._parts
-        return payload.loads, (_buffer(pickled), [_buffer(each) for each in large])
+        return pickler.loads, (_buffer(pickled), [_buffer(each) for each in large])
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._kind}, {len(self._data):,} bytes>"

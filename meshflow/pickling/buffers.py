@@ -6,7 +6,7 @@ host gets the file descriptor and maps the file, and its arrays are in this mapp
 contains its own structure, so it has the same bytes in a store and on another host.
 
 A value that a call returns unchanged is `Returned`: a separate pickle, and the file in which the data arrived. The same
-is done for arguments whose data is mostly in a file of other calls (`sent.py`).
+is done for arguments whose data is mostly in a file of other calls (`pickling/buffer_reuse.py`).
 
 A huge result is `Moving`: its memory is freed while its file grows, unless something else still refers to it.
 
@@ -26,13 +26,12 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import msgpack
 
-from meshflow.models import payload
-from meshflow.models.arrived import Arrived, Span
-from meshflow.models.memory_files import MemoryFiles, reopen
-from meshflow.models.payload import Large
-from meshflow.models.sent import SentFiles
 from meshflow.models.task_data import MultiTaskData, put_together
 from meshflow.moved import stored_as
+from meshflow.pickling import pickler
+from meshflow.pickling.buffer_reuse import Arrived, SentFiles, Span
+from meshflow.pickling.file_pool import MemoryFiles, reopen
+from meshflow.pickling.pickler import Large
 from meshflow.system.memory_file import Parcel, filed
 from meshflow.system.move import Move
 
@@ -173,13 +172,13 @@ def dump(value: object) -> bytes | Parcel:
         PickleFailed: it, or something in it, cannot be pickled.
     """
     if are_plain((value,)):
-        return payload.dump_simple(value)
-    return _packed(*payload.dump_parts(value, LARGE_BYTES), files.fill)
+        return pickler.dump_simple(value)
+    return _packed(*pickler.dump_parts(value, LARGE_BYTES), files.fill)
 
 
 def dump_apart(value: object, min_bytes: int) -> bytes | Parcel | Apart:
     """As `dump`, but a value of more than `min_bytes` is not copied, and so must not change any more."""
-    parts, large = payload.dump_parts(value, LARGE_BYTES)
+    parts, large = pickler.dump_parts(value, LARGE_BYTES)
     if sum(map(len, (*parts, *large))) > min_bytes:
         return Apart(b"".join(parts), *large)
     return _packed(parts, large, files.fill)
@@ -192,7 +191,7 @@ def dump_shared(value: object, uses: list[int] | None = None) -> bytes | Parcel 
     Raises:
         PickleFailed: as `dump`.
     """
-    parts, large = payload.dump_parts(value, LARGE_BYTES, uses)
+    parts, large = pickler.dump_parts(value, LARGE_BYTES, uses)
     if (large or len(parts) > 1) and (shared := sent.share(parts, large)) is not None:
         return Returned(*shared)
     return _packed(parts, large, _send)
@@ -200,7 +199,7 @@ def dump_shared(value: object, uses: list[int] | None = None) -> bytes | Parcel 
 
 def dump_kept(value: object) -> bytes | Parcel:
     """Pickle a value that will be sent with many calls, for `parts_of`. Raises the exceptions of `dump`."""
-    parts, large = payload.dump_parts(value, LARGE_BYTES)
+    parts, large = pickler.dump_parts(value, LARGE_BYTES)
     return _packed([b"".join(parts)], large, _send)
 
 
@@ -237,9 +236,9 @@ def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
     Raises:
         PickleFailed: as `payload.dump_data`.
     """
-    simple = payload.dump_simple_data(data)
+    simple = pickler.dump_simple_data(data)
     if simple is None:
-        return _packed(*payload.dump_data_parts(data, LARGE_BYTES), _lent, data if may_move else None)
+        return _packed(*pickler.dump_data_parts(data, LARGE_BYTES), _lent, data if may_move else None)
     return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed, data if may_move else None)
 
 
@@ -255,8 +254,8 @@ def dump_result(value: object, arguments: object, may_move: bool = False) -> byt
         PickleFailed: as `dump`.
     """
     if are_plain((value,)):
-        return payload.dump_simple(value)
-    parts, large = payload.dump_parts(value, LARGE_BYTES)
+        return pickler.dump_simple(value)
+    parts, large = pickler.dump_parts(value, LARGE_BYTES)
     if large and isinstance(arguments, Parcel) and arguments in _arrived:
         spans = _arrived[arguments].spans(large)
         if spans is not None:
@@ -287,17 +286,17 @@ def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> An
     result. Otherwise, and in a huge result, they are copied when they are changed. Raises all exceptions of
     unpickling."""
     if type(data) is bytes and data[:1] != _FIRST:  # This is the usual case, so it must be quick.
-        return payload.loads(data)
+        return pickler.loads(data)
     if isinstance(data, Apart):
-        return payload.loads(data.pickled, data.large)
+        return pickler.loads(data.pickled, data.large)
     if isinstance(data, Returned):
-        return payload.loads(data.pickled, _parts(_content(data.file, mmap.MAP_PRIVATE), data.spans))
+        return pickler.loads(data.pickled, _parts(_content(data.file, mmap.MAP_PRIVATE), data.spans))
     if isinstance(data, Parcel):
         is_huge = len(data) >= HUGE_BYTES
         is_own = is_own and not is_huge and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
         content = _content(data, mmap.MAP_SHARED if is_own else mmap.MAP_PRIVATE)
         if content[:1] != _FIRST:
-            return payload.loads(content)
+            return pickler.loads(content)
         pickled, spans = _table(content)
         large = _parts(content, spans)
         if not is_own:
@@ -305,10 +304,10 @@ def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> An
             _arrived[data] = Arrived(len(data), mapped, zip(large, spans, strict=True))
             if is_huge and mapped is not None and not data.offset:
                 sent.add_result(data, mapped)
-        return payload.loads(pickled, large)
+        return pickler.loads(pickled, large)
     pickled, spans = _table(memoryview(data))
     large = _parts(memoryview(data), spans)
-    return payload.loads(pickled, [each if isinstance(each, bytes) else memoryview(bytearray(each)) for each in large])
+    return pickler.loads(pickled, [each if isinstance(each, bytes) else memoryview(bytearray(each)) for each in large])
 
 
 def places_in(parcel: Parcel, large: Sequence[Large]) -> list[Span] | None:

@@ -28,19 +28,19 @@ import cloudpickle
 from meshflow.errors import PickleFailed
 from meshflow.interpreter import annotations, byte_code
 from meshflow.interpreter.loaded_modules import spec_of, variable
-from meshflow.models import (
-    beside,
-    buffered,
-    by_value,
-    class_states,
-    library_variables,
-    managed,
-    module_variables,
-    streams,
-    subclasses,
-)
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData, put_together, taken_apart
 from meshflow.moved import stored_as
+from meshflow.pickling import (
+    arrays,
+    class_states,
+    library_variables,
+    manager_proxies,
+    module_variables,
+    random_streams,
+    reducers,
+    subclasses,
+    user_modules,
+)
 
 MAX_PAYLOAD_BYTES = 512 * 1024 * 1024
 """The largest pickle that is made in one piece, such as a task or the data for `start_dag`, unless the caller sets
@@ -106,7 +106,7 @@ def dump_function(function: object) -> tuple[bytes, list[object]]:
     file = io.BytesIO()
     pickler = FunctionPickler(file)
     try:
-        with beside.shipping():
+        with user_modules.shipping():
             pickler.dump(function)
     except Exception as exc:  # As above.
         raise ValueRefused(_what(function), reason_of(exc)) from None
@@ -140,7 +140,7 @@ class _Generators(NamedTuple):
     """How many calls have got them, by `id`."""
 
 
-_uses = streams.Uses()
+_uses = random_streams.Uses()
 
 
 def _what(value: object) -> str:
@@ -169,7 +169,7 @@ def _parts_of(
         return False
 
     try:
-        with beside.shipping():
+        with user_modules.shipping():
             pickler = _PartsPickler(_Writer(parts), protocol=PROTOCOL, buffer_callback=keep)
             pickler.generators = generators
             pickler.dump(value)
@@ -324,15 +324,15 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     cloudpickle would also do this, but not for modules that mention each other, nor for packages without `__init__.py`.
     In addition, code keeps the name of its file, which some versions leave out, because tracebacks show lines of the
-    file. `by_value.py` describes other things that cloudpickle does not do.
+    file. `pickling/reducers.py` describes other things that cloudpickle does not do.
     """
 
     dispatch_table: ClassVar[Any] = ChainMap(
         {
-            functools._lru_cache_wrapper: by_value.reduce_cached,
-            functools.cached_property: by_value.reduce_cached_property,
-            **dict.fromkeys((NewType, ParamSpec, TypeVarTuple), by_value.reduce_typing),
-            **({typing.ForwardRef: by_value.reduce_reference} if annotations.ARE_LAZY else {}),
+            functools._lru_cache_wrapper: reducers.reduce_cached,
+            functools.cached_property: reducers.reduce_cached_property,
+            **dict.fromkeys((NewType, ParamSpec, TypeVarTuple), reducers.reduce_typing),
+            **({typing.ForwardRef: reducers.reduce_reference} if annotations.ARE_LAZY else {}),
         },
         *cloudpickle.Pickler.dispatch_table.maps,
     )
@@ -346,13 +346,13 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             make, arguments = self.dispatch_table[CodeType](obj)
             file = "".join(obj.co_filename)  # a new text, so that the bytes do not depend on other uses of this one
             return make, (*arguments[:_FILE_AT], file, *arguments[_FILE_AT + 1 :])
-        if beside.modules and self.names_beside and beside.defines(obj):
+        if user_modules.modules and self.names_beside and user_modules.defines(obj):
             return _reduce_user_definition(obj)
-        if generator := by_value.reduce_generator(obj):
+        if generator := reducers.reduce_generator(obj):
             return generator
-        if managed.is_managed(obj):
-            return managed.reduced(obj)
-        if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := by_value.reduce_module(obj)):
+        if manager_proxies.is_managed(obj):
+            return manager_proxies.reduced(obj)
+        if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := reducers.reduce_module(obj)):
             return found
         if isinstance(obj, ModuleType) and sys.modules.get(obj.__name__) is not obj:
             content = {name: value for name, value in vars(obj).items() if name not in _NOT_SHIPPED}
@@ -362,19 +362,19 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             class_states.own.add(obj)
             import_module("meshflow.models.class_ids").identify(obj)  # It describes classes by pickling.
         if annotations.ARE_LAZY and isinstance(obj, type | FunctionType):
-            reduced = by_value.reduce_annotated(obj, super().reducer_override)
+            reduced = reducers.reduce_annotated(obj, super().reducer_override)
         else:
             reduced = super().reducer_override(obj)
         if not isinstance(reduced, tuple):
             if isinstance(obj, (type, FunctionType)) and isinstance(obj.__module__, str):
                 named.add(obj.__module__)
             return reduced
-        if by_value.is_dispatching(obj):
-            return by_value.reduce_dispatching(obj)
+        if reducers.is_dispatching(obj):
+            return reducers.reduce_dispatching(obj)
         if isinstance(obj, FunctionType):
             return library_variables.by_reference(obj, reduced)
         if isinstance(obj, type):
-            return subclasses.with_subclasses(obj, by_value.with_slots(obj, reduced))
+            return subclasses.with_subclasses(obj, reducers.with_slots(obj, reduced))
         return reduced
 
 
@@ -384,11 +384,11 @@ class _PartsPickler(_Pickler):
     generators: _Generators | None = None
 
     def reducer_override(self, obj: object) -> Any:
-        if self.generators is not None and streams.is_generator(obj) and not streams.global_name(obj):
+        if self.generators is not None and random_streams.is_generator(obj) and not random_streams.global_name(obj):
             self.generators.met.append(obj)
             if number := self.generators.earlier.get(id(obj)):
-                return itemgetter(0), ([streams.for_use(obj, number)],)
-        return buffered.reduced(obj) or super().reducer_override(obj)
+                return itemgetter(0), ([random_streams.for_use(obj, number)],)
+        return arrays.reduced(obj) or super().reducer_override(obj)
 
 
 class _DefinitionPickler(_Pickler):
@@ -397,13 +397,13 @@ class _DefinitionPickler(_Pickler):
     names_beside = False
 
     def reducer_override(self, obj: object) -> Any:
-        if isinstance(obj, type) and beside.defines(obj):
-            cloudpickle.cloudpickle._lookup_class_or_track(beside.tracker_of(obj), obj)
+        if isinstance(obj, type) and user_modules.defines(obj):
+            cloudpickle.cloudpickle._lookup_class_or_track(user_modules.tracker_of(obj), obj)
         return super().reducer_override(obj)
 
 
 def _definition(value: object) -> bytes:
-    with shipped_by_value(beside.loaded()):
+    with shipped_by_value(user_modules.loaded()):
         return dump_with(_DefinitionPickler, value)
 
 
@@ -442,8 +442,8 @@ _GLOBALS = frozenset(["globals"])
 
 
 class FunctionPickler(_Pickler):
-    """Pickles the code that tasks and calls run. Its random generators give each of them its own stream (`streams.py`),
-    and objects that exist once in a process stay so (`module_variables.py`)."""
+    """Pickles the code that tasks and calls run. Its random generators give each of them its own stream (`pickling/random_streams.py`),
+    and objects that exist once in a process stay so (`pickling/module_variables.py`)."""
 
     def __init__(self, file: io.BytesIO, protocol: int = PROTOCOL) -> None:
         super().__init__(file, protocol=protocol)
@@ -453,16 +453,16 @@ class FunctionPickler(_Pickler):
     def reducer_override(self, obj: object) -> Any:
         """The pickled form of `obj`. Called by `pickle`."""
         if id(obj) in self.generators:
-            return streams.reduced(obj)
+            return random_streams.reduced(obj)
         reduced = super().reducer_override(obj)
         if isinstance(obj, FunctionType | type) and isinstance(reduced, tuple) and len(reduced) > 2:
             values: list[object] = [obj]
-            if isinstance(obj, FunctionType) and not by_value.is_dispatching(obj):
+            if isinstance(obj, FunctionType) and not reducers.is_dispatching(obj):
                 names = reduced[2][1]["__globals__"]
                 names |= _found_by_texts(obj)
                 module_variables.by_name(names, _can_be_pickled)
-                values = [*names.values(), *streams.kept_by(obj)]
-            self.generators.update((id(each), each) for value in values for each in streams.within(value))
+                values = [*names.values(), *random_streams.kept_by(obj)]
+            self.generators.update((id(each), each) for value in values for each in random_streams.within(value))
         return reduced
 
 
@@ -524,10 +524,10 @@ class TaskPickler(CodePickler):
     def reducer_override(self, obj: object) -> Any:
         """The pickled form of `obj`. Called by `pickle`."""
         if not isinstance(obj, FunctionType | type):
-            if streams.is_generator(obj) and not streams.global_name(obj):
+            if random_streams.is_generator(obj) and not random_streams.global_name(obj):
                 self.generators.append(obj)
                 if id(obj) in self.shared:
-                    return streams.reduced(obj)
+                    return random_streams.reduced(obj)
             return super().reducer_override(obj)
         if obj is _shared:
             return NotImplemented
@@ -575,7 +575,7 @@ def shipped_class(module: str, name: str) -> Any:
 
 @functools.cache
 def guard_classes() -> None:
-    """From now on, unpickling does not change the classes that are in use (`class_states.py`)."""
+    """From now on, unpickling does not change the classes that are in use (`pickling/class_states.py`)."""
     cloudpickle.cloudpickle._class_setstate = class_states.guarded(cloudpickle.cloudpickle._class_setstate)
 
 
@@ -619,7 +619,7 @@ def give_id(kind: type, name: str) -> None:
 def dump_with(pickler: type[_Pickler], value: object) -> bytes:
     """The bytes that a pickler of this class writes for `value`."""
     file = io.BytesIO()
-    with beside.shipping():
+    with user_modules.shipping():
         pickler(file, protocol=PROTOCOL).dump(value)
     return file.getvalue()
 
@@ -678,14 +678,14 @@ def _reduce_user_definition(value: Any) -> tuple[Any, ...]:
             _definitions[value] = _definition(value)
         except Exception:  # It mentions an object that cannot be pickled. Then there is only the name.
             _definitions[value] = b""
-    file = beside.modules[value.__module__.partition(".")[0]]
+    file = user_modules.modules[value.__module__.partition(".")[0]]
     return _user_definition, (value.__module__, value.__qualname__, file, _definitions[value])
 
 
 @stored_as("meshflow.models.beside", "_made_again")
 def _user_definition(module: str, name: str, file: str, definition: bytes) -> Any:
     top = module.partition(".")[0]
-    if not definition or top in beside.modules or _is_from(top, file):
+    if not definition or top in user_modules.modules or _is_from(top, file):
         return attrgetter(name)(import_module(module))
     return loads(definition)
 
