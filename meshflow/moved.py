@@ -86,6 +86,12 @@ _ROOMS = (
         "written_pages:buffer_reuse",
     ),
     (
+        "models",
+        "sources",
+        "cells:notebook entering:importer importing:import_guard neighbours:local_modules patches:module_state "
+        "program script snapshot",
+    ),
+    (
         "processes",
         "system",
         "call_progress:shared_progress cpu_time:usage job_queue:packet_queue meter:usage otel_extra:extras "

@@ -48,7 +48,7 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command."""
-        from meshflow.models.importing import apart
+        from meshflow.sources.import_guard import apart
 
         rarely_collected.settle()
         try:

@@ -85,7 +85,7 @@ def _tasks(client: "Client", run: str, begun: str) -> Offers:
 
 def _workflows(ctx: click.Context, incomplete: str) -> Offers:
     from meshflow.config.config import workflow_folders
-    from meshflow.models.script import list_scripts
+    from meshflow.sources.script import list_scripts
 
     for path in list_scripts(workflow_folders(_config(ctx).settings)):
         with suppress(OSError):

@@ -37,8 +37,8 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
     the end of the run, and prints what its last task returned.
     """
     from meshflow.client.returned import load_result, own_data
-    from meshflow.models.importing import printing
     from meshflow.models.task_data import MultiTaskData
+    from meshflow.sources.import_guard import printing
 
     name, _, task = reference.partition("/")
     task = "/".join(filter(None, (task, named)))

@@ -70,8 +70,8 @@ def _guess(config: "Config", workflow: str) -> bytes:
     """The profile that the script will probably have; empty: it imports no packages, or is not a script."""
     from meshflow.config.config import workflow_folders
     from meshflow.errors import WorkflowNotFound
-    from meshflow.models.profiling import guess
-    from meshflow.models.script import find_script
+    from meshflow.sources.profiling import guess
+    from meshflow.sources.script import find_script
 
     try:
         profile = guess(find_script(workflow, workflow_folders(config.settings)).resolve())

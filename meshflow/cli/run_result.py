@@ -18,9 +18,9 @@ from meshflow.client.exports import drawn, picture_format
 from meshflow.client.returned import final_results, own_data, size_bytes
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import jsonable
-from meshflow.models.importing import printing
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
+from meshflow.sources.import_guard import printing
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.made_files import made_files
 

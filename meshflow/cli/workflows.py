@@ -40,9 +40,9 @@ def workflows(name: str | None, registered: bool, output: str) -> None:
         return
     from meshflow.client.resolver import find_workflows
     from meshflow.config.config import workflow_folders
-    from meshflow.models.importing import looking
-    from meshflow.models.script import find_script
     from meshflow.models.workflow import Workflow
+    from meshflow.sources.import_guard import looking
+    from meshflow.sources.script import find_script
 
     config = load_config()
     if name is not None:

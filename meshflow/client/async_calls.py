@@ -26,16 +26,16 @@ from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls, PickledCall
 from meshflow.core.caller.call_batches import Call
 from meshflow.models.awaited import taken_apart
 from meshflow.models.calls import ArgumentsAwaited
-from meshflow.models.program import ProgramCode
 from meshflow.pickling.kept_value import StandIn
 from meshflow.pickling.random_streams import Stream
+from meshflow.sources.program import ProgramCode
 
 P = ParamSpec("P")
 T = TypeVar("T")
 K = TypeVar("K")
 
 Trailer = asyncio.Future[bytes]
-"""Describes the modules that a function imports, see `program.py`."""
+"""Describes the modules that a function imports, see `sources/program.py`."""
 
 _PORTION = 1024
 """The number of calls that `map` pickles, in some ten milliseconds, before other code in the loop can run."""

@@ -33,12 +33,12 @@ from meshflow.client.references import LAST
 from meshflow.client.subscriptions import FollowingAll, Listening
 from meshflow.config.config import Config
 from meshflow.ids import RunId
-from meshflow.models.program import ProgramCode
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.kept_value import KeptValue, StandIn
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
+from meshflow.sources.program import ProgramCode
 
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert

@@ -32,14 +32,14 @@ from meshflow.errors import UsageError
 from meshflow.models import caller
 from meshflow.models.awaited import taken_apart
 from meshflow.models.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
-from meshflow.models.program import ProgramCode
-from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import StandIn
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
+from meshflow.sources.program import ProgramCode
+from meshflow.sources.snapshot import Snapshot
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -117,7 +117,7 @@ class Prepared:
         profile: bytes = b"",
         of_modules: Sequence[random_streams.Stream] = (),
     ) -> None:
-        """`trailer` describes the modules that the function imports (`program.py`). It is not older than
+        """`trailer` describes the modules that the function imports (`sources/program.py`). It is not older than
         `module_count`. `profile` is that of the program, and `of_modules` are the random generators in its modules.
 
         Raises:

@@ -45,7 +45,6 @@ from meshflow.core.caller.lease_supply import Feed, HangUp
 from meshflow.core.caller.outcomes import Held
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId, calls_of
-from meshflow.models import cells
 from meshflow.models.calls import unpack_flat
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.limits import TransportSettings
@@ -60,6 +59,7 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.wire import decode_message, encode_message
+from meshflow.sources import notebook
 
 _ASK_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are
@@ -155,7 +155,7 @@ class ClientLoop:
         self._thread = threading.Thread(target=self._run, name="meshflow-client", daemon=True)
         self._thread.start()
         atexit.register(self._leave)
-        self._leave_cells = cells.watch(self.hear_out)
+        self._leave_cells = notebook.watch(self.hear_out)
 
     # --- for the threads of the program ---
 
@@ -461,7 +461,7 @@ class ClientLoop:
         for chunk in caller.printed:
             stream = sys.stderr if chunk.stream == "stderr" else sys.stdout
             with suppress(Exception):  # The program may have replaced them by anything.
-                cells.write(stream, self._texts.text_of(chunk))
+                notebook.write(stream, self._texts.text_of(chunk))
         caller.printed.clear()
         while caller.to_fetch:
             threading.Thread(

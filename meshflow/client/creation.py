@@ -14,11 +14,11 @@ from meshflow.core.run.provenance import instant
 from meshflow.core.upkeep.code import UNUSED_S, keep, note
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId
-from meshflow.models.snapshot import Snapshot
 from meshflow.models.submission import Submission
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
+from meshflow.sources.snapshot import Snapshot
 
 if TYPE_CHECKING:
     from meshflow.client.session import Session

@@ -10,10 +10,10 @@ from types import FunctionType
 
 from meshflow.errors import WorkflowImportError, WorkflowNotFound
 from meshflow.models.bundles import Bundle
-from meshflow.models.script import find_script
-from meshflow.models.snapshot import is_installed
 from meshflow.models.task import BaseTask
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
+from meshflow.sources.script import find_script
+from meshflow.sources.snapshot import is_installed
 
 
 def tasks_of(definition: DagDefinition) -> list[BaseTask]:

@@ -30,12 +30,8 @@ from meshflow.interpreter.variable_reads import as_read
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.entering import Origin, enter
 from meshflow.models.relative_paths import working_in
-from meshflow.models.script import current_folder
 from meshflow.models.signal import TaskSignal
-from meshflow.models.snapshot import Snapshot
-from meshflow.models.stored_script import StoredScript
 from meshflow.models.submission import Code, Recipe, Submission, pack, pack_dag
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
@@ -47,6 +43,10 @@ from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
+from meshflow.sources.importer import Origin, enter
+from meshflow.sources.script import current_folder
+from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.stored_script import StoredScript
 
 LOADER = "_load"
 """The name of this task and of its dag."""

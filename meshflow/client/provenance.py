@@ -13,12 +13,12 @@ from meshflow.client.run_logs import task_ends
 from meshflow.config.texts import to_source
 from meshflow.core.upkeep.code import FILES
 from meshflow.ids import RunId
-from meshflow.models.snapshot import imported_at_start, unpacked
 from meshflow.protocol import wire
 from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind, decode
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import TaskEnded
 from meshflow.protocol.requests import GetBlob
+from meshflow.sources.snapshot import imported_at_start, unpacked
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Any
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import path_of
 from meshflow.errors import UsageError, WorkflowError, WorkflowNotFound
-from meshflow.models.importing import check_own, looking
-from meshflow.models.script import list_scripts
 from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.rare_collection import rarely_collected
+from meshflow.sources.import_guard import check_own, looking
+from meshflow.sources.script import list_scripts
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

@@ -30,7 +30,6 @@ from meshflow.models import submission as submissions
 from meshflow.models.bundles import Bundle
 from meshflow.models.datastore import decode
 from meshflow.models.relative_paths import retyped, working_in
-from meshflow.models.script import current_folder
 from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
@@ -40,6 +39,7 @@ from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
+from meshflow.sources.script import current_folder
 from meshflow.store.base import perform_steps
 
 if TYPE_CHECKING:

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 from meshflow.dependencies import states
 from meshflow.dependencies.places import Code, stream
-from meshflow.models import program
 from meshflow.protocol.dependencies import Dependency, Kind, decode
+from meshflow.sources import program
 
 ON_DISK = (Kind.MODULE, Kind.READ, Kind.EXISTS, Kind.LINK, Kind.LISTED, Kind.TREE, Kind.WROTE)
 ON_VOLUMES = (Kind.INPUT, Kind.INPUTS, Kind.SAVED)

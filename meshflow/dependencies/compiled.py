@@ -6,7 +6,7 @@ from contextlib import suppress
 from itertools import islice
 
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 _HARMLESS = frozenset(
     (

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import takewhile
 from types import FrameType
 
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 _READERS, _WRITERS = re.compile("read|load|scan_|open_"), re.compile("write|save|dump|export|sink_|^to_")
 _STANDARD = (os.path.join(os.path.dirname(os.__file__), ""), "<frozen ")

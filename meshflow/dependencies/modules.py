@@ -16,9 +16,9 @@ from meshflow.dependencies.memos import Memo, place_of
 from meshflow.dependencies.places import Code, module_at, name_of
 from meshflow.dependencies.recording import NAMED
 from meshflow.interpreter.loaded_modules import file_of, spec_of
-from meshflow.models import entering
 from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import POSSIBLE, Dependency, Kind
+from meshflow.sources import importer
 
 REFERENCE = "reference"
 """The `detail` of a module that was only imported to unpickle code or values."""
@@ -56,7 +56,7 @@ class Modules:
         """What cached functions have kept."""
         self._memos: dict[object, tuple[str, Memo]] = {}
         self._keeping_count = 0
-        self.entered = entering.entered
+        self.entered = importer.entered
         """The code that these modules come from."""
         self.has_dependencies = False
         """Whether any module passes something on."""
@@ -75,8 +75,8 @@ class Modules:
         """Whether this is an imported module of the user."""
         if name not in self._files and (module := sys.modules.get(name)) is not None:
             origin = getattr(spec_of(module), "origin", None)
-            if type(module) is entering.ScriptModule and entering.entered is not None:
-                self._files[name] = entering.entered.origin.file
+            if type(module) is importer.ScriptModule and importer.entered is not None:
+                self._files[name] = importer.entered.origin.file
             else:
                 self._files[name] = name_of(origin) if isinstance(origin, str) and origin.startswith("/") else ""
         return bool(self._files.get(name))
@@ -112,7 +112,7 @@ class Modules:
     def watch_new(self) -> None:
         """The same for the modules that are not watched yet."""
         for name in self._imports:
-            if name not in self._memos and type(module := sys.modules.get(name)) is not entering.ScriptModule:
+            if name not in self._memos and type(module := sys.modules.get(name)) is not importer.ScriptModule:
                 self._memos[name] = name, Memo(module, self.is_own)
         for name, function in reducers.lasting_objects().items():
             if id(function) not in self._memos:
@@ -156,7 +156,7 @@ class Modules:
 
 def all_of_the_run(code: Code) -> list[Dependency]:
     """All modules that another Python may import from the snapshot, except the script."""
-    script = entering.entered.origin.file if entering.entered else ""
+    script = importer.entered.origin.file if importer.entered else ""
     paths = (entry.path for root in code.roots for entry in states.walk(root))
     names = (name_of(path) for path in paths if path.endswith((".py", *_EXTENSIONS)))
     found = (_of_module(name, code) for name in names if name and name != script and module_at(name))

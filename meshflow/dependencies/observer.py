@@ -39,11 +39,12 @@ from meshflow.dependencies.recording import Recording
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import distributions, entering
 from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
 from meshflow.protocol.structs import Struct
+from meshflow.sources import distributions
+from meshflow.sources import importer as entering
 from meshflow.system import linux
 
 _OF_KERNELS = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")

@@ -10,11 +10,12 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Self
 
-from meshflow.models import entering, settings
+from meshflow.models import settings
 from meshflow.models.description import digest_of
-from meshflow.models.snapshot import MOVED, Snapshot, is_installed
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import DIGITS, Dependency, Kind, Record, encode
+from meshflow.sources import importer
+from meshflow.sources.snapshot import MOVED, Snapshot, is_installed
 
 _SYSTEM = (
     *("/proc", "/sys", "/dev", "/etc", "/run/user", "/run/lock", "/var/run", "/var/cache", "/bin", "/sbin", "/lib"),
@@ -46,7 +47,7 @@ def _foreign() -> tuple[str, ...]:
 
 def name_of(path: str) -> str:
     """The name of an absolute path in a record; empty if it does not count."""
-    entered, inner = entering.entered, f"{path}/"
+    entered, inner = importer.entered, f"{path}/"
     if any(each in inner for each in _SCRATCH):
         return ""
     if entered is not None and entered.origin.snapshot and path.startswith(f"{entered.folder}/"):
@@ -88,14 +89,14 @@ class Code(NamedTuple):
     @classmethod
     def entered(cls) -> Self:
         """The code of the run that this task process serves."""
-        entered = entering.entered
+        entered = importer.entered
         if entered is None:
             return cls()
         roots = tuple(f"{entered.folder}/{number}" for number in range(len(entered.origin.roots)))
         return cls(roots, {}, entered.origin.changes)
 
     @classmethod
-    def of(cls, snapshot: Snapshot | None, origin: entering.Origin | None) -> Self:
+    def of(cls, snapshot: Snapshot | None, origin: importer.Origin | None) -> Self:
         """The code that a client is about to submit."""
         if origin is None:
             return cls()
@@ -122,4 +123,4 @@ class Code(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def _digest_of_values(changes: bytes, module: str) -> str:
-    return digest_of(dict(entering.changed_in(changes, module)))[:DIGITS]
+    return digest_of(dict(importer.changed_in(changes, module)))[:DIGITS]

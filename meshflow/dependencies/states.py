@@ -12,8 +12,8 @@ from functools import lru_cache
 from hashlib import blake2b
 
 from meshflow.interpreter import byte_code
-from meshflow.models import shared_libraries
 from meshflow.protocol.dependencies import ABSENT, DIGITS, FILE, FOLDER
+from meshflow.sources import shared_libraries
 
 SMALL_BYTES = 1024 * 1024
 """Larger files are known by their size and time."""

@@ -17,10 +17,10 @@ from meshflow.flows.flow_of_flows import FlowOfFlows
 from meshflow.flows.registry import Registration, find_registration
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models.relative_paths import retyped, with_relative_paths, working_in
-from meshflow.models.script import current_folder
 from meshflow.models.submission import Submission
 from meshflow.models.workflow import Workflow
 from meshflow.protocol.graph import Submitted
+from meshflow.sources.script import current_folder
 
 
 def find_flow(config: Config, name: str) -> Flow | FlowOfFlows:

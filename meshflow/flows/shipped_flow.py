@@ -16,7 +16,6 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.relative_paths import with_relative_paths
-from meshflow.models.script import current_folder
 from meshflow.models.submission import MAX_TASK_BYTES, Recipe, Submission, pack_dag
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, require_arguments
@@ -24,6 +23,7 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
+from meshflow.sources.script import current_folder
 
 _USUAL_QUEUE = "task"
 

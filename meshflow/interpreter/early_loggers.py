@@ -12,7 +12,7 @@ from types import ModuleType
 
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 _unclaimed: set[str] = set()
 """The loggers that only `logger` has asked for."""

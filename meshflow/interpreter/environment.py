@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 Variables = dict[bytes, bytes | None]
 """Environment variables; None: the variable was removed."""

@@ -9,13 +9,13 @@ from operator import is_
 from types import ModuleType
 
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 script = ""
 """The file of the script that is being imported or packed; empty: the code is that of the running program."""
 
 stored: dict[str, str] = {}
-"""The copies that this process runs in place of files, by the paths of these (`stored_script.py`)."""
+"""The copies that this process runs in place of files, by the paths of these (`sources/stored_script.py`)."""
 
 _sorted: tuple[list[ModuleType], list[ModuleType]] = [], []
 """All modules at the last call of `modules`, and the own ones among them."""

@@ -3,7 +3,7 @@
 A task is pickled without the functions and classes that it uses. These are pickled once for all tasks that use the same
 ones. Tasks and code are sent in *bundles*, `(Python version, code, {task name: task})`, each complete in itself and
 about 64 KiB large. The key None contains the *origin* of the code, which is the snapshot that it imports from
-(`entering.py`). An empty name contains the environment variables that the script has set. If tasks differ from the
+(`sources/importer.py`). An empty name contains the environment variables that the script has set. If tasks differ from the
 previous one only in their names, there is a single pickle, and `task` is this pickle with the attribute for the name.
 So ten thousand tasks with the same callback need ten thousand names, two small pickles and a few payloads.
 
@@ -26,11 +26,9 @@ from typing import Any
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
-from meshflow.models import entering, patches, settings
+from meshflow.models import settings
 from meshflow.models.action import Named
 from meshflow.models.alike import NAME, series
-from meshflow.models.entering import Entered, Origin, enter
-from meshflow.models.profiling import References
 from meshflow.models.remaking import is_simple, moulded, remaker
 from meshflow.pickling import class_states, random_streams
 from meshflow.pickling.pickler import (
@@ -43,6 +41,9 @@ from meshflow.pickling.pickler import (
     reason_of,
     refusal_of,
 )
+from meshflow.sources import importer, module_state
+from meshflow.sources.importer import Entered, Origin, enter
+from meshflow.sources.profiling import References
 
 FOLDER = "MESHFLOW_TASK_FOLDER"
 """The environment variable that contains the folder in which tasks start, if it is not that of their node."""
@@ -145,7 +146,7 @@ class Bundle:
         """The snapshot that was entered when the code was created; None: there was none."""
         self._make_code: Callable[[], list[object]] | None = None
         """None before the first task is created."""
-        self._patches: patches.Patches | None = None
+        self._patches: module_state.Patches | None = None
         self._moulds: dict[bytes, Callable[[Sequence[object]], object] | None] = {}
         """For each pickle that tasks share, the function that creates these tasks; None: it must be unpickled each
         time."""
@@ -160,13 +161,13 @@ class Bundle:
         try:
             if self._python != PYTHON:
                 refuse_byte_code(self._code, self._python)
-            if (self._environment or self._folder) and entering.provider is not None:
+            if (self._environment or self._folder) and importer.provider is not None:
                 circumstances.put(self._environment)  # The process takes both back after the task.
                 if "TZ" in self._environment or circumstances.REMOVED in self._environment:
                     time.tzset()
                 self._enter_folder()
             entered = enter(self._origin)
-            if entering.provider is not None:
+            if importer.provider is not None:
                 settings.apply(self._settings)
             if entered is not self._entered:
                 self._make_code, self._entered = None, entered
@@ -176,8 +177,8 @@ class Bundle:
                 self._make_code = remaker(loads(self._code)) or partial(loads, self._code)
             packed, code = (is_instance and self._instances.get(name)) or self._tasks[name], self._make_code()
             if is_first:
-                self._patches = patches.patches_by(code, (self._code, entered))
-            patches.current, self._last_code = self._patches, code
+                self._patches = module_state.patches_by(code, (self._code, entered))
+            module_state.current, self._last_code = self._patches, code
             if entered is not None:
                 entered.code = code
             if isinstance(packed, bytes):

@@ -21,14 +21,16 @@ from typing import Any
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import python_version
-from meshflow.models import caller, cells, entering, module_values, settings
+from meshflow.models import caller, module_values, settings
 from meshflow.models.awaited import has_futures
-from meshflow.models.program import Brought, brought_by
 from meshflow.moved import stored_as
 from meshflow.pickling import buffers, pickler, random_streams
 from meshflow.pickling.buffers import Moving, Returned
 from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
+from meshflow.sources import importer
+from meshflow.sources import notebook as cells
+from meshflow.sources.program import Brought, brought_by
 from meshflow.system.memory_file import Parcel
 from meshflow.system.shared_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
 
@@ -91,7 +93,7 @@ def dump_function(
     function: Callable[..., object], trailer: bytes = b"", generators: list[object] | None = None
 ) -> tuple[str, bytes]:
     """The digest of the function, and the function as bytes. `trailer` describes the modules that it imports
-    (`program.py`). The random generators that its code has are added to `generators`.
+    (`sources/program.py`). The random generators that its code has are added to `generators`.
 
     Raises:
         TypeError: it cannot be called, or only within an event loop.
@@ -239,7 +241,7 @@ class Callee:
     def _take_place(self) -> None:
         if self._brought is not None:
             self._brought.take_place()
-        if entering.provider is not None:
+        if importer.provider is not None:
             settings.apply(self._settings)
 
     def run(

@@ -11,7 +11,7 @@ from typing import Any
 
 from meshflow.interpreter import user_code
 from meshflow.models.contents import Contents, is_array
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 _MAX_ARRAY_BYTES = 1024 * 1024
 _MAX_FUNCTIONS = 50

@@ -34,10 +34,10 @@ from typing import Any, NamedTuple, TypeVar
 
 from meshflow.interpreter import annotations, byte_code
 from meshflow.interpreter.loaded_modules import file_of, places_of
-from meshflow.models import shared_libraries
 from meshflow.moved import stored_as
 from meshflow.pickling import arrays, module_variables, random_streams, reducers
 from meshflow.pickling.pickler import PROTOCOL, CodePickler
+from meshflow.sources import shared_libraries
 
 _DIGEST_BYTES = 24
 

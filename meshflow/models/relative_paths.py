@@ -15,7 +15,7 @@ from typing import Any, Union, get_args, get_origin
 
 from meshflow.models.named_fields import has_fields
 from meshflow.models.parameters import Parameters
-from meshflow.models.script import current_folder
+from meshflow.sources.script import current_folder
 
 _SIMPLE = frozenset((str, bytes, int, float, bool, NoneType))
 

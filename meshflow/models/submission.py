@@ -17,20 +17,21 @@ from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.models import class_ids, profiling, program, settings
+from meshflow.models import class_ids, settings
 from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
-from meshflow.models.entering import Origin
 from meshflow.models.fingerprint import Fingerprints, effects_of, of_variables
 from meshflow.models.relative_paths import from_elsewhere, with_relative_paths, working_in
-from meshflow.models.script import current_folder
-from meshflow.models.snapshot import Snapshot
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.pickling import pickler
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.structs import replace
 from meshflow.rare_collection import rarely_collected
+from meshflow.sources import profiling, program
+from meshflow.sources.importer import Origin
+from meshflow.sources.script import current_folder
+from meshflow.sources.snapshot import Snapshot
 
 MAX_TASK_BYTES = 32 * 1024 * 1024
 """The largest pickle of one task with its code. It is sent to the nodes in one message with the inputs of the task, see

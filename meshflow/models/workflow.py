@@ -16,9 +16,9 @@ from meshflow.errors import (
 )
 from meshflow.models.dag import Dag
 from meshflow.models.parameters import Parameters
-from meshflow.models.script import Script, find_script, place_of
 from meshflow.models.workflow_function import WorkflowFunction, without_parts
 from meshflow.protocol.graph import Submitted
+from meshflow.sources.script import Script, find_script, place_of
 
 
 class Workflow:

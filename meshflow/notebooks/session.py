@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshflow.models import entering
+from meshflow.sources import importer
 from meshflow.system.process_group import Sink, StopWatch, running
 
 _PROGRAM = Path(__file__).with_name("kernel_session.py")
@@ -58,7 +58,7 @@ class Session:
         `ProcessGroup.wait`."""
         # -P: Python must not import modules from the folder of the program.
         program = (sys.executable, "-P", str(_PROGRAM), *self._arguments(str))
-        beside = {} if entering.entered is None else {"PYTHONPATH": entering.entered.path_of_programs}
+        beside = {} if importer.entered is None else {"PYTHONPATH": importer.entered.path_of_programs}
         env = {**os.environ, **beside, **self.env}
         with running(program, stdout=stdout, stderr=stderr, cwd=self.workspace, env=env) as group:
             return group.wait(stop)

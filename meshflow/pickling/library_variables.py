@@ -9,7 +9,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 _SENT_AS_USUAL = (FunctionType, type, ModuleType, str, bytes, int, float, type(None))
 

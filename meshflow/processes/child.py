@@ -34,7 +34,7 @@ from meshflow.core import spans
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
-from meshflow.models import bundles, entering
+from meshflow.models import bundles
 from meshflow.models.calls import FORK_S, Terminated
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -59,6 +59,7 @@ from meshflow.processes.traces import Traces
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
+from meshflow.sources import importer
 from meshflow.system import process_tree
 from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import Parcel
@@ -314,8 +315,8 @@ class TaskRunner:
         # Calls may use the state that other calls of their program have left, as in a pool of processes.
         is_last = is_last or (is_task and self._traces.are_left())
         if (ended_at - started_at > _FILES_S or outcome.state is not _COMPLETED) and is_task:
-            if entering.entered is not None:
-                entering.entered.code = ()
+            if importer.entered is not None:
+                importer.entered.code = ()
             is_last = not self._open_files.release() or is_last
         return outcome, started_at, ended_at, is_last or observer.is_full
 

@@ -1,4 +1,4 @@
-"""The folder in which task processes unpack the code of runs (`models/entering.py`)."""
+"""The folder in which task processes unpack the code of runs (`sources/importer.py`)."""
 
 import os
 from contextlib import suppress

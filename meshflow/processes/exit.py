@@ -16,7 +16,7 @@ from contextlib import suppress
 from itertools import islice
 
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models import snapshot
+from meshflow.sources import snapshot
 from meshflow.system import process_tree
 
 ALONE = 93

@@ -11,10 +11,10 @@ from types import ModuleType
 
 from meshflow.interpreter import environment
 from meshflow.interpreter.loaded_modules import spec_of
-from meshflow.models import entering
-from meshflow.models.snapshot import is_installed
 from meshflow.processes.pipes import Imported
 from meshflow.protocol.profile import profile_of
+from meshflow.sources import importer
+from meshflow.sources.snapshot import is_installed
 from meshflow.system.file_stamps import Stamp, stamp
 
 _OWN = (b"MESHFLOW_", b"TRACEPARENT")
@@ -57,7 +57,7 @@ class ImportLog(MetaPathFinder):
             name: getattr(spec_of(sys.modules.get(name)), "origin", None) for name in {*sys.modules} - self._stamped
         }
         self._stamped |= files.keys()
-        snapshots = (entering.entered.folder,) if entering.entered else ()
+        snapshots = (importer.entered.folder,) if importer.entered else ()
         return tuple(
             stamp(file)
             for name, file in files.items()

@@ -25,7 +25,6 @@ from meshflow.core.worker.lent_slots import LEND_SLOT, WANT_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import RunId
-from meshflow.models import entering
 from meshflow.models.signal import Request, Response
 from meshflow.pickling import manager_proxies, pickler
 from meshflow.pickling.buffers import files
@@ -53,6 +52,7 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, SetFields
 from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.structs import Struct, field, replace
+from meshflow.sources import importer
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import Parcel
 from meshflow.system.shared_progress import Progress
@@ -108,7 +108,7 @@ class NodeLink:
     def tasks(self) -> Iterator[tuple[RunTask, dict[str, Parcel]]]:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
-        entering.provider = entering.Provider(self._fetch_code, code_folder.path, observer.paused)
+        importer.provider = importer.Provider(self._fetch_code, code_folder.path, observer.paused)
         manager_proxies.runs_tasks = True
         while True:
             if files and not select.select([self._jobs], [], [], _REST_S)[0]:
@@ -140,7 +140,7 @@ class NodeLink:
 
     def end(self, ended: TaskEnded, value: Parcel | None = None) -> None:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""
-        if ended.state is State.FAILED and (note := entering.note_on(ended.reason)):
+        if ended.state is State.FAILED and (note := importer.note_on(ended.reason)):
             ended = replace(ended, reason=f"{ended.reason}\n{note}")
         if value is not None:
             try:

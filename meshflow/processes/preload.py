@@ -25,7 +25,7 @@ from importlib.util import find_spec
 from typing import Any, NoReturn
 
 from meshflow.interpreter.loaded_modules import spec_of
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 from meshflow.system import process_tree
 from meshflow.system.file_stamps import CHANGING, Stamp, stamp
 

@@ -25,9 +25,10 @@ from typing import Any
 
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import patches, settings
+from meshflow.models import settings
 from meshflow.pickling import pickler
 from meshflow.processes.exit import is_installed
+from meshflow.sources import module_state
 
 _OWN_THREAD = "meshflow-answers"
 
@@ -134,9 +135,9 @@ class Traces:
     def are_left(self) -> bool:
         """Whether the next task would notice changes by this one. This is called after every task, and most tasks take
         microseconds."""
-        if patches.current is not None:
-            patches.current.put_back()
-            if patches.current.has_other_modules:
+        if module_state.current is not None:
+            module_state.current.put_back()
+            if module_state.current.has_other_modules:
                 return True
         if settings.undo and not settings.undo_all():
             return True

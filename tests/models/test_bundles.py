@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from meshflow import task, workflow
-from meshflow.models import entering
 from meshflow.models.action import Named
 from meshflow.models.bundles import FOLDER, Bundle, pack_tasks
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow
+from meshflow.sources import importer
 from meshflow.tasks import PythonTask
 
 SCRIPT: dict[str, Any] = vars(ModuleType("a_script"))
@@ -87,7 +87,7 @@ def test_a_task_process_has_what_the_script_has_set_in_the_environment(
     (bundle,) = pack_tasks([PythonTask("a", SCRIPT["count"])], environment=environment)[1].values()
     Bundle(bundle).task("a")
     assert (os.environ["BEAM"], os.getcwd()) == ("off", "/")  # This is none.
-    monkeypatch.setattr(entering, "provider", object())
+    monkeypatch.setattr(importer, "provider", object())
     Bundle(bundle).task("a")
     assert (os.environ["BEAM"], os.getcwd()) == ("on", str(tmp_path))
 

@@ -9,7 +9,7 @@ import pytest
 
 from meshflow.models import changed_values, unsent
 from meshflow.models.changed_values import OfProgram
-from meshflow.models.entering import changed_in
+from meshflow.sources.importer import changed_in
 from tests.models.conftest import WriteScript
 
 RIG = """

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from meshflow.dependencies.states import of_module
-from meshflow.models.snapshot import taken, unpacked
+from meshflow.sources.snapshot import taken, unpacked
 
 TAKE = """
 import pickle, site, sys
 from pathlib import Path
-from meshflow.models.entering import Origin
-from meshflow.models.snapshot import taken
+from meshflow.sources.importer import Origin
+from meshflow.sources.snapshot import taken
 
 site.addsitedir(str(Path("site-packages").resolve()))
 script = Path("flows/flow.py").resolve()
@@ -29,7 +29,7 @@ sys.stdout.buffer.write(pickle.dumps((origin, found.packed()[0])))
 ENTER = """
 import pickle, sys
 from pathlib import Path
-from meshflow.models import entering
+from meshflow.sources import importer as entering
 
 origin, files = pickle.load(sys.stdin.buffer)
 entering.provider = entering.Provider(lambda name: files, Path.cwd)

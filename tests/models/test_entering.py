@@ -14,10 +14,10 @@ from types import ModuleType
 import click
 import pytest
 
-from meshflow.models import entering, snapshot
-from meshflow.models.entering import Origin, Provider, enter, note_on
-from meshflow.models.script import Script
-from meshflow.models.snapshot import taken
+from meshflow.sources import importer, snapshot
+from meshflow.sources.importer import Origin, Provider, enter, note_on
+from meshflow.sources.script import Script
+from meshflow.sources.snapshot import taken
 from tests.models.conftest import WriteScript
 
 
@@ -30,7 +30,7 @@ def origin(write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.Monkey
     files, _ = found.packed()
     write_script("flows/beside_flow.py", "value = 2\n")
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(entering, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
+    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
     left_out = ("/x/large.py", "/x/beam/table.npy", "/home/me/")
     yield Origin(found.name, found.roots, found.packages, left_out=left_out, installed=(("numpy", "0.1"),))
     enter(None)
@@ -52,7 +52,7 @@ def test_what_the_script_has_pickled_as_a_program_can_be_read(
     found = taken(script, [str(script.parent)])
     files, _ = found.packed()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(entering, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
+    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
     enter(Origin(found.name, found.roots, (), script="flow", file="0/flow.py"))
     pickled = b"c__main__\nFrame\n."
     assert pickle.loads(pickled).size == 7
@@ -81,7 +81,7 @@ def test_a_module_beside_the_script_comes_ahead_of_one_that_is_loaded(
     assert script.module.click.value == "own"
     files, _ = found.packed()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(entering, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
+    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
     enter(origin)
     assert __import__("click").value == "own"
     enter(None)
@@ -101,7 +101,7 @@ def test_a_program_keeps_its_own_module_by_a_name_of_the_standard_library(
         found = taken(script, [str(script.parent)])
     files, _ = found.packed()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(entering, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
+    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
     enter(Origin(found.name, found.roots, found.packages, file="0/flow.py"))
     assert (__import__("statistics").value, __import__("queue")) == ("own", queue)
     enter(None)
@@ -133,7 +133,7 @@ def test_data_that_was_not_taken_along_is_read_where_it_is(
     found = taken(script, [str(script.parent)])
     files, _ = found.packed()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(entering, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
+    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
     enter(Origin(found.name, found.roots, found.packages, left_out=found.left_out))
     try:
         data = resources.files("large_beam")

@@ -9,9 +9,9 @@ import pytest
 from meshflow.client.resolver import find_workflows, prepare
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
-from meshflow.models.importing import apart
-from meshflow.models.script import import_script
 from meshflow.models.workflow import Workflow
+from meshflow.sources.import_guard import apart
+from meshflow.sources.script import import_script
 from tests.models.conftest import WriteScript
 
 WORKFLOW = """

@@ -15,10 +15,10 @@ import pytest
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.models import bundles as bundling
 from meshflow.models.dag import Dag
-from meshflow.models.script import import_script
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.pickling import pickler
+from meshflow.sources.script import import_script
 from tests.models.conftest import WriteScript
 
 SCRIPT = """

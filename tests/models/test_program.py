@@ -10,10 +10,10 @@ from types import ModuleType
 import pytest
 
 from meshflow.interpreter import environment
-from meshflow.models import program
-from meshflow.models.program import ProgramCode, brought_by
-from meshflow.models.snapshot import Snapshot, unpacked
 from meshflow.pickling import pickler
+from meshflow.sources import program
+from meshflow.sources.program import ProgramCode, brought_by
+from meshflow.sources.snapshot import Snapshot, unpacked
 
 NAME = "imported_a_moment_ago"
 

@@ -10,8 +10,8 @@ from zipfile import ZipFile
 import pytest
 
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
-from meshflow.models.script import Script, find_script, import_script, list_scripts
 from meshflow.pickling import pickler
+from meshflow.sources.script import Script, find_script, import_script, list_scripts
 from tests.models.conftest import WriteScript
 
 TASK = "from meshflow.models import BaseTask\n"

@@ -10,10 +10,11 @@ from types import ModuleType
 import pytest
 
 from meshflow.interpreter import environment
-from meshflow.models import entering, settings
+from meshflow.models import settings
 from meshflow.models.bundles import load_task
 from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.sources import importer
 from tests.models.conftest import WriteScript
 
 SCRIPT = """
@@ -35,13 +36,13 @@ def submit(write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.Monkey
         packed = pack(Workflow.from_name(str(write_script("flows/flow.py", top + SCRIPT))))
         assert packed.snapshot is not None
         files, (dag,) = packed.snapshot.packed()[0], packed.dags.values()
-        monkeypatch.setattr(entering, "provider", entering.Provider(lambda _: files, lambda: tmp_path))
+        monkeypatch.setattr(importer, "provider", importer.Provider(lambda _: files, lambda: tmp_path))
         monkeypatch.setattr(settings, "apply", lambda _: None)
         return lambda: load_task(*dag.payloads.values(), "look")
 
     monkeypatch.setenv("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
     yield submit
-    entering.enter(None)
+    importer.enter(None)
 
 
 def test_a_variable_that_the_script_has_removed(submit: Submit, monkeypatch: pytest.MonkeyPatch) -> None:

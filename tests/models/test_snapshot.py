@@ -8,8 +8,8 @@ from types import ModuleType
 
 import pytest
 
-from meshflow.models import snapshot
-from meshflow.models.snapshot import Snapshot, SnapshotOutdated, digests, taken, unpacked
+from meshflow.sources import snapshot
+from meshflow.sources.snapshot import Snapshot, SnapshotOutdated, digests, taken, unpacked
 
 
 def write(folder: Path, *names: str, text: str = "") -> Path:

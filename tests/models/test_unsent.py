@@ -5,8 +5,8 @@ import sys
 import pytest
 
 from meshflow.models import unsent
-from meshflow.models.entering import changed_in
-from meshflow.models.script import Script
+from meshflow.sources.importer import changed_in
+from meshflow.sources.script import Script
 from tests.models.conftest import WriteScript
 
 

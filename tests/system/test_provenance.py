@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.client.client import Client
 from meshflow.client.provenance import provenance
-from meshflow.models.snapshot import imported_at_start
+from meshflow.sources.snapshot import imported_at_start
 from meshflow.web.report import report
 
 pytestmark = pytest.mark.system

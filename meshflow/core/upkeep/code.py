@@ -1,4 +1,4 @@
-"""Storage for the code of runs: snapshots (`models/snapshot.py`), each stored once for all runs that use it.
+"""Storage for the code of runs: snapshots (`sources/snapshot.py`), each stored once for all runs that use it.
 
 A snapshot has a record like an ended run. No list of runs shows it, because its parent is not a run. When a run is
 submitted, its snapshot is marked as used, and stored only if it does not exist yet.
@@ -20,7 +20,7 @@ SNAPSHOTS = RunId("code")
 """The parent in the records of snapshots. No run has this id."""
 
 FILES = "files"
-"""The blob with all files, in the form of `models/snapshot.py`."""
+"""The blob with all files, in the form of `sources/snapshot.py`."""
 
 DIGESTS = "digests"
 """The blob with the digest of each file."""

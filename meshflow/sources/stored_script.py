@@ -13,9 +13,9 @@ from types import ModuleType
 
 from meshflow.config.texts import to_source
 from meshflow.interpreter import user_code
-from meshflow.models import neighbours
-from meshflow.models.script import Script
-from meshflow.models.snapshot import INSTALLED, Snapshot
+from meshflow.sources import local_modules
+from meshflow.sources.script import Script
+from meshflow.sources.snapshot import INSTALLED, Snapshot
 
 
 class StoredScript(Script):
@@ -31,7 +31,7 @@ class StoredScript(Script):
     def _source(self) -> bytes:
         return self._stored_source
 
-    def _neighbours(self) -> neighbours.Neighbours:
+    def _neighbours(self) -> local_modules.Neighbours:
         if self._stored is None:
             return super()._neighbours()
         return _StoredNeighbours(self.folders, self._stored, self._folder)
@@ -40,7 +40,7 @@ class StoredScript(Script):
         return self._stored or super()._taken()
 
 
-class _StoredNeighbours(neighbours.Neighbours):
+class _StoredNeighbours(local_modules.Neighbours):
     def __init__(self, folders: list[str], snapshot: Snapshot, folder: str) -> None:
         self._roots = [f"{folder}/{number}" for number in range(len(snapshot.roots))]
         place = next((place for place, entry in enumerate(sys.path) if entry.endswith(INSTALLED)), len(sys.path))
@@ -66,10 +66,10 @@ class _StoredNeighbours(neighbours.Neighbours):
         return spec_from_file_location(fullname, shown, loader=_Loader(fullname, shown, self, stored))
 
 
-class _Loader(neighbours._Loader):
+class _Loader(local_modules._Loader):
     """Reads `stored` in place of `path`."""
 
-    def __init__(self, fullname: str, path: str, finder: neighbours.Neighbours, stored: str) -> None:
+    def __init__(self, fullname: str, path: str, finder: local_modules.Neighbours, stored: str) -> None:
         super().__init__(fullname, path, finder)
         self._stored = stored
 

@@ -2,7 +2,7 @@
 
 A snapshot is taken when a workflow is submitted, and its name is computed from its content. It contains the modules and
 packages of some folders, the *roots*; the folder of the script comes first. Packages include their data files. Other
-data files beside the script, installed packages, environments and caches are not included. `entering.py` imports from
+data files beside the script, installed packages, environments and caches are not included. `sources/importer.py` imports from
 the snapshot in task processes.
 
 Small folders are included completely, because nobody can know what a script imports by a computed name. From larger
@@ -11,7 +11,7 @@ program has no script, as the tests that pytest runs, and belongs to a large pac
 A constant text that is used as a module name, as in `import_module`, counts as an import.
 
 A package that is installed in editable mode is included under its name, wherever its folders are, and with its metadata
-(`distributions.py`). A compiled module is included with the libraries that it finds beside it (`shared_libraries.py`).
+(`sources/distributions.py`). A compiled module is included with the libraries that it finds beside it (`sources/shared_libraries.py`).
 
 Invariants:
 1. Equal names mean equal files under equal paths, wherever the roots are.
@@ -40,8 +40,8 @@ from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
-from meshflow.models import distributions, shared_libraries
 from meshflow.protocol import wire
+from meshflow.sources import distributions, shared_libraries
 
 MAX_FILES = 4000
 MAX_BYTES = 32 * 1024 * 1024

@@ -15,8 +15,8 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.variable_reads import read_variables
 from meshflow.models.changed_values import Imported, assigned_within, unwatched
-from meshflow.models.snapshot import is_installed
 from meshflow.pickling.pickler import dumps
+from meshflow.sources.snapshot import is_installed
 
 
 class Neighbours(MetaPathFinder):

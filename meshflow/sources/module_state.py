@@ -15,7 +15,7 @@ from typing import TypeGuard
 
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models.snapshot import is_installed
+from meshflow.sources.snapshot import is_installed
 
 current: "Patches | None" = None
 """The patches of the running task; None: its code changes nothing outside."""

@@ -21,12 +21,13 @@ from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
 from meshflow.interpreter.environment import Circumstances, changed, environment
 from meshflow.interpreter.loaded_modules import file_of, spec_of
-from meshflow.models import entering, module_values, profiling, settings, unsent
+from meshflow.models import module_values, settings, unsent
 from meshflow.models.changed_values import OfProgram
-from meshflow.models.entering import Entered, Origin, enter
-from meshflow.models.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
 from meshflow.pickling import pickler
 from meshflow.protocol.structs import replace
+from meshflow.sources import importer, profiling
+from meshflow.sources.importer import Entered, Origin, enter
+from meshflow.sources.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
 
 MAIN = "__main__"
 
@@ -412,7 +413,7 @@ class Brought(NamedTuple):
     def take_place(self) -> None:
         """Prepare this process for calls of the function. It may have had others since."""
         self.circumstances.take_place()
-        if self.changes and self.entered is entering.entered and entering.provider is not None:
+        if self.changes and self.entered is importer.entered and importer.provider is not None:
             module_values.adopt(self.changes, is_in_snapshot=self.entered is not None)
 
 

@@ -1,4 +1,4 @@
-"""In a task process: imports from the snapshot of its run (`snapshot.py`).
+"""In a task process: imports from the snapshot of its run (`sources/snapshot.py`).
 
 Each host unpacks the files once, into a folder with the name of the snapshot. Modules are imported from there under
 their usual names, before installed ones. Their code refers to the original files, and tracebacks show the lines that
@@ -33,10 +33,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.import_hooks import has_been_imported
 from meshflow.interpreter.loaded_modules import places_of, spec_of, variable
-from meshflow.models import module_values, shared_libraries
-from meshflow.models.importing import looking, script_at
-from meshflow.models.snapshot import INSTALLED, MOVED, set_aside, unpacked
+from meshflow.models import module_values
 from meshflow.pickling import pickler, user_modules
+from meshflow.sources import shared_libraries
+from meshflow.sources.import_guard import looking, script_at
+from meshflow.sources.snapshot import INSTALLED, MOVED, set_aside, unpacked
 
 if TYPE_CHECKING:
     from importlib.readers import FileReader

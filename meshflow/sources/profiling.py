@@ -24,11 +24,11 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
-from meshflow.models.snapshot import Snapshot, is_installed
 from meshflow.pickling import user_modules
 from meshflow.pickling.long_lived_objects import LastingPickler
 from meshflow.pickling.pickler import PROTOCOL
 from meshflow.protocol.profile import Profile
+from meshflow.sources.snapshot import Snapshot, is_installed
 
 _DIGEST_BYTES = 12
 
