@@ -37,8 +37,8 @@ from meshflow.client.calls import CallOptions
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.client.own_slot import is_task_process
-from meshflow.models.caller import Batching
 from meshflow.pickling.initializer import Initialized, dump_initargs
+from meshflow.sources.state.call_settings import Batching
 
 NAME = "meshflow"
 """The name of this backend in joblib."""

@@ -27,13 +27,14 @@ from meshflow.dependencies.check import RecordedResult
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
 from meshflow.interpreter import environment
-from meshflow.models import fingerprint, settings
+from meshflow.models import fingerprint
 from meshflow.models.description import digest_of
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
 from meshflow.protocol.requests import Answer, Request
 from meshflow.sources import program
+from meshflow.sources.state import settings
 from meshflow.system.memory_file import Parcel, filed
 
 MAX_BYTES = 16 * 1024 * 1024

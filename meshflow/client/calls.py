@@ -29,7 +29,6 @@ from meshflow.client.mesh import Mesh
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import keep, note
 from meshflow.errors import UsageError
-from meshflow.models import caller
 from meshflow.models.awaited import taken_apart
 from meshflow.models.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
 from meshflow.models.workflow_function import WorkflowFunction
@@ -40,6 +39,7 @@ from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources.program import ProgramCode
 from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.state import call_settings
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -128,7 +128,7 @@ class Prepared:
             raise UsageError(f"{function.name!r} is a workflow: start a run of it by client.submit(workflow, {{...}})")
         self.module_count = module_count
         managed_count = manager_proxies.pickled_count
-        thread, own = caller.current(), list[object]()
+        thread, own = call_settings.current(), list[object]()
         digest, self.code = dump_function(function, thread.trailer + trailer, own)
         if options.cache:
             from meshflow.dependencies.calls import ObservedFunction  # Few programs need it.

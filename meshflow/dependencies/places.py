@@ -10,12 +10,12 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Self
 
-from meshflow.models import settings
 from meshflow.models.description import digest_of
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import DIGITS, Dependency, Kind, Record, encode
 from meshflow.sources import importer
 from meshflow.sources.snapshot import MOVED, Snapshot, is_installed
+from meshflow.sources.state import settings
 
 _SYSTEM = (
     *("/proc", "/sys", "/dev", "/etc", "/run/user", "/run/lock", "/var/run", "/var/cache", "/bin", "/sbin", "/lib"),

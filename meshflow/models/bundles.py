@@ -26,7 +26,6 @@ from typing import Any
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
-from meshflow.models import settings
 from meshflow.models.action import Named
 from meshflow.models.alike import NAME, series
 from meshflow.models.remaking import is_simple, moulded, remaker
@@ -44,6 +43,7 @@ from meshflow.pickling.pickler import (
 from meshflow.sources import importer, module_state
 from meshflow.sources.importer import Entered, Origin, enter
 from meshflow.sources.profiling import References
+from meshflow.sources.state import settings
 
 FOLDER = "MESHFLOW_TASK_FOLDER"
 """The environment variable that contains the folder in which tasks start, if it is not that of their node."""

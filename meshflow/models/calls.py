@@ -21,7 +21,6 @@ from typing import Any
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import python_version
-from meshflow.models import caller, module_values, settings
 from meshflow.models.awaited import has_futures
 from meshflow.moved import stored_as
 from meshflow.pickling import buffers, pickler, random_streams
@@ -31,6 +30,7 @@ from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.sources import importer
 from meshflow.sources import notebook as cells
 from meshflow.sources.program import Brought, brought_by
+from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.memory_file import Parcel
 from meshflow.system.shared_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
 
@@ -166,10 +166,10 @@ def dump_arguments(
         PickleFailed: one of them cannot be pickled.
     """
     if not keywords and buffers.are_plain(arguments):
-        return pickler.dump_simple((arguments, caller.numbered(None, numbers) if numbers else None))
+        return pickler.dump_simple((arguments, call_settings.numbered(None, numbers) if numbers else None))
     try:
         if numbers:
-            return buffers.dump_shared((arguments, caller.numbered(keywords, numbers)), uses)
+            return buffers.dump_shared((arguments, call_settings.numbered(keywords, numbers)), uses)
         return buffers.dump_shared((arguments, dict(keywords) if keywords else None), uses)
     except ValueRefused:
         if has_futures((arguments, dict(keywords or {}))):
@@ -228,7 +228,7 @@ class Callee:
         try:
             python_version.check_mark(code)
             self._brought = brought_by(code)
-            self._settings = caller.settings_in(code)
+            self._settings = call_settings.settings_in(code)
             self._take_place()
             self._function = pickler.loads(code)
             module_values.settle()

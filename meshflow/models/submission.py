@@ -17,7 +17,7 @@ from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.models import class_ids, settings
+from meshflow.models import class_ids
 from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
@@ -32,6 +32,7 @@ from meshflow.sources import profiling, program
 from meshflow.sources.importer import Origin
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
+from meshflow.sources.state import settings
 
 MAX_TASK_BYTES = 32 * 1024 * 1024
 """The largest pickle of one task with its code. It is sent to the nodes in one message with the inputs of the task, see
@@ -74,7 +75,7 @@ class Code(NamedTuple):
     """The file from which the workflow was loaded; empty: a program has made it."""
     is_warm: bool = False
     settings: Mapping[str, object] = MappingProxyType({})
-    """The settings of libraries and the seeds that its script or program has made (`settings.py`)."""
+    """The settings of libraries and the seeds that its script or program has made (`sources/state/settings.py`)."""
 
 
 class Recipe(NamedTuple):

@@ -14,9 +14,9 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.errors import UsageError
-from meshflow.models.changed_globals import UsedGlobals
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
+from meshflow.sources.state.changed_globals import UsedGlobals
 
 T_co = TypeVar("T_co", covariant=True)
 

@@ -4,7 +4,7 @@
 not undone: a module is imported only once in a process, and the next task relies on it. Other changes, such as
 niceness, cannot be undone in the operating system.
 
-The settings of libraries (`models/settings.py`) and the event loop are reset from here, but only for tasks. The calls
+The settings of libraries (`sources/state/settings.py`) and the event loop are reset from here, but only for tasks. The calls
 of a program may rely on the changes of earlier calls, as in a process pool.
 """
 
@@ -25,10 +25,10 @@ from typing import Any
 
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import settings
 from meshflow.pickling import pickler
 from meshflow.processes.exit import is_installed
 from meshflow.sources import module_state
+from meshflow.sources.state import settings
 
 _OWN_THREAD = "meshflow-answers"
 

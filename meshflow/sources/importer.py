@@ -33,11 +33,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.import_hooks import has_been_imported
 from meshflow.interpreter.loaded_modules import places_of, spec_of, variable
-from meshflow.models import module_values
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
 from meshflow.sources.import_guard import looking, script_at
 from meshflow.sources.snapshot import INSTALLED, MOVED, set_aside, unpacked
+from meshflow.sources.state import module_values
 
 if TYPE_CHECKING:
     from importlib.readers import FileReader
@@ -68,7 +68,7 @@ class Origin(NamedTuple):
     file: str = ""
     """Its path in the snapshot."""
     changes: bytes = b""
-    """The values that the script had set in other modules: `{module: {name: value}}`, see `module_values.py`."""
+    """The values that the script had set in other modules: `{module: {name: value}}`, see `sources/state/module_values.py`."""
     left_out: tuple[str, ...] = ()
     """The paths of files that were too large."""
     installed: tuple[tuple[str, str], ...] = ()

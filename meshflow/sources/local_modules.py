@@ -1,7 +1,7 @@
 """Modules beside a script, and the changes that the script makes in them while it is imported for a submission.
 
 Task processes import the same files. Values that a script sets in a module, as in `settings.energy = 12`, are sent too
-(`changed_values.py`).
+(`sources/state/changed_values.py`).
 """
 
 import os
@@ -14,9 +14,9 @@ from types import CodeType, ModuleType
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.variable_reads import read_variables
-from meshflow.models.changed_values import Imported, assigned_within, unwatched
 from meshflow.pickling.pickler import dumps
 from meshflow.sources.snapshot import is_installed
+from meshflow.sources.state.changed_values import Imported, assigned_within, unwatched
 
 
 class Neighbours(MetaPathFinder):

@@ -21,13 +21,13 @@ from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
 from meshflow.interpreter.environment import Circumstances, changed, environment
 from meshflow.interpreter.loaded_modules import file_of, spec_of
-from meshflow.models import module_values, settings, unsent
-from meshflow.models.changed_values import OfProgram
 from meshflow.pickling import pickler
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer, profiling
 from meshflow.sources.importer import Entered, Origin, enter
 from meshflow.sources.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
+from meshflow.sources.state import module_values, settings, unsent
+from meshflow.sources.state.changed_values import OfProgram
 
 MAIN = "__main__"
 

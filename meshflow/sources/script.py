@@ -31,11 +31,11 @@ from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
 from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import places_of
-from meshflow.models import settings, unsent
 from meshflow.sources.import_guard import printing, script_at
 from meshflow.sources.importer import Origin
 from meshflow.sources.local_modules import Neighbours
 from meshflow.sources.snapshot import INSTALLED, Snapshot, hidden, is_installed, set_aside, taken
+from meshflow.sources.state import settings, unsent
 
 _MAX_FOLDERS_NAMED = 5
 """An error message lists no more folders than this: `sys.path` can be long."""

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from meshflow.models import changed_values, unsent
-from meshflow.models.changed_values import OfProgram
 from meshflow.sources.importer import changed_in
+from meshflow.sources.state import changed_values, unsent
+from meshflow.sources.state.changed_values import OfProgram
 from tests.models.conftest import WriteScript
 
 RIG = """

@@ -8,8 +8,8 @@ from importlib import import_module
 import pytest
 
 from meshflow.interpreter import library_settings
-from meshflow.models import settings, unsent
-from meshflow.models.statements import Statement
+from meshflow.sources.state import settings, unsent
+from meshflow.sources.state.statements import Statement
 from tests.models.conftest import WriteScript
 
 PACKAGE = """

@@ -10,11 +10,11 @@ from types import ModuleType
 import pytest
 
 from meshflow.interpreter import environment
-from meshflow.models import settings
 from meshflow.models.bundles import load_task
 from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
 from meshflow.sources import importer
+from meshflow.sources.state import settings
 from tests.models.conftest import WriteScript
 
 SCRIPT = """

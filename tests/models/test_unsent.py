@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from meshflow.models import unsent
 from meshflow.sources.importer import changed_in
 from meshflow.sources.script import Script
+from meshflow.sources.state import unsent
 from tests.models.conftest import WriteScript
 
 

@@ -1,5 +1,5 @@
 """Finds the values in the user's modules that an import of their files may not give: what the script or program has
-set in them and in their classes, and what they have computed, such as a time. `module_values.py` sets them in tasks.
+set in them and in their classes, and what they have computed, such as a time. `sources/state/module_values.py` sets them in tasks.
 
 The modules of a script are watched from their import (`Imported`). A program has imported its modules before MeshFlow
 could look, so there everything simple is sent, except constants that the file shows (`unwatched`).
@@ -22,10 +22,10 @@ from uuid import UUID
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
-from meshflow.models import statements, unsent
-from meshflow.models.contents import Contents, attributes, is_array
-from meshflow.models.module_values import AT_ONCE, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
 from meshflow.pickling import pickler, random_streams, reducers
+from meshflow.sources.state import statements, unsent
+from meshflow.sources.state.module_values import AT_ONCE, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
+from meshflow.sources.state.mutations import Contents, attributes, is_array
 
 _FIXED = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
 """The types of values that nobody can change, only replace."""

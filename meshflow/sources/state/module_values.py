@@ -1,6 +1,6 @@
 """The values that a script or program has in its own modules, on their way to task processes, and there.
 
-A task process imports the modules from their files, and then sets these values (`changed_values.py` finds them). Plain
+A task process imports the modules from their files, and then sets these values (`sources/state/changed_values.py` finds them). Plain
 ones are set at once, so that modules which are imported later see them. The others may refer to modules whose import
 has not ended, as a registry does to its functions, so they wait for the end of the outermost import.
 
@@ -21,9 +21,9 @@ from typing import Any, NamedTuple
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.variable_reads import as_read
-from meshflow.models import settings
-from meshflow.models.contents import attributes, is_array
 from meshflow.pickling import pickler, random_streams
+from meshflow.sources.state import settings
+from meshflow.sources.state.mutations import attributes, is_array
 
 SUBCLASSES = "__subclasses__"
 """Stands for an attribute of a class that has its subclasses. They only need to exist."""

@@ -7,10 +7,10 @@ from types import FunctionType
 from typing import Any
 
 from meshflow.interpreter import user_code
-from meshflow.models import settings
 from meshflow.pickling import pickler, random_streams
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.sources import program
+from meshflow.sources.state import settings
 
 _MARK = b"mf:sets."
 

@@ -10,8 +10,8 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from meshflow.interpreter import user_code
-from meshflow.models.contents import Contents, is_array
 from meshflow.sources.snapshot import is_installed
+from meshflow.sources.state.mutations import Contents, is_array
 
 _MAX_ARRAY_BYTES = 1024 * 1024
 _MAX_FUNCTIONS = 50

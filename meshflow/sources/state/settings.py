@@ -21,8 +21,8 @@ from meshflow.interpreter import environment, library_settings
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.library_settings import TABLE, Row, Unsendable, Values
 from meshflow.interpreter.wrapping import wrap
-from meshflow.models import unsent
 from meshflow.pickling import pickler, random_streams
+from meshflow.sources.state import unsent
 
 Sent = Mapping[str, bytes]
 """Settings on their way. Each is pickled separately, because it may need its library."""

@@ -11,8 +11,8 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from meshflow.interpreter import user_code
 from meshflow.interpreter.library_settings import TABLE
 from meshflow.interpreter.loaded_modules import variable
-from meshflow.models import statements
-from meshflow.models.statements import Statement
+from meshflow.sources.state import statements
+from meshflow.sources.state.statements import Statement
 
 _INSTEAD = "do it in the task, or at the top of a module that the task uses"
 _LOGGING = r"addHandler|handlers\s*=|dictConfig|fileConfig|basicConfig|logger\.(?:add|configure)"
