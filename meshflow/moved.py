@@ -77,6 +77,7 @@ _ROOMS = (
         "following:follower fronting:front leading:leader outgoing:outbox spans:slots",
     ),
     ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
+    ("models", "fingerprints", "description:digest"),
     ("models", "interpreter", "byte_code circumstances:environment when_imported:import_hooks"),
     (
         "models",

@@ -25,10 +25,10 @@ from meshflow.core.caller.call_batches import Call
 from meshflow.core.upkeep.result_generations import generation, keep, look_up, parts_name
 from meshflow.dependencies.check import RecordedResult
 from meshflow.errors import MeshflowError
+from meshflow.fingerprints import fingerprint
+from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import RunId
 from meshflow.interpreter import environment
-from meshflow.models import fingerprint
-from meshflow.models.description import digest_of
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts

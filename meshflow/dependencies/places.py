@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
 from typing import NamedTuple, Self
 
-from meshflow.models.description import digest_of
+from meshflow.fingerprints.digest import digest_of
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import DIGITS, Dependency, Kind, Record, encode
 from meshflow.sources import importer

@@ -23,10 +23,10 @@ from typing import Any
 
 from meshflow.client.session import Session
 from meshflow.errors import UsageError
+from meshflow.fingerprints.digest import digest_of
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.ids import RunId
-from meshflow.models.description import digest_of
 from meshflow.pickling import pickler
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, ListRuns, Refused, RemoveDocument, UpdateRun

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.alike import apart, series
-from meshflow.models.fingerprint import Fingerprints
 from meshflow.models.task import BaseTask
 from meshflow.protocol.graph import DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
 

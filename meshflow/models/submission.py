@@ -13,15 +13,15 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
+from meshflow.fingerprints import class_ids
+from meshflow.fingerprints.fingerprint import Fingerprints, effects_of, of_variables
 from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.models import class_ids
 from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
-from meshflow.models.fingerprint import Fingerprints, effects_of, of_variables
 from meshflow.models.relative_paths import from_elsewhere, with_relative_paths, working_in
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.pickling import pickler

@@ -5,7 +5,7 @@ numba and jax. Each is pickled with a *key*, a digest of its code and of all val
 has an object with this key already, the task gets that one (`by_value.lasting`).
 
 Invariant: equal keys mean equal classes, so a remembered object is an instance of the class that the task knows
-(`class_ids.py`).
+(`fingerprints/class_ids.py`).
 """
 
 import functools

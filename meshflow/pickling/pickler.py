@@ -360,7 +360,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, type) and lacks_id(obj):
             guard_classes()
             class_states.own.add(obj)
-            import_module("meshflow.models.class_ids").identify(obj)  # It describes classes by pickling.
+            import_module("meshflow.fingerprints.class_ids").identify(obj)  # It describes classes by pickling.
         if annotations.ARE_LAZY and isinstance(obj, type | FunctionType):
             reduced = reducers.reduce_annotated(obj, super().reducer_override)
         else:

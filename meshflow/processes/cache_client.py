@@ -14,9 +14,9 @@ from meshflow.dependencies.check import hold_here
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.places import Code, record_of
 from meshflow.errors import MeshflowError
+from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.description import digest_of
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams

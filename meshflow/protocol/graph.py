@@ -54,7 +54,7 @@ class TaskSpec(NamedTuple):
     files: tuple[str, ...] = ()
     """The names of its input files, exactly as declared; only used to find a node that has them."""
     made_of: str = ""
-    """Its fingerprint (`models/fingerprint.py`). A retry keeps the result of a task only if this is the same. Empty:
+    """Its fingerprint (`fingerprints/fingerprint.py`). A retry keeps the result of a task only if this is the same. Empty:
     unknown."""
     store_keys: tuple[str, ...] | None = None
     """Only builds of format 1 and 2 set this."""

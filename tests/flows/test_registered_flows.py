@@ -124,7 +124,7 @@ SCRIPT = """
 import sys
 from meshflow.config.config import Config
 from meshflow.flows import Flow
-from meshflow.models.description import digest_of
+from meshflow.fingerprints.digest import digest_of
 config = Config()
 config.load_from_dict({"workflows": [sys.argv[1]]})
 for name in sys.argv[2:]:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.models.fingerprint import Fingerprints
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.workflow import Workflow
 from tests.source_tree import ROOT
 

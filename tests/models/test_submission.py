@@ -17,8 +17,8 @@ from meshflow.errors import (
     WorkflowArgumentError,
     WorkflowDefinitionError,
 )
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.bundles import load_task
-from meshflow.models.fingerprint import Fingerprints
 from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
 from meshflow.pickling.pickler import loads

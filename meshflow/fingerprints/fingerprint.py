@@ -13,11 +13,11 @@ from hashlib import blake2b
 from pathlib import Path
 from types import ModuleType
 
+from meshflow.fingerprints.digest import Describer, digest_of
 from meshflow.interpreter import environment
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.interpreter.user_code import source_of
-from meshflow.models.description import Describer, digest_of
 from meshflow.models.task import LISTS, BaseTask
 from meshflow.pickling.initializer import Initialized
 from meshflow.protocol.graph import OF_LISTS, Ingredients

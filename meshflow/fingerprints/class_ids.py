@@ -8,7 +8,7 @@ from collections import Counter
 from contextlib import suppress
 from hashlib import blake2b
 
-from meshflow.models.description import digest_of
+from meshflow.fingerprints.digest import digest_of
 from meshflow.pickling import pickler
 
 _counts = Counter[str]()

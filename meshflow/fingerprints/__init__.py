@@ -1,0 +1,1 @@
+"""Digests that tell whether code and values have changed."""
