@@ -88,7 +88,7 @@ CLOCKS = ("now", "today", "utcnow")
 
 THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "msgpack": ("processes/pipes.py", "pickling/buffers.py", "keyspace/dumps.py", "keyspace/lua.py"),
-    "msgspec": ("protocol/structs.py", "models/typed_texts.py"),
+    "msgspec": ("protocol/structs.py", "models/conversion.py"),
     "cloudpickle": ("pickling/pickler.py",),
     "cryptography": ("values/transfer.py",),
     "networkx": ("models/dag.py",),

@@ -15,8 +15,8 @@ from meshflow.config.document import BadDocument, parse_yaml
 from meshflow.config.spelling import unspelled
 from meshflow.errors import WorkflowArgumentError
 from meshflow.flowserv.fields import BadTemplate, mapping, text
+from meshflow.models.conversion import typed
 from meshflow.models.parameters import Option, Parameters
-from meshflow.models.typed_texts import typed
 
 Convert: TypeAlias = Callable[[Any], Any]
 """Raises ValueError, TypeError or OverflowError with the reason if it refuses a value."""

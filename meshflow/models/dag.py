@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
 from meshflow.fingerprints.fingerprint import Fingerprints
-from meshflow.models.alike import apart, series
 from meshflow.models.task import BaseTask
+from meshflow.models.task_series import apart, series
 from meshflow.protocol.graph import DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
 
 if TYPE_CHECKING:

@@ -116,7 +116,7 @@ class Option:
                         raise
             elif not self._is_annotated or kind is Any or value is default or _is_same_text(value, default):
                 return value
-            from meshflow.models.typed_texts import typed  # With msgspec, which few workflows need.
+            from meshflow.models.conversion import typed  # With msgspec, which few workflows need.
 
             return typed(value, kind)
         except Exception as exc:  # The value's own __str__ or __int__ may raise anything.
@@ -150,7 +150,7 @@ class Option:
             return converted
         if not isinstance(value, str):
             return converted if _is_kept(converted) else _Whole(converted)
-        from meshflow.models.typed_texts import plain
+        from meshflow.models.conversion import plain
 
         return plain(converted)
 

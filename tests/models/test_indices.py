@@ -1,6 +1,6 @@
 """Finding all places of an element."""
 
-from meshflow.models.indices import find_indices
+from meshflow.models.utils import find_indices
 
 
 def test_all_positions_are_found_in_order() -> None:

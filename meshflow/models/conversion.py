@@ -6,6 +6,8 @@ Invariants:
    is written like one: `5`, but not `007`. Within a list, a mapping or a dataclass, the same rules apply to each text.
 2. A value from a program is changed only if documents have no form for its type: a list may represent a tuple, and a
    text a date. Values of another type are not changed, because Python does not enforce annotations.
+
+Classes that are made of named fields, such as dataclasses, among the types of parameters.
 """
 
 import csv
@@ -19,7 +21,18 @@ from enum import Enum, Flag
 from inspect import Parameter, isabstract
 from numbers import Integral
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import (
+    Annotated,
+    Any,
+    ForwardRef,
+    Literal,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 import msgspec
 
@@ -27,8 +40,32 @@ from meshflow.config.document import BadDocument, Form, parse_yaml
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.spelling import unspelled
 from meshflow.config.yes_no import truth
+from meshflow.interpreter import annotations
 from meshflow.interpreter.annotations import signature
-from meshflow.models.named_fields import has_fields
+
+_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "_fields", "__required_keys__")
+"""The attributes by which classes of dataclasses, attrs, msgspec, NamedTuple and TypedDict are recognized."""
+
+
+def has_fields(kind: Any) -> bool:
+    """Whether the type is a class with named fields."""
+    return any(hasattr(kind, mark) for mark in _MARKS)
+
+
+def settle(kind: Any) -> None:
+    """Store the types of the fields in such classes themselves, instead of names that are looked up where the class was
+    defined. A flow is sent to nodes that do not have its script."""
+    for part in get_args(kind):
+        settle(part)
+    for each in getattr(kind, "__mro__", ()) if has_fields(kind) else ():
+        own = annotations.own(each)
+        if any(isinstance(field, str | ForwardRef) for field in own.values()):
+            with suppress(Exception):  # It may name types that only type checkers import.
+                found = get_type_hints(each, include_extras=True)
+                each.__annotations__ = {name: found[name] for name in own}
+                for field in found.values():
+                    settle(field)
+
 
 _SEVERAL: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
 _SEVERAL |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
