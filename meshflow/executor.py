@@ -40,7 +40,7 @@ from meshflow.client.client import Client
 from meshflow.client.local_mesh import open_client
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
-from meshflow.models.calls import RemoteTraceback
+from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import StandIn
 

@@ -80,6 +80,7 @@ _ROOMS = (
     ("models", "fingerprints", "description:digest"),
     ("models", "interpreter", "byte_code circumstances:environment when_imported:import_hooks"),
     ("models", "models", "alike:task_series indices:utils named_fields:conversion typed_texts:conversion"),
+    ("models", "packing", "awaited:placeholders bundles calls remaking:copies rows submission"),
     (
         "models",
         "pickling",

@@ -14,8 +14,8 @@ from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config
-    from meshflow.models.submission import Submission
     from meshflow.models.workflow import Workflow
+    from meshflow.packing.submission import Submission
 
 F = TypeVar("F", bound=Callable[..., Any])
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from meshflow.cli.exit_codes import ExitCode
     from meshflow.client.private_mesh import PrivateMesh
     from meshflow.config.config import Config
-    from meshflow.models.submission import Submission
+    from meshflow.packing.submission import Submission
 
 
 @command("run")

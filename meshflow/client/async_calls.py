@@ -24,8 +24,8 @@ from meshflow.client.call_spans import trace_calls, traced_since
 from meshflow.client.calls import CallMaker, CallOptions, Options, Prepared, told
 from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls, PickledCall
 from meshflow.core.caller.call_batches import Call
-from meshflow.models.awaited import taken_apart
-from meshflow.models.calls import ArgumentsAwaited
+from meshflow.packing.calls import ArgumentsAwaited
+from meshflow.packing.placeholders import taken_apart
 from meshflow.pickling.kept_value import StandIn
 from meshflow.pickling.random_streams import Stream
 from meshflow.sources.program import ProgramCode

@@ -13,7 +13,7 @@ from meshflow.client.call_future import CallFuture
 from meshflow.client.calls import end_all
 from meshflow.client.notebook_view import Bar, Picture, show
 from meshflow.client.run_summary import time_left
-from meshflow.models.awaited import taken_apart
+from meshflow.packing.placeholders import taken_apart
 
 _REDRAW_S = 0.2
 _FIRST_LINE_S = 2.0

@@ -6,7 +6,7 @@ from typing import Any, Protocol
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.outcomes import Ended
 from meshflow.errors import UsageError
-from meshflow.models.calls import load_results, unpack_flat
+from meshflow.packing.calls import load_results, unpack_flat
 
 
 class Outcome(Protocol):

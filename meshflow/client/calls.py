@@ -29,9 +29,9 @@ from meshflow.client.mesh import Mesh
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import keep, note
 from meshflow.errors import UsageError
-from meshflow.models.awaited import taken_apart
-from meshflow.models.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
+from meshflow.packing.placeholders import taken_apart
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import StandIn

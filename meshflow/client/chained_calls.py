@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.call_results import CallFailed
 from meshflow.core.caller.call_batches import MAX_DEPTH, Call
-from meshflow.models.awaited import Blank, is_future, replaced
-from meshflow.models.calls import dump_arguments
+from meshflow.packing.calls import dump_arguments
+from meshflow.packing.placeholders import Blank, is_future, replaced
 from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import LARGE_BYTES, load
 from meshflow.protocol.structs import replace

@@ -45,13 +45,13 @@ from meshflow.core.caller.lease_supply import Feed, HangUp
 from meshflow.core.caller.outcomes import Held
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId, calls_of
-from meshflow.models.calls import unpack_flat
 from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import Problems, WrongKey
 from meshflow.network.sockets import open_context
 from meshflow.network.wakeups import Wakeups
+from meshflow.packing.calls import unpack_flat
 from meshflow.pickling.buffers import files
 from meshflow.protocol.client_messages import AskStatus, NodeStatus, StoreAnswers, Watched
 from meshflow.protocol.effects import Effect, Send

@@ -14,7 +14,7 @@ from meshflow.core.run.provenance import instant
 from meshflow.core.upkeep.code import UNUSED_S, keep, note
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId
-from meshflow.models.submission import Submission
+from meshflow.packing.submission import Submission
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request

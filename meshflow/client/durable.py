@@ -6,9 +6,9 @@ from typing import Any, Unpack
 from meshflow.client.references import NotFound
 from meshflow.client.results import Ask, Fetch, all_results, failure_of
 from meshflow.client.run_view import RunView
-from meshflow.models.calls import load_results, unpack_flat
-from meshflow.models.submission import Submission, pack_dag
 from meshflow.models.task_data import value_of
+from meshflow.packing.calls import load_results, unpack_flat
+from meshflow.packing.submission import Submission, pack_dag
 from meshflow.pickling.buffers import load_data
 from meshflow.protocol.records import State
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of

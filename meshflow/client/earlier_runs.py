@@ -9,8 +9,8 @@ from pathlib import Path
 from types import FunctionType
 
 from meshflow.errors import WorkflowImportError, WorkflowNotFound
-from meshflow.models.bundles import Bundle
 from meshflow.models.task import BaseTask
+from meshflow.packing.bundles import Bundle
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.sources.script import find_script
 from meshflow.sources.snapshot import is_installed

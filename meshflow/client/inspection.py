@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, differences, state_of
 from meshflow.dependencies.places import Code
 from meshflow.fingerprints.digest import digest_of
-from meshflow.models.rows import Element
 from meshflow.models.task_data import returned_by
+from meshflow.packing.rows import Element
 from meshflow.pickling.buffers import load, load_data
 from meshflow.protocol.dependencies import Dependency, Kind, Record
 

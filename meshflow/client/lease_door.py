@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from meshflow.ids import NodeId
-from meshflow.models.calls import MAX_RESULT_BYTES, shown_results
+from meshflow.packing.calls import MAX_RESULT_BYTES, shown_results
 from meshflow.pickling.buffers import pack, unpack
 from meshflow.protocol.structs import Struct, field
 from meshflow.system import packet_queue

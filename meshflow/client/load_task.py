@@ -30,14 +30,14 @@ from meshflow.interpreter.variable_reads import as_read
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.relative_paths import working_in
 from meshflow.models.signal import TaskSignal
-from meshflow.models.submission import Code, Recipe, Submission, pack, pack_dag
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing.relative_paths import working_in
+from meshflow.packing.submission import Code, Recipe, Submission, pack, pack_dag
 from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import path_of
 from meshflow.errors import UsageError, WorkflowError, WorkflowNotFound
-from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing.submission import Submission, pack
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources.import_guard import check_own, looking
 from meshflow.sources.script import list_scripts

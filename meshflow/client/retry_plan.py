@@ -26,13 +26,13 @@ from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
 from meshflow.dependencies.places import Code
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError
 from meshflow.ids import RunId, flow_run_id, new_run_id
-from meshflow.models import submission as submissions
-from meshflow.models.bundles import Bundle
 from meshflow.models.datastore import decode
-from meshflow.models.relative_paths import retyped, working_in
-from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing import submission as submissions
+from meshflow.packing.bundles import Bundle
+from meshflow.packing.relative_paths import retyped, working_in
+from meshflow.packing.submission import Submission, pack
 from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec

@@ -34,9 +34,9 @@ from meshflow.protocol.structs import Struct, replace
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.models.submission import Submission
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
+    from meshflow.packing.submission import Submission
 
 _LOCAL_TIME = Path("/etc/localtime")
 """A link to the time zone file on nearly every Linux. It is missing on hosts that use UTC."""

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from meshflow.client.client_loop import ClientLoop
     from meshflow.client.retry_plan import PlannedRetry
-    from meshflow.models.submission import Submission
+    from meshflow.packing.submission import Submission
 
 _ID_DIGITS = 24
 _SUGGESTED_COUNT = 1000

@@ -17,8 +17,8 @@ from meshflow.flows.registry import Registration, find_registration, load_regist
 from meshflow.flows.running import FlowRunConfig, asked, await_success
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models.parameters import Parameters
-from meshflow.models.submission import Submission
 from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import Submission
 
 _KEYS = ("name", "project_name", "mapped_parameters", "after", "labels", "image", "env")
 

@@ -28,10 +28,10 @@ from meshflow.flows.running import FlowRunConfig, asked, await_success
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Parameters
-from meshflow.models.relative_paths import with_relative_paths
-from meshflow.models.submission import Submission, pack_dag
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import require_arguments
+from meshflow.packing.relative_paths import with_relative_paths
+from meshflow.packing.submission import Submission, pack_dag
 from meshflow.sources.script import current_folder
 
 _KEYS = ("name", "project_name", "composing_flows", "labels", "image", "env")

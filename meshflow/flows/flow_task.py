@@ -27,13 +27,13 @@ from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.flows.stopping import CANCELLED, ending_with, pause
 from meshflow.ids import RunId, flow_run_id
 from meshflow.models.action import Action
-from meshflow.models.calls import Terminated
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
-from meshflow.models.submission import Submission
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
+from meshflow.packing.calls import Terminated
+from meshflow.packing.submission import Submission
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen

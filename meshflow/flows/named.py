@@ -16,9 +16,9 @@ from meshflow.flows.flow import Flow
 from meshflow.flows.flow_of_flows import FlowOfFlows
 from meshflow.flows.registry import Registration, find_registration
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.models.relative_paths import retyped, with_relative_paths, working_in
-from meshflow.models.submission import Submission
 from meshflow.models.workflow import Workflow
+from meshflow.packing.relative_paths import retyped, with_relative_paths, working_in
+from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import Submitted
 from meshflow.sources.script import current_folder
 

@@ -11,15 +11,15 @@ from typing import Any, Self
 
 from meshflow.flows.flow_config import FlowConfig
 from meshflow.flows.outline import Outline
-from meshflow.models.bundles import FOLDER, Bundle, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Option, Parameters
-from meshflow.models.relative_paths import with_relative_paths
-from meshflow.models.submission import MAX_TASK_BYTES, Recipe, Submission, pack_dag
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing.bundles import FOLDER, Bundle, pack_tasks
+from meshflow.packing.relative_paths import with_relative_paths
+from meshflow.packing.submission import MAX_TASK_BYTES, Recipe, Submission, pack_dag
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from meshflow.models.calls import Result, pack_flat
+from meshflow.packing.calls import Result, pack_flat
 from meshflow.pickling.buffers import Moving, Returned, view_of
 from meshflow.processes.cache_client import Outcome
 from meshflow.protocol.messages import Job

@@ -7,7 +7,7 @@ function is created only once in a process, whether its calls come from the node
 from collections.abc import Sequence
 
 from meshflow.core.caller.shared_files import parted
-from meshflow.models.calls import Callee, Data, Result, folder_of, here
+from meshflow.packing.calls import Callee, Data, Result, folder_of, here
 from meshflow.pickling.buffers import beside
 from meshflow.system.memory_file import Parcel, filed
 

@@ -34,13 +34,13 @@ from meshflow.core import spans
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
-from meshflow.models import bundles
-from meshflow.models.calls import FORK_S, Terminated
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import no_items
+from meshflow.packing import bundles
+from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import buffers, class_states, pickler, random_streams
 from meshflow.processes import cache_client, exit, lease

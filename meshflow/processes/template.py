@@ -43,7 +43,7 @@ from typing import NamedTuple
 
 from meshflow.ids import RunId
 from meshflow.interpreter import environment as circumstances
-from meshflow.models import bundles
+from meshflow.packing import bundles
 from meshflow.processes import child, code_folder, entry_points, preload, segments, traces
 from meshflow.processes.exit import ALONE
 from meshflow.processes.node_line import NodeLink

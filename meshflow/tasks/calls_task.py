@@ -9,13 +9,13 @@ from typing import Any, Unpack
 
 from meshflow.errors import UsageError
 from meshflow.models.action import Action
-from meshflow.models.calls import dump_arguments, flat_results, pack_flat
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.tasks.options import TaskOptions
 
 DAG_NAME = "calls"

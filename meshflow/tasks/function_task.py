@@ -21,12 +21,12 @@ from meshflow.errors import PickleFailed, TaskReturnActionInvalid, UsageError
 from meshflow.interpreter import annotations
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.rows import Element
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, current, replaced
+from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import Returned, load
 from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, dumps

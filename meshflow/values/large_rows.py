@@ -1,5 +1,5 @@
 """Sends the rows of a mapped task to the owner: small rows with the report, large ones through the store. The rows of
-a large list stay on this node (`models/rows.py`).
+a large list stay on this node (`packing/rows.py`).
 
 Invariant: the rows in the report have at most `_INLINE_BYTES` together, and none of them has more than `max_row_bytes`.
 """

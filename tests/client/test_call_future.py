@@ -10,7 +10,7 @@ from meshflow.client.call_future import CallFuture
 from meshflow.client.calls import gather
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.errors import PickleFailed
-from meshflow.models.calls import dump_arguments
+from meshflow.packing.calls import dump_arguments
 
 PATIENCE_S = 10.0
 

@@ -17,9 +17,9 @@ from meshflow.client.resolver import find_workflows, queues_of
 from meshflow.config.config import Config
 from meshflow.errors import PickleFailed, UsageError, WorkflowArgumentError, WorkflowNotFound
 from meshflow.ids import RunId, dag_run_id, flow_run_id
-from meshflow.models.calls import dump_function
-from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.calls import dump_function
+from meshflow.packing.submission import pack
 from meshflow.protocol.client_messages import Watch, Watched
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, RunRecord, State, Stop

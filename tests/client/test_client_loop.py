@@ -18,9 +18,9 @@ from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.lease_supply import Feed
 from meshflow.core.caller.outcomes import Ended
 from meshflow.ids import RunId, new_node_id
-from meshflow.models.calls import Callee, dump_arguments, dump_function
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import make_key
+from meshflow.packing.calls import Callee, dump_arguments, dump_function
 from meshflow.protocol.requests import WriteOutput
 from tests.patience import PATIENCE_S
 

@@ -11,8 +11,8 @@ from meshflow.client.results import RunFailed
 from meshflow.client.run_view import DagView, RunView, TaskView
 from meshflow.errors import PickleFailed
 from meshflow.ids import RunId, dag_run_id
-from meshflow.models.calls import dump_arguments, flat_results, pack_flat
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
+from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.pickling.pickler import dump_data
 from meshflow.protocol.records import Batch, Entry, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, ReadLog, Request

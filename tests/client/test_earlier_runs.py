@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from meshflow.client.earlier_runs import submitted_as
-from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted
 
 SCRIPT = """

@@ -13,9 +13,9 @@ from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.interpreter.variable_reads import read_variables
-from meshflow.models.bundles import load_task
-from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import load_task
+from meshflow.packing.submission import Submission, pack
 from meshflow.protocol import wire
 from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.store.memory import MemoryStore

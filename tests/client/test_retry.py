@@ -11,7 +11,7 @@ from meshflow.client.client import Client
 from meshflow.client.references import NotFound
 from meshflow.errors import MeshflowError, NotRetryable
 from meshflow.ids import dag_run_id
-from meshflow.models import bundles, submission
+from meshflow.packing import bundles, submission
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Claimed, DagEnded, DagStarted, RunEnded, RunRecord, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, Append, ListRuns, Request, UpdateRun

@@ -7,9 +7,9 @@ import pytest
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows import Flow, FlowConfig, FlowInvalid, FlowOfFlows
-from meshflow.models.bundles import load_task
-from meshflow.models.submission import Submission
 from meshflow.models.task import BaseTask
+from meshflow.packing.bundles import load_task
+from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import DagDefinition
 
 STEPS = """

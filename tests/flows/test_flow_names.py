@@ -24,7 +24,7 @@ from meshflow.flows import (
     SelectionFailed,
     TaskNotInFlowError,
 )
-from meshflow.models.bundles import Bundle
+from meshflow.packing.bundles import Bundle
 from meshflow.protocol.graph import Submitted
 from meshflow.volumes import Volume
 from tests.flows.conftest import Composer, mapped

@@ -13,9 +13,9 @@ from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, UsageError, WorkflowArgumentError
 from meshflow.flowserv import TemplateWorkflow, from_flowserv
 from meshflow.models.dag import Dag
-from meshflow.models.submission import pack
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import pack
 from meshflow.tasks import ContainerTask, FunctionTask, NotebookTask, ShellTask
 from meshflow.tasks.variables import UnresolvedName
 from tests.tasks.task_fakes import FakeDocument

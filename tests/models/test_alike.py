@@ -4,9 +4,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.models import Dag
-from meshflow.models.bundles import Bundle, pack_tasks
 from meshflow.models.task import BaseTask
 from meshflow.models.task_series import series
+from meshflow.packing.bundles import Bundle, pack_tasks
 from meshflow.tasks import PythonTask
 
 

@@ -10,9 +10,9 @@ import pytest
 
 from meshflow import task, workflow
 from meshflow.models.action import Named
-from meshflow.models.bundles import FOLDER, Bundle, pack_tasks
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import FOLDER, Bundle, pack_tasks
 from meshflow.sources import importer
 from meshflow.tasks import PythonTask
 

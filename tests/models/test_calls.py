@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from meshflow.errors import PickleFailed
-from meshflow.models import calls
-from meshflow.models.calls import (
+from meshflow.packing import calls
+from meshflow.packing.calls import (
     FORK_S,
     MAX_RESULT_BYTES,
     MAX_S,
@@ -93,7 +93,7 @@ def test_functions_and_classes_of_a_script_travel_with_it(tmp_path: Any) -> None
     script.write_text(
         """
 import sys
-from meshflow.models.calls import dump_arguments, dump_function
+from meshflow.packing.calls import dump_arguments, dump_function
 class Shape:
     def __init__(self, size): self.size = size
 class TooSmall(Exception):
@@ -240,7 +240,7 @@ def test_an_error_arrives_with_its_type_its_attributes_and_the_traceback_there()
     text = str(error.__cause__)
     assert "in work" in text
     assert "Detailed: ('too bad', 7)" in text
-    assert "models/calls.py" not in text.partition("in work")[0]
+    assert "packing/calls.py" not in text.partition("in work")[0]
 
 
 def test_a_traceback_has_the_lines_of_code_that_only_this_program_knows(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -357,7 +357,7 @@ def test_a_process_that_a_call_forked_makes_no_further_calls(
     callee = Callee(dump_function(len)[1])
 
     def fork() -> int:
-        monkeypatch.setattr("meshflow.models.calls.os.getpid", lambda: here + 1)
+        monkeypatch.setattr("meshflow.packing.calls.os.getpid", lambda: here + 1)
         clock.append(clock.pop() + 2 * FORK_S)
         return 1
 

@@ -3,9 +3,9 @@
 import pytest
 
 from meshflow import task, workflow
-from meshflow.models.bundles import load_task
-from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import load_task
+from meshflow.packing.submission import pack
 
 SCRIPT = """
 import threading

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import cloudpickle
 import pytest
 
-from meshflow.models.calls import dump_function
+from meshflow.packing.calls import dump_function
 
 
 @pytest.fixture

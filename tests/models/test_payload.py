@@ -13,10 +13,10 @@ import numpy
 import pytest
 
 from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.models import bundles as bundling
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.packing import bundles as bundling
 from meshflow.pickling import pickler
 from meshflow.sources.script import import_script
 from tests.models.conftest import WriteScript
@@ -97,7 +97,7 @@ def test_a_task_of_a_script_is_made_again_from_bundle_and_name(pack: Pack, scrip
 
 def test_a_bundle_loads_in_a_process_that_never_saw_the_script(pack: Pack, script: ModuleType) -> None:
     (digest,), bundles = pack(("t", script.double))
-    read = "import sys; from meshflow.models.bundles import load_task; "
+    read = "import sys; from meshflow.packing.bundles import load_task; "
     show = "task = load_task(sys.stdin.buffer.read(), 't'); print(task.name, task.mode, task.function(4))"
     done = subprocess.run([sys.executable, "-c", read + show], input=bundles[digest], capture_output=True, check=True)
     assert done.stdout == b"t Mode.FAST (1, 8)\n"

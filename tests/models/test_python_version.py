@@ -8,7 +8,7 @@ import pytest
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter import python_version
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.models import bundles, calls
+from meshflow.packing import bundles, calls
 from meshflow.tasks import BashTask, PythonTask
 
 

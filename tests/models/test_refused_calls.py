@@ -7,7 +7,7 @@ import threading
 import pytest
 
 from meshflow.errors import PickleFailed
-from meshflow.models.calls import dump_arguments, dump_function
+from meshflow.packing.calls import dump_arguments, dump_function
 from meshflow.pickling.initializer import dump_initargs
 
 

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.models.bundles import Bundle
-from meshflow.models.relative_paths import retyped
-from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import Bundle
+from meshflow.packing.relative_paths import retyped
+from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.profile import profile_of
 from tests.models.conftest import WriteScript
 

@@ -10,7 +10,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from meshflow.models.remaking import remaker
+from meshflow.packing.copies import remaker
 from meshflow.tasks import PythonTask
 
 PLAIN = """

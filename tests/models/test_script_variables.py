@@ -10,9 +10,9 @@ from types import ModuleType
 import pytest
 
 from meshflow.interpreter import environment
-from meshflow.models.bundles import load_task
-from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import load_task
+from meshflow.packing.submission import pack
 from meshflow.sources import importer
 from meshflow.sources.state import settings
 from tests.models.conftest import WriteScript

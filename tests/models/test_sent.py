@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.models.calls import Callee, dump_arguments, dump_function, load_results
+from meshflow.packing.calls import Callee, dump_arguments, dump_function, load_results
 from meshflow.pickling import buffers
 from meshflow.pickling.buffers import LARGE_BYTES, Returned, load
 from meshflow.pickling.kept_value import KeptValue

@@ -10,9 +10,9 @@ import pytest
 from meshflow import task
 from meshflow.client.calls import CallOptions, Prepared
 from meshflow.models.action import Action
-from meshflow.models.bundles import load_task, pack_tasks
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import recording
+from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling import buffers, pickler, random_streams
 
 pytestmark = pytest.mark.parametrize(

@@ -18,9 +18,9 @@ from meshflow.errors import (
     WorkflowDefinitionError,
 )
 from meshflow.fingerprints.fingerprint import Fingerprints
-from meshflow.models.bundles import load_task
-from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import load_task
+from meshflow.packing.submission import pack
 from meshflow.pickling.pickler import loads
 from meshflow.protocol.graph import Edge, WorkflowSpec
 from meshflow.protocol.requests import Pickled

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from meshflow import task, workflow
-from meshflow.models.bundles import PYTHON
-from meshflow.models.submission import Submission, pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.bundles import PYTHON
+from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted
 
 SCRIPT = """

@@ -10,8 +10,8 @@ from meshflow import task, workflow
 from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowError, WorkflowImportError
 from meshflow.models.dag import Dag
 from meshflow.models.parameters import Option
-from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import pack
 from meshflow.sources.script import import_script
 from tests.models.conftest import WriteScript
 

@@ -11,9 +11,9 @@ from dataclasses import replace
 from typing import Any
 
 from meshflow.ids import RunId
-from meshflow.models import bundles
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.packing import bundles
 from meshflow.pickling import pickler
 from meshflow.pickling.buffers import load_data
 from meshflow.processes.fleet import ExecutorSettings

@@ -7,7 +7,7 @@ import numpy
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.shared_files import packed
-from meshflow.models.calls import dump_arguments, dump_function, load_results
+from meshflow.packing.calls import dump_arguments, dump_function, load_results
 from meshflow.processes.callees import Callees
 
 Code = tuple[str, bytes]

@@ -15,7 +15,7 @@ import pytest
 
 from meshflow.client.lease_door import Answer, LeaseDoor
 from meshflow.ids import new_node_id
-from meshflow.models.calls import dump_arguments, dump_function, load_results
+from meshflow.packing.calls import dump_arguments, dump_function, load_results
 from meshflow.processes import lease as module
 from meshflow.processes.callees import Callees
 from meshflow.processes.lease import NotThere, serve
@@ -105,7 +105,7 @@ class Client:
 
 @pytest.fixture
 def client(monkeypatch: pytest.MonkeyPatch) -> Iterator[Client]:
-    monkeypatch.setattr("meshflow.models.calls.MAX_S", math.inf)  # A busy machine is to end no packet before its time.
+    monkeypatch.setattr("meshflow.packing.calls.MAX_S", math.inf)  # A busy machine is to end no packet before its time.
     made = Client()
     yield made
     made.close()

@@ -11,7 +11,7 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
-from meshflow.models.calls import RemoteTraceback
+from meshflow.packing.calls import RemoteTraceback
 
 dask = pytest.importorskip("dask", minversion="2025.1", reason="dask is not installed")
 from dask.callbacks import Callback  # noqa: E402

@@ -14,7 +14,7 @@ import pytest
 import meshflow
 from meshflow.client.client import Client
 from meshflow.errors import PickleFailed
-from meshflow.models.calls import RemoteTraceback
+from meshflow.packing.calls import RemoteTraceback
 
 joblib = pytest.importorskip("joblib", minversion="1.5", reason="joblib is not installed")
 from joblib import Parallel, delayed, parallel_config  # noqa: E402

@@ -13,8 +13,8 @@ from meshflow.client.load_task import LOADER, with_loader
 from meshflow.client.run_handle import RunHandle
 from meshflow.client.schedules import Plan
 from meshflow.ids import dag_run_id
-from meshflow.models.submission import pack
 from meshflow.models.workflow import Workflow
+from meshflow.packing.submission import pack
 from meshflow.protocol import dependencies
 from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.requests import ReadLog

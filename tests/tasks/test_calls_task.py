@@ -6,9 +6,9 @@ from typing import Any
 import pytest
 
 from meshflow.errors import UsageError
-from meshflow.models.bundles import load_task, pack_tasks
-from meshflow.models.calls import load_results, unpack_flat
 from meshflow.models.task_data import MultiTaskData, TaskData, value_of
+from meshflow.packing.bundles import load_task, pack_tasks
+from meshflow.packing.calls import load_results, unpack_flat
 from meshflow.tasks.calls_task import CallsTask, calls_dag, calls_of
 
 

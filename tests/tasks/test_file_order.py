@@ -8,7 +8,7 @@ import pytest
 
 from meshflow.errors import WorkflowDefinitionError
 from meshflow.models import Dag
-from meshflow.models.submission import pack_dag
+from meshflow.packing.submission import pack_dag
 from meshflow.tasks import PythonTask, ShellTask
 from meshflow.tasks.step import Step
 from meshflow.volumes import Volume

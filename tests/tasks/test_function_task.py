@@ -11,13 +11,13 @@ import pytest
 from meshflow import task
 from meshflow.errors import PickleFailed, StopTask, TaskReturnActionInvalid, UsageError
 from meshflow.models.action import Action
-from meshflow.models.bundles import load_task, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, compose, value_of
 from meshflow.models.wiring import Handle, recording
+from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling.pickler import dump_data, load_data
 from meshflow.tasks.function_task import DecoratedTask, TaskFunction
 from tests.tasks.task_fakes import FakeDocument

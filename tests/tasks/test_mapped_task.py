@@ -7,11 +7,11 @@ import pytest
 from meshflow import task
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.action import Action
-from meshflow.models.bundles import load_task, pack_tasks
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, add_item, compose, no_items, value_of
 from meshflow.models.wiring import recording
+from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling.pickler import dump_data, load_data, loads
 from meshflow.tasks import function_task
 from meshflow.tasks.function_task import MappedTask

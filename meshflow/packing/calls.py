@@ -21,8 +21,8 @@ from typing import Any
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import python_version
-from meshflow.models.awaited import has_futures
 from meshflow.moved import stored_as
+from meshflow.packing.placeholders import has_futures
 from meshflow.pickling import buffers, pickler, random_streams
 from meshflow.pickling.buffers import Moving, Returned
 from meshflow.pickling.pickler import ValueRefused

@@ -19,11 +19,11 @@ from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
-from meshflow.models.bundles import FOLDER, pack_tasks
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
-from meshflow.models.relative_paths import from_elsewhere, with_relative_paths, working_in
 from meshflow.models.workflow import Workflow, require_arguments
+from meshflow.packing.bundles import FOLDER, pack_tasks
+from meshflow.packing.relative_paths import from_elsewhere, with_relative_paths, working_in
 from meshflow.pickling import pickler
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.structs import replace

@@ -27,8 +27,8 @@ from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import environment as circumstances
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
-from meshflow.models.remaking import is_simple, moulded, remaker
 from meshflow.models.task_series import NAME, series
+from meshflow.packing.copies import is_simple, moulded, remaker
 from meshflow.pickling import class_states, random_streams
 from meshflow.pickling.pickler import (
     MAX_PAYLOAD_BYTES,

@@ -1,0 +1,1 @@
+"""Workflows, tasks and calls in the form in which they are sent."""
