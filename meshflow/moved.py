@@ -94,6 +94,7 @@ _ROOMS = (
         "cells:notebook entering:importer importing:import_guard neighbours:local_modules patches:module_state "
         "program script snapshot",
     ),
+    ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",
         "system",
@@ -108,9 +109,10 @@ _ROOMS = (
         "runtime",
         "processes",
         "assigned:assignment callees capture child executor:task_runner executor_events:task_runner fleet "
-        "kept_results:cache_client launcher lease link:node_line notes orders parting:split pipes placing:allocation "
-        "result_cache surroundings task_process template want:shortage",
+        "kept_results:cache_client launcher lease link:node_line parting:split placing:allocation result_cache "
+        "surroundings task_process template want:shortage",
     ),
+    ("runtime", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     ("runtime", "store", "storage:store_thread"),
     ("runtime", "system", "job_queue:packet_queue own_time:usage processes:process_tree"),
     ("runtime", "values", "blobs exchange far_store large_rows large_values shelf spool ticket_port transfer"),

@@ -87,7 +87,7 @@ CLOCKS = ("now", "today", "utcnow")
 """What tells the time in `datetime`, which the core may import as the type of a native value."""
 
 THIRD_PARTY: dict[str, tuple[str, ...]] = {
-    "msgpack": ("processes/pipes.py", "pickling/buffers.py", "keyspace/dumps.py", "keyspace/lua.py"),
+    "msgpack": ("processes/ipc/frames.py", "pickling/buffers.py", "keyspace/dumps.py", "keyspace/lua.py"),
     "msgspec": ("protocol/structs.py", "models/conversion.py"),
     "cloudpickle": ("pickling/pickler.py",),
     "cryptography": ("values/transfer.py",),

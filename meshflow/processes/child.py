@@ -49,11 +49,11 @@ from meshflow.processes.call_outcome import outcome_of_calls
 from meshflow.processes.callees import Callees
 from meshflow.processes.import_log import ImportLog
 from meshflow.processes.inputs import give_row, input_of, rows_of
+from meshflow.processes.ipc.fork_requests import Birth
+from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
+from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
 from meshflow.processes.node_line import NodeLink, TaskClient
-from meshflow.processes.notes import MAX_VALUE_BYTES
 from meshflow.processes.open_files import OpenFiles
-from meshflow.processes.orders import Birth
-from meshflow.processes.pipes import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.surroundings import Surroundings
 from meshflow.processes.traces import Traces
 from meshflow.protocol.messages import Input, Job

@@ -11,7 +11,7 @@ from types import ModuleType
 
 from meshflow.interpreter import environment
 from meshflow.interpreter.loaded_modules import spec_of
-from meshflow.processes.pipes import Imported
+from meshflow.processes.ipc.frames import Imported
 from meshflow.protocol.profile import profile_of
 from meshflow.sources import importer
 from meshflow.sources.snapshot import is_installed

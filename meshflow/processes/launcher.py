@@ -24,7 +24,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.processes.orders import FIRST_TEMPLATE, ORDER, REPORT, Order, Report
+from meshflow.processes.ipc.fork_requests import FIRST_TEMPLATE, ORDER, REPORT, Order, Report
 from meshflow.system import out_of_memory, process_tree
 
 if TYPE_CHECKING:

@@ -29,8 +29,7 @@ from meshflow.models.signal import Request, Response
 from meshflow.pickling import manager_proxies, pickler
 from meshflow.pickling.buffers import files
 from meshflow.processes import code_folder
-from meshflow.processes.notes import Notes
-from meshflow.processes.pipes import (
+from meshflow.processes.ipc.frames import (
     READ_BYTES,
     Answered,
     Frame,
@@ -46,6 +45,7 @@ from meshflow.processes.pipes import (
     pieces,
     unpack_job,
 )
+from meshflow.processes.ipc.pack_results import Notes
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.records import State

@@ -19,11 +19,11 @@ from typing import Protocol
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId
-from meshflow.processes import notes
 from meshflow.processes.assignment import WARM, Assigned
 from meshflow.processes.capture import Capture
-from meshflow.processes.orders import Endpoints
-from meshflow.processes.pipes import (
+from meshflow.processes.ipc import pack_results
+from meshflow.processes.ipc.fork_requests import Endpoints
+from meshflow.processes.ipc.frames import (
     READ_BYTES,
     Answered,
     Frame,
@@ -295,7 +295,7 @@ class TaskProcess:
         head = self.head
         if head is None or not head.job.more or not self._is_connected:
             return
-        noted = notes.look(self.progress)
+        noted = pack_results.look(self.progress)
         if noted is not None and noted.number <= head.number:
             self._events.said(self, noted)
 

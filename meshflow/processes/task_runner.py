@@ -22,11 +22,12 @@ from functools import partial
 from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
-from meshflow.processes import notes, split
+from meshflow.processes import split
 from meshflow.processes.allocation import Allocator
 from meshflow.processes.assignment import Assigned
 from meshflow.processes.fleet import ExecutorSettings, Fleet
-from meshflow.processes.pipes import Frame, Imported, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
+from meshflow.processes.ipc import pack_results
+from meshflow.processes.ipc.frames import Frame, Imported, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
 from meshflow.processes.task_process import TaskProcess
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
@@ -385,7 +386,7 @@ class TaskRunner:
         self._placing.place()
 
     def _tasks_completed(self, process: TaskProcess, completed: TasksCompleted) -> None:
-        head, ends = process.head, notes.ends(completed)
+        head, ends = process.head, pack_results.ends(completed)
         known_count = len(ends) if head is None else head.number - completed.number
         if known_count >= len(ends):  # They were already reported when the node read the notes.
             return

@@ -46,9 +46,9 @@ from meshflow.interpreter import environment as circumstances
 from meshflow.packing import bundles
 from meshflow.processes import child, code_folder, entry_points, preload, segments, traces
 from meshflow.processes.exit import ALONE
+from meshflow.processes.ipc.fork_requests import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
+from meshflow.processes.ipc.frames import RunTask, pack
 from meshflow.processes.node_line import NodeLink
-from meshflow.processes.orders import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
-from meshflow.processes.pipes import RunTask, pack
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
 from meshflow.protocol.structs import msgspec

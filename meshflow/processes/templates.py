@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import count
 
+from meshflow.processes.ipc.fork_requests import FIRST_TEMPLATE, Imports
 from meshflow.processes.launcher import Launcher, LauncherEvents, TemplateLink
-from meshflow.processes.orders import FIRST_TEMPLATE, Imports
 from meshflow.protocol import wire
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.system.file_stamps import Stamp, are_current

@@ -17,7 +17,7 @@ from meshflow.system import linux
 
 BEGUN, HALT, NOTED, SHOWN = range(4)
 """The cells for the started call and its packet, for the packet that must be stopped, and for the state of
-`Progress.notes` (`processes/notes.py`). The cells from `SHOWN` on contain the position in the notes at which each
+`Progress.notes` (`processes/ipc/pack_results.py`). The cells from `SHOWN` on contain the position in the notes at which each
 result of a packet ends (`packing/calls.py`)."""
 
 BITS = 32

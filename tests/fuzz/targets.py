@@ -22,7 +22,7 @@ from meshflow.config.settings import build
 from meshflow.errors import ConfigLoadError, PeerError
 from meshflow.network.key_files import keep_keys, read_keys
 from meshflow.network.mesh_key import BadKey, make_key
-from meshflow.processes.pipes import Frame, FrameReader, RunTask, Signalled, StoreAsked, TaskEnded, pack
+from meshflow.processes.ipc.frames import Frame, FrameReader, RunTask, Signalled, StoreAsked, TaskEnded, pack
 from meshflow.protocol import records, wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job

@@ -14,7 +14,7 @@ import pytest
 
 from meshflow.ids import RunId
 from meshflow.processes.allocation import _MAX_QUEUED
-from meshflow.processes.pipes import StoreAsked, TaskEnded, pack
+from meshflow.processes.ipc.frames import StoreAsked, TaskEnded, pack
 from meshflow.protocol import wire
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetField

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 
 from meshflow.errors import PeerError
-from meshflow.processes.notes import MAX_VALUE_BYTES, Notes, ends, look
-from meshflow.processes.pipes import TasksCompleted
+from meshflow.processes.ipc.frames import TasksCompleted
+from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES, Notes, ends, look
 from meshflow.system.shared_progress import BITS, NOTED, Progress
 
 ENDS = [(b"one", 1.0, 1.001), (b"", 1.001, 1.002), (b"three", 1.002, 1.003)]

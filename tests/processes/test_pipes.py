@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId
-from meshflow.processes.pipes import (
+from meshflow.processes.ipc.frames import (
     READ_BYTES,
     Answered,
     Frame,

@@ -14,7 +14,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from meshflow.processes.orders import ORDER, REPORT, Endpoints, Order, Report
+from meshflow.processes.ipc.fork_requests import ORDER, REPORT, Endpoints, Order, Report
 from meshflow.system import linux
 from meshflow.system.reaper import MARK
 from tests.processes.executor_bench import PATIENCE_S, is_alive

@@ -13,7 +13,7 @@ Invariants:
 import struct
 
 from meshflow.errors import PeerError
-from meshflow.processes.pipes import TasksCompleted
+from meshflow.processes.ipc.frames import TasksCompleted
 from meshflow.system.shared_progress import BITS, NOTED, Progress
 
 MAX_VALUE_BYTES = 4096

@@ -92,7 +92,7 @@ class TasksCompleted(Struct):
     number: int
     """The number of the first task."""
     ends: bytes
-    """The ends, in the format of `notes.py`."""
+    """The ends, in the format of `processes/ipc/pack_results.py`."""
 
 
 class NotBegun(Struct):

@@ -1,0 +1,1 @@
+"""What a node, its templates and its task processes send each other."""
