@@ -97,6 +97,12 @@ _ROOMS = (
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",
+        "processes.supervisor",
+        "allocation assignment capture fleet:pool launcher result_cache:cache_service shortage:allocation split "
+        "task_process task_runner:supervisor",
+    ),
+    (
+        "processes",
         "system",
         "call_progress:shared_progress cpu_time:usage job_queue:packet_queue meter:usage otel_extra:extras "
         "out_of_memory process_tree",
@@ -105,14 +111,14 @@ _ROOMS = (
     ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots vote_file"),
     ("runtime", "network", "address folder key_files key_ring keys:mesh_key private"),
     ("runtime", "node", "alarm:timer keeper_options key_keeper loop redis_service serve"),
+    ("runtime", "processes", "callees child kept_results:cache_client lease link:node_line surroundings template"),
+    ("runtime", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "runtime",
-        "processes",
-        "assigned:assignment callees capture child executor:task_runner executor_events:task_runner fleet "
-        "kept_results:cache_client launcher lease link:node_line parting:split placing:allocation result_cache "
-        "surroundings task_process template want:shortage",
+        "processes.supervisor",
+        "assigned:assignment capture executor:supervisor executor_events:supervisor fleet:pool launcher "
+        "parting:split placing:allocation result_cache:cache_service task_process want:allocation",
     ),
-    ("runtime", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     ("runtime", "store", "storage:store_thread"),
     ("runtime", "system", "job_queue:packet_queue own_time:usage processes:process_tree"),
     ("runtime", "values", "blobs exchange far_store large_rows large_values shelf spool ticket_port transfer"),

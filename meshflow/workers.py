@@ -133,7 +133,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     from meshflow.network.limits import TransportSettings
     from meshflow.node.notifier import Notices
     from meshflow.node.serve import NodeOptions, RedisOptions
-    from meshflow.processes.fleet import ExecutorSettings
+    from meshflow.processes.supervisor.pool import ExecutorSettings
 
     node, mesh, kept = config.settings.node, config.settings.mesh, config.settings.retention
     limits, told = config.settings.limits, config.settings.notify

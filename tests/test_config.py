@@ -382,7 +382,7 @@ def test_limits_are_read_and_their_borders_are_told() -> None:
 
 def test_the_limits_of_a_node_are_those_of_its_settings() -> None:
     from meshflow.network.limits import TransportSettings
-    from meshflow.processes.fleet import ExecutorSettings
+    from meshflow.processes.supervisor.pool import ExecutorSettings
     from meshflow.workers import node_options
 
     options = node_options(Config())

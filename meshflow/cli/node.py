@@ -62,7 +62,7 @@ def node(
     needs --join and the key of the mesh.
     """
     from meshflow.logger import install
-    from meshflow.processes.launcher import started_early
+    from meshflow.processes.supervisor.launcher import started_early
     from meshflow.store.process_start import early_child
 
     config = load_config()

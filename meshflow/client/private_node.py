@@ -14,7 +14,7 @@ import time
 from typing import TYPE_CHECKING
 
 from meshflow.errors import MeshflowError, UsageError
-from meshflow.processes.launcher import started_early
+from meshflow.processes.supervisor.launcher import started_early
 from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:

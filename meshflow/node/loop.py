@@ -20,9 +20,9 @@ from meshflow.network.transport import Transport
 from meshflow.node.key_keeper import KeyKeeper
 from meshflow.node.service_manager import tell_ready
 from meshflow.node.timer import LATE_S, Alarm
-from meshflow.processes.fleet import ExecutorSettings
-from meshflow.processes.result_cache import ResultCache
-from meshflow.processes.task_runner import TaskRunner
+from meshflow.processes.supervisor.cache_service import ResultCache
+from meshflow.processes.supervisor.pool import ExecutorSettings
+from meshflow.processes.supervisor.supervisor import TaskRunner
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.effects import (

@@ -40,8 +40,8 @@ from meshflow.node.loop import NodeLoop
 from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
-from meshflow.processes.fleet import ExecutorSettings
-from meshflow.processes.launcher import raise_descriptor_limit
+from meshflow.processes.supervisor.launcher import raise_descriptor_limit
+from meshflow.processes.supervisor.pool import ExecutorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
 from meshflow.protocol.requests import ListNodes, RegisterNode

@@ -5,7 +5,7 @@ to a page. Python does this even when it only reads an object, and this is the m
 work as possible is done here, before the fork. The node itself must not be forked, because it has threads, sockets and
 keys. The template has one thread, and only a socket to its node.
 
-A template can also fork another template, which imports more modules (`templates.py`). To its parent, this is a process
+A template can also fork another template, which imports more modules (`processes/supervisor/templates.py`). To its parent, this is a process
 like any other.
 
 Invariants:

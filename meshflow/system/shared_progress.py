@@ -3,7 +3,7 @@
 The process receives the packet as a whole, and the kernel cannot return a part of it. So before each call, the process
 writes down its number, and then checks whether it should start no more calls. To take calls back, the sender first sets
 this mark, and some milliseconds later reads how far the process is. By then, the process has either seen the mark, or
-its number is visible. So no call both runs there and is taken back (`leases.py`, `processes/split.py`).
+its number is visible. So no call both runs there and is taken back (`leases.py`, `processes/supervisor/split.py`).
 
 For a client, the process also writes the result of each call before it starts the next one. So no result waits for a
 long call in the same packet.

@@ -20,7 +20,7 @@ from meshflow.ids import NodeId
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.loop import NodeLoop
-from meshflow.processes.fleet import ExecutorSettings
+from meshflow.processes.supervisor.pool import ExecutorSettings
 from meshflow.store.store_thread import Storage
 from meshflow.values.shelf import Shelf
 from tests.core.builders import ME, member

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from meshflow.processes.fleet import ExecutorSettings
+from meshflow.processes.supervisor.pool import ExecutorSettings
 from tests.processes.executor_bench import ExecutorBench
 
 

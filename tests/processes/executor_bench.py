@@ -16,8 +16,8 @@ from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing import bundles
 from meshflow.pickling import pickler
 from meshflow.pickling.buffers import load_data
-from meshflow.processes.fleet import ExecutorSettings
-from meshflow.processes.task_runner import TaskRunner
+from meshflow.processes.supervisor.pool import ExecutorSettings
+from meshflow.processes.supervisor.supervisor import TaskRunner
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Completed, Finished, Input, Job
 from meshflow.protocol.profile import Profile

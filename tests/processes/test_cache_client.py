@@ -11,7 +11,7 @@ from meshflow.ids import RunId
 from meshflow.models.action import Action
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import pickler
-from meshflow.processes import launcher
+from meshflow.processes.supervisor import launcher
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Finished

@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes.capture import CHUNK_BYTES, Capture
+from meshflow.processes.supervisor.capture import CHUNK_BYTES, Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
 from tests.patience import PATIENCE_S

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from meshflow.processes import launcher
-from meshflow.processes.launcher import started_early
+from meshflow.processes.supervisor import launcher
+from meshflow.processes.supervisor.launcher import started_early
 from meshflow.protocol.records import State
 from tests.processes.executor_bench import NODE_NAME, ExecutorBench, data_of
 

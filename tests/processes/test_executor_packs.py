@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from meshflow.models.action import Action
-from meshflow.processes import split
+from meshflow.processes.supervisor import split
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import State
 from meshflow.tasks.python_task import PythonTask

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.processes import task_process
+from meshflow.processes.supervisor import task_process
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import State
 from meshflow.system import packet_queue

@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes.allocation import _MAX_QUEUED
 from meshflow.processes.ipc.frames import StoreAsked, TaskEnded, pack
+from meshflow.processes.supervisor.allocation import _MAX_QUEUED
 from meshflow.protocol import wire
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import GetField

@@ -5,8 +5,8 @@ from collections.abc import Callable
 
 import pytest
 
-from meshflow.processes.assignment import Assigned
-from meshflow.processes.task_process import TaskProcess
+from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol.records import State
 from tests.processes.executor_bench import ExecutorBench
 from tests.processes.queueing import held, hold, let_go, pids_of, tell

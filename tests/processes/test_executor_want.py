@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.processes import launcher, shortage
+from meshflow.processes.supervisor import allocation, launcher
 from meshflow.protocol.records import State
 from tests.processes.executor_bench import ExecutorBench
 from tests.processes.queueing import pids_of, tell
@@ -37,7 +37,7 @@ os.fork = try_fork
 
 @pytest.fixture(autouse=True)
 def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shortage, "_PAUSE_S", 0.01)
+    monkeypatch.setattr(allocation, "_PAUSE_S", 0.01)
 
 
 class Host:
@@ -116,7 +116,7 @@ def test_tasks_wait_until_the_template_can_fork_again(
 def test_forks_that_are_refused_do_not_follow_each_other_without_a_pause(
     make_bench: MakeBench, host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(shortage, "_PAUSE_S", 3600.0)
+    monkeypatch.setattr(allocation, "_PAUSE_S", 3600.0)
     bench = make_bench()
     bench.executor.resize(2)
     host.run_short()

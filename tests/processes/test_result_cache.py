@@ -7,9 +7,9 @@ import pytest
 
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, PERIOD_S, generation
 from meshflow.ids import RunId
-from meshflow.processes import result_cache
-from meshflow.processes.result_cache import ResultCache
-from meshflow.processes.task_runner import TaskRunner
+from meshflow.processes.supervisor import cache_service
+from meshflow.processes.supervisor.cache_service import ResultCache
+from meshflow.processes.supervisor.supervisor import TaskRunner
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import CreateRun, GetBlob, PutBlob, Request
 from meshflow.store.store_thread import Refuse, Reply, Storage
@@ -39,7 +39,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
     class Clock:
         time = staticmethod(lambda: NOW)
 
-    monkeypatch.setattr(result_cache, "time", Clock)
+    monkeypatch.setattr(cache_service, "time", Clock)
     return World()
 
 

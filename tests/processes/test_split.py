@@ -7,9 +7,9 @@ import weakref
 from types import SimpleNamespace
 from typing import cast
 
-from meshflow.processes.assignment import Assigned
-from meshflow.processes.split import part, watch
-from meshflow.processes.task_process import TaskProcess
+from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.split import part, watch
+from meshflow.processes.supervisor.task_process import TaskProcess
 
 
 class Pack:

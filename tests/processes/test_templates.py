@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes import allocation
+from meshflow.processes.supervisor import allocation
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State
 from meshflow.system import out_of_memory

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from meshflow.errors import StopTask
-from meshflow.processes.fleet import ExecutorSettings
+from meshflow.processes.supervisor.pool import ExecutorSettings
 from meshflow.system import linux, process_group
 from meshflow.system.credentials import Identity
 from meshflow.system.output_stream import Output

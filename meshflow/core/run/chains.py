@@ -26,7 +26,7 @@ _MAX_LENGTH = 127
 
 _CHAIN_S = 0.02
 """The maximum work in a chain, in seconds. With a higher value, chains would block slots that other jobs wait for, and
-would have to be divided (`processes/split.py`)."""
+would have to be divided (`processes/supervisor/split.py`)."""
 
 _SHORTEST_S = 1e-5
 

@@ -21,7 +21,7 @@ MAX_VALUE_BYTES = 4096
 
 _WAIT_S = 0.1
 """The maximum delay of a report about the end of a task, in seconds, without the duration of the next task. For a pack
-with a long task, the node learns of the end earlier, because it divides the pack (`split.py`)."""
+with a long task, the node learns of the end earlier, because it divides the pack (`processes/supervisor/split.py`)."""
 
 _HEAD = struct.Struct("=ddI")
 """The start and end of the task, and the size of the value, which follows."""

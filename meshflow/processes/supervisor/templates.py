@@ -19,7 +19,7 @@ from contextlib import ExitStack
 from itertools import count
 
 from meshflow.processes.ipc.fork_requests import FIRST_TEMPLATE, Imports
-from meshflow.processes.launcher import Launcher, LauncherEvents, TemplateLink
+from meshflow.processes.supervisor.launcher import Launcher, LauncherEvents, TemplateLink
 from meshflow.protocol import wire
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.system.file_stamps import Stamp, are_current

@@ -1,4 +1,4 @@
-"""Runs the tasks of a node in its task processes (`fleet.py`, `allocation.py`), and reports their ends.
+"""Runs the tasks of a node in its task processes (`processes/supervisor/pool.py`, `processes/supervisor/allocation.py`), and reports their ends.
 
 The caller decides with `resize` how many tasks run at the same time, because a task that waits for others frees its
 slot.
@@ -22,13 +22,13 @@ from functools import partial
 from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
-from meshflow.processes import split
-from meshflow.processes.allocation import Allocator
-from meshflow.processes.assignment import Assigned
-from meshflow.processes.fleet import ExecutorSettings, Fleet
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.frames import Frame, Imported, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
-from meshflow.processes.task_process import TaskProcess
+from meshflow.processes.supervisor import split
+from meshflow.processes.supervisor.allocation import Allocator
+from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.pool import ExecutorSettings, Fleet
+from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import StoreAnswers

@@ -19,8 +19,6 @@ from typing import Protocol
 
 from meshflow.errors import PeerError
 from meshflow.ids import RunId
-from meshflow.processes.assignment import WARM, Assigned
-from meshflow.processes.capture import Capture
 from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.fork_requests import Endpoints
 from meshflow.processes.ipc.frames import (
@@ -35,6 +33,8 @@ from meshflow.processes.ipc.frames import (
     pieces,
     placed,
 )
+from meshflow.processes.supervisor.assignment import WARM, Assigned
+from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux

@@ -1,6 +1,6 @@
 """The task processes of a node: their number, which of them are idle, and their ends.
 
-A task process is forked from a template that suits its first job (`templates.py`), and runs one task at a time. Some
+A task process is forked from a template that suits its first job (`processes/supervisor/templates.py`), and runs one task at a time. Some
 unused processes are kept ready. A used process is reused only for the same *tenant*. It ends after it was idle for some
 time, or earlier if others need its slot.
 
@@ -20,11 +20,11 @@ from contextlib import suppress
 from typing import Protocol
 
 from meshflow.ids import RunId, is_calls
-from meshflow.processes.assignment import WARM
-from meshflow.processes.capture import Capture
-from meshflow.processes.launcher import Launcher, TemplateLink
-from meshflow.processes.task_process import TaskProcess, TaskProcessEvents
-from meshflow.processes.templates import ForkedTemplate, Templates
+from meshflow.processes.supervisor.assignment import WARM
+from meshflow.processes.supervisor.capture import Capture
+from meshflow.processes.supervisor.launcher import Launcher, TemplateLink
+from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
+from meshflow.processes.supervisor.templates import ForkedTemplate, Templates
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 from meshflow.system import out_of_memory

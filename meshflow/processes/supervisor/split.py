@@ -8,8 +8,8 @@ a busy host, and dividing the pack would cost more than its tasks.
 import asyncio
 from collections.abc import Callable
 
-from meshflow.processes.assignment import Assigned
-from meshflow.processes.task_process import TaskProcess
+from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.system.usage import OwnTime
 
 _LONG_S = 0.04

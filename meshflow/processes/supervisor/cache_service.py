@@ -14,7 +14,7 @@ import time
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, keep, look_up
-from meshflow.processes.task_runner import TaskRunner
+from meshflow.processes.supervisor.supervisor import TaskRunner
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob

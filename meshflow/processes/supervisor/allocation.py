@@ -2,18 +2,67 @@
 
 Jobs beyond the slots wait in the processes of their run, which start the next one without asking the node. If such a
 job must wait while another process is idle, it is moved there.
+
+A temporary lack of file descriptors, memory or processes on the host. Work that needs them waits and tries again.
 """
 
 import asyncio
+import errno
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from meshflow.event_log import log_problem
 from meshflow.ids import RunId
-from meshflow.processes.assignment import Assigned
-from meshflow.processes.fleet import Fleet
-from meshflow.processes.shortage import Want
-from meshflow.processes.task_process import TaskProcess
+from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.pool import Fleet
+from meshflow.processes.supervisor.task_process import TaskProcess
+
+_PASSING = (
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.ENOBUFS,
+    errno.ENOMEM,
+    errno.EAGAIN,
+    errno.ETOOMANYREFS,
+)
+"""Temporary errors of this host. The task is not responsible for them."""
+
+_PAUSE_S = 1.0
+
+
+class Want:
+    """Whether no task processes can be started at the moment. `look_again` is called when this may have changed."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, look_again: Callable[[], None]) -> None:
+        self._loop = loop
+        self._look_again = look_again
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_felt(self) -> bool:
+        """Whether there was such a shortage a moment ago."""
+        return self._timer is not None
+
+    def is_cause(self, problem: OSError) -> bool:
+        """Whether this error is temporary. If so, it is reported, and the failed action must be repeated at
+        `look_again`."""
+        if problem.errno not in _PASSING:
+            return False
+        if self._timer is None:
+            log_problem(f"tasks wait, because no task process can accept them: {problem}")
+            self._timer = self._loop.call_later(_PAUSE_S, self._end)
+        return True
+
+    def close(self) -> None:
+        """Cancel the next call of `look_again`."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _end(self) -> None:
+        self._timer = None
+        self._look_again()
+
 
 _MAX_QUEUED = 128
 """The maximum number of jobs behind the running one. The socket to a process always has room for them, and a process
