@@ -97,6 +97,12 @@ _ROOMS = (
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",
+        "processes.runner",
+        "cache_client callees:calls child:runner code_folder exit inputs lease:calls node_line:node_link preload "
+        "segments:shared_memory surroundings:reset telemetry:tracing template traces:taint",
+    ),
+    (
+        "processes",
         "processes.supervisor",
         "allocation assignment capture fleet:pool launcher result_cache:cache_service shortage:allocation split "
         "task_process task_runner:supervisor",
@@ -111,8 +117,12 @@ _ROOMS = (
     ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots vote_file"),
     ("runtime", "network", "address folder key_files key_ring keys:mesh_key private"),
     ("runtime", "node", "alarm:timer keeper_options key_keeper loop redis_service serve"),
-    ("runtime", "processes", "callees child kept_results:cache_client lease link:node_line surroundings template"),
     ("runtime", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
+    (
+        "runtime",
+        "processes.runner",
+        "callees:calls child:runner kept_results:cache_client lease:calls link:node_link surroundings:reset template",
+    ),
     (
         "runtime",
         "processes.supervisor",

@@ -12,7 +12,7 @@ from meshflow.ids import RunId
 from meshflow.labels import label_of, without_secrets
 from meshflow.models.parameters import JsonText, Option, Parameters
 from meshflow.passwords import hide_in_code, hide_passwords, without_passwords
-from meshflow.processes.child import describe
+from meshflow.processes.runner.runner import describe
 from meshflow.protocol.requests import WriteOutput
 from meshflow.web.parts import parts_of
 

@@ -82,7 +82,7 @@ class Traces(logging.Handler):
 
     def do(self, runs: Sequence[RunId]) -> Done:
         """Export these runs."""
-        from meshflow.processes.telemetry import is_sampled
+        from meshflow.processes.runner.tracing import is_sampled
 
         for run in runs:
             record = self._mesh.perform([LoadRun(run)])[0]

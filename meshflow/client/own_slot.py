@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-_CHILD = "meshflow.processes.child"
+_CHILD = "meshflow.processes.runner.runner"
 """The module that runs in task processes. If it is not imported, this is not a task process."""
 
 

@@ -82,7 +82,7 @@ class Exporter:
     def __init__(self) -> None:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 
-        from meshflow.processes.telemetry import resource
+        from meshflow.processes.runner.tracing import resource
 
         self._exporter = OTLPSpanExporter()
         self._resource = resource()

@@ -1,6 +1,6 @@
 """The requests that a running task can send to its run.
 
-A signal is one request and one answer. The task process sends it (`processes/child.py`); this module knows only its
+A signal is one request and one answer. The task process sends it (`processes/runner/runner.py`); this module knows only its
 function `send`. Nothing polls: `join_dags` waits until the run answers, and with `stop_fileno` a waiting task can sleep
 until it is told to stop.
 

@@ -305,7 +305,7 @@ class _Finder(MetaPathFinder):
     ) -> ModuleSpec | None:
         """Called by `importlib`."""
         top = fullname.partition(".")[0]
-        # Other finders may watch these, as `segments.py` does.
+        # Other finders may watch these, as `processes/runner/shared_memory.py` does.
         if top == "meshflow" or (top in sys.stdlib_module_names and top not in self._entered.own_names):
             return None
         spec = PathFinder.find_spec(fullname, self._roots if path is None else path, target)

@@ -3,7 +3,7 @@
 The processes of a task end with the task or its node, because the template kills them all. But the template does not
 know what other programs have started for the task. So a small process waits for the end of the task. Its standard input
 is a pipe from the task, which the kernel closes when the task ends in any way. An environment variable marks this
-process, so that the template does not kill it (`processes/template.py`).
+process, so that the template does not kill it (`processes/runner/template.py`).
 """
 
 import logging

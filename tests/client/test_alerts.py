@@ -127,7 +127,7 @@ def test_without_traces_and_alerts_nothing_is_loaded_for_them() -> None:
 import sys, meshflow.client.client, meshflow.client.creation
 assert not meshflow.client.creation.current_traceparent()
 assert "meshflow.node.notifier" not in sys.modules
-import meshflow.node.serve, meshflow.processes.template
+import meshflow.node.serve, meshflow.processes.runner.template
 assert not [name for name in sys.modules if name.startswith(("opentelemetry", "smtplib", "urllib.request"))]
 """
     subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})

@@ -62,7 +62,7 @@ def test_what_the_script_has_pickled_as_a_program_can_be_read(
 
 
 def test_modules_of_python_are_left_to_who_has_an_eye_on_them(origin: Origin) -> None:
-    """As `processes/segments.py` has on shared memory, which a call would delete for its program."""
+    """As `processes/runner/shared_memory.py` has on shared memory, which a call would delete for its program."""
     enter(origin)
     first = sys.meta_path[0]
     assert first.find_spec("beside_flow", None) is not None

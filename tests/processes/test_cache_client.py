@@ -28,7 +28,9 @@ Given = Any
 @contextmanager
 def waiting(seconds: float) -> Iterator[ExecutorBench]:
     """An executor whose task processes wait so long for what is kept."""
-    patched_start = f"from meshflow.processes import node_line; node_line.ANSWER_S = {seconds}\ntemplate.main("
+    patched_start = (
+        f"from meshflow.processes.runner import node_link as node_line; node_line.ANSWER_S = {seconds}\ntemplate.main("
+    )
     with pytest.MonkeyPatch.context() as patched, closing(ExecutorBench()) as made:
         patched.setattr(launcher, "_START", launcher._START.replace("template.main(", patched_start))
         yield made

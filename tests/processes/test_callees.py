@@ -8,7 +8,7 @@ import numpy
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.shared_files import packed
 from meshflow.packing.calls import dump_arguments, dump_function, load_results
-from meshflow.processes.callees import Callees
+from meshflow.processes.runner.calls import Callees
 
 Code = tuple[str, bytes]
 

@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.errors import WorkflowError
-from meshflow.processes.child import describe
+from meshflow.processes.runner.runner import describe
 from tests.source_tree import ROOT
 
 
@@ -36,7 +36,9 @@ def test_the_traceback_follows() -> None:
     assert rest[-1] == first
 
 
-@pytest.mark.parametrize("module", ["meshflow.processes.child", "meshflow.models.task", "meshflow.tasks.bash_task"])
+@pytest.mark.parametrize(
+    "module", ["meshflow.processes.runner.runner", "meshflow.models.task", "meshflow.tasks.bash_task"]
+)
 def test_an_error_of_ours_has_no_traceback(module: str) -> None:
     assert describe(raised(WorkflowError("bad option"), module)) == "WorkflowError: bad option"
 

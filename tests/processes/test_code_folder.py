@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from meshflow.processes import code_folder
+from meshflow.processes.runner import code_folder
 
 
 @pytest.fixture

@@ -187,9 +187,9 @@ def test_a_task_that_writes_nonsense_where_ends_are_noted_fails_and_the_others_o
 ) -> None:
     def work(_data: Given, _store: Given, _signal: Given, context: Given) -> None:
         if context.task_name == "5":
-            from meshflow.processes import child
+            from meshflow.processes.runner import runner
 
-            notes = child.node_link._notes  # type: ignore[union-attr]
+            notes = runner.node_link._notes  # type: ignore[union-attr]
             notes._room[:100] = b"\xff" * 100
             notes._size = 100
 

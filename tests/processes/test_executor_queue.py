@@ -123,10 +123,10 @@ def test_a_thread_that_prints_for_ever_does_not_keep_the_next_tasks_from_their_t
 
 def test_a_process_whose_pipes_never_are_empty_is_replaced(single: ExecutorBench) -> None:
     def fill(data: Given, *_: Given) -> None:
-        from meshflow.processes import surroundings
+        from meshflow.processes.runner import reset
 
-        surroundings._HEARD_S = 0.05
-        surroundings.are_pipes_empty = lambda: False
+        reset._HEARD_S = 0.05
+        reset.are_pipes_empty = lambda: False
         data["pid"] = os.getpid()
         print("heard")
 

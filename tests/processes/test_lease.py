@@ -16,9 +16,8 @@ import pytest
 from meshflow.client.lease_door import Answer, LeaseDoor
 from meshflow.ids import new_node_id
 from meshflow.packing.calls import dump_arguments, dump_function, load_results
-from meshflow.processes import lease as module
-from meshflow.processes.callees import Callees
-from meshflow.processes.lease import NotThere, serve
+from meshflow.processes.runner import calls as module
+from meshflow.processes.runner.calls import Callees, NotThere, serve
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import Parcel
 from tests.patience import PATIENCE_S

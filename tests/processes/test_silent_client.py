@@ -10,7 +10,7 @@ import pytest
 
 from meshflow.client.lease_door import LeaseDoor
 from meshflow.ids import NodeId
-from meshflow.processes import lease
+from meshflow.processes.runner import calls
 from tests.patience import PATIENCE_S
 
 
@@ -26,8 +26,8 @@ def test_a_lease_ends_if_its_client_is_silent(
     door: tuple[LeaseDoor, "select.poll"], is_admitted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made, poll = door
-    monkeypatch.setattr(lease, "SILENT_S", 0.1)
-    process = threading.Thread(target=lease.serve, args=(made.name, 7, Mock(), Mock()), daemon=True)
+    monkeypatch.setattr(calls, "SILENT_S", 0.1)
+    process = threading.Thread(target=calls.serve, args=(made.name, 7, Mock(), Mock()), daemon=True)
     process.start()
     while is_admitted and not made.welcome(dict(poll.poll())):
         pass

@@ -10,8 +10,8 @@ import pytest
 
 HEAD = """
 import os, signal, sys
-from meshflow.processes import surroundings
-from meshflow.processes.surroundings import Surroundings
+from meshflow.processes.runner import reset as surroundings
+from meshflow.processes.runner.reset import Surroundings
 
 def found():
     umask = os.umask(0)

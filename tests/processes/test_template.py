@@ -23,7 +23,7 @@ PROGRAM = """
 import os, select, signal, socket, subprocess, sys
 from meshflow.system import process_tree
 from meshflow.system import out_of_memory
-from meshflow.processes.template import Template
+from meshflow.processes.runner.template import Template
 
 class Late(Template):
     is_late = True

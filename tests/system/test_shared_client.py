@@ -16,7 +16,7 @@ NOWHERE = "127.0.0.1:1"
 
 PROGRAM = """
 import asyncio, os
-import meshflow.processes.child
+import meshflow.processes.runner.runner
 from meshflow.client.own_slot import is_task_process
 from meshflow import AsyncClient, Client, Executor, shared_client
 from meshflow.client.adapters import slot_count

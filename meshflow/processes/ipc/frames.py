@@ -123,7 +123,7 @@ class StoreAsked(Struct):
 
 
 class Imported(Struct):
-    """The running job has imported these installed modules (`import_log.py`)."""
+    """The running job has imported these installed modules (`processes/runner/import_log.py`)."""
 
     modules: tuple[str, ...]
     is_spoiled: bool

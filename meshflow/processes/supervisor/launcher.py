@@ -34,7 +34,7 @@ _START = """\
 import gc, sys
 gc.disable()
 sys.path[:] = sys.argv[2:]
-from meshflow.processes import template
+from meshflow.processes.runner import template
 template.main(int(sys.argv[1]))
 """
 """The program of the template. It searches modules in the same folders as its node, and collects garbage after all

@@ -21,7 +21,7 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import dump_data, load_data
-from meshflow.processes.node_line import CACHE, TaskClient
+from meshflow.processes.runner.node_link import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.protocol.keys import reuse_key

@@ -28,7 +28,6 @@ from meshflow.ids import RunId
 from meshflow.models.signal import Request, Response
 from meshflow.pickling import manager_proxies, pickler
 from meshflow.pickling.buffers import files
-from meshflow.processes import code_folder
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
     Answered,
@@ -46,6 +45,7 @@ from meshflow.processes.ipc.frames import (
     unpack_job,
 )
 from meshflow.processes.ipc.pack_results import Notes
+from meshflow.processes.runner import code_folder
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.records import State

@@ -9,8 +9,8 @@ Invariants:
    whole process.
 3. The node has read all output of a task before its end is reported, unless it is the last task. So output after this
    report belongs to the next task.
-4. The next task finds the same environment as the first one. Changes are undone if possible (`surroundings.py`);
-   otherwise there is no next task in this process (`traces.py`). Imported modules stay. Calls of one program see the
+4. The next task finds the same environment as the first one. Changes are undone if possible (`processes/runner/reset.py`);
+   otherwise there is no next task in this process (`processes/runner/taint.py`). Imported modules stay. Calls of one program see the
    changes of earlier calls, except those that are undone.
 """
 
@@ -43,19 +43,18 @@ from meshflow.packing import bundles
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import buffers, class_states, pickler, random_streams
-from meshflow.processes import cache_client, exit, lease
-from meshflow.processes.cache_client import CacheEntry, Outcome
-from meshflow.processes.call_outcome import outcome_of_calls
-from meshflow.processes.callees import Callees
-from meshflow.processes.import_log import ImportLog
-from meshflow.processes.inputs import give_row, input_of, rows_of
 from meshflow.processes.ipc.fork_requests import Birth
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.processes.node_line import NodeLink, TaskClient
-from meshflow.processes.open_files import OpenFiles
-from meshflow.processes.surroundings import Surroundings
-from meshflow.processes.traces import Traces
+from meshflow.processes.runner import cache_client, calls, exit
+from meshflow.processes.runner.cache_client import CacheEntry, Outcome
+from meshflow.processes.runner.calls import Callees, outcome_of_calls
+from meshflow.processes.runner.import_log import ImportLog
+from meshflow.processes.runner.inputs import give_row, input_of, rows_of
+from meshflow.processes.runner.node_link import NodeLink, TaskClient
+from meshflow.processes.runner.open_files import OpenFiles
+from meshflow.processes.runner.reset import Surroundings
+from meshflow.processes.runner.taint import Traces
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
@@ -181,14 +180,14 @@ class TaskRunner:
     def _trace_attempts(self) -> None:
         """Make each attempt the current span. The method is replaced, so that tasks without traces pay nothing."""
         try:
-            from meshflow.processes import telemetry
+            from meshflow.processes.runner import tracing
         except ImportError:  # The node has said so.
             return
-        telemetry.install()
+        tracing.install()
         plain = self._attempt
 
         def traced(task: BaseTask, job: Job, name: str, number: int, files: dict[str, Parcel]) -> Outcome:
-            with telemetry.within_attempt(job, name):
+            with tracing.within_attempt(job, name):
                 return plain(task, job, name, number, files)
 
         self._attempt = traced  # type: ignore[method-assign]
@@ -286,7 +285,7 @@ class TaskRunner:
         started_at = time.time()
         try:
             if job.door:
-                lease.serve(job.door, job.attempt.task, self._callees, self._surroundings.restore)
+                calls.serve(job.door, job.attempt.task, self._callees, self._surroundings.restore)
                 outcome = Outcome(State.COMPLETED, "", b"", None)
             elif callee is not None:
                 outcome = outcome_of_calls(callee.run(job.calls, number, self._cells), job)

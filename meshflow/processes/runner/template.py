@@ -44,11 +44,12 @@ from typing import NamedTuple
 from meshflow.ids import RunId
 from meshflow.interpreter import environment as circumstances
 from meshflow.packing import bundles
-from meshflow.processes import child, code_folder, entry_points, preload, segments, traces
-from meshflow.processes.exit import ALONE
 from meshflow.processes.ipc.fork_requests import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
 from meshflow.processes.ipc.frames import RunTask, pack
-from meshflow.processes.node_line import NodeLink
+from meshflow.processes.runner import code_folder, entry_points, preload, shared_memory, taint
+from meshflow.processes.runner import runner as child
+from meshflow.processes.runner.exit import ALONE
+from meshflow.processes.runner.node_link import NodeLink
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
 from meshflow.protocol.structs import msgspec
@@ -87,8 +88,8 @@ def main(control_fileno: int) -> None:
     faulthandler.enable()
     # Log messages of a task are part of its output. A task may change this, for example with `basicConfig(force=True)`.
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
-    traces.watch()
-    segments.watch()
+    taint.watch()
+    shared_memory.watch()
     circumstances.watch_packages()
     node_name = _hear_of_node()
     if node_name is None:

@@ -1,6 +1,6 @@
 """Finds changes of a task in its process that cannot be undone, so that the next task needs another process.
 
-`surroundings.py` undoes the changes that can be undone safely. Settings that modules make when they are imported are
+`processes/runner/reset.py` undoes the changes that can be undone safely. Settings that modules make when they are imported are
 not undone: a module is imported only once in a process, and the next task relies on it. Other changes, such as
 niceness, cannot be undone in the operating system.
 
@@ -26,13 +26,13 @@ from typing import Any
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import pickler
-from meshflow.processes.exit import is_installed
+from meshflow.processes.runner.exit import is_installed
 from meshflow.sources import module_state
 from meshflow.sources.state import settings
 
 _OWN_THREAD = "meshflow-answers"
 
-_RUNNER = "meshflow.processes.child"
+_RUNNER = "meshflow.processes.runner.runner"
 """The module that calls tasks."""
 
 _IMPORTING = "_call_with_frames_removed"
