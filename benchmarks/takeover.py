@@ -13,12 +13,12 @@ import time
 from benchmarks.measure import Figure, Report
 from benchmarks.mesh import WORKFLOWS
 from meshflow.client.client import Client
-from meshflow.client.follow import News
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
 from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobStartedEvent
+from meshflow.views.follower import News
 
 PLANS = (
     NodePlan("first", ("workflow", "dag")),

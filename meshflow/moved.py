@@ -20,16 +20,22 @@ _ROOMS = (
         "",
         "client",
         "adapting:adapters alarm:bell async_calls async_client async_run_handle cached_calls call_cache:cached_calls "
-        "call_future call_maker:calls caller_thread:client_loop calls clean connect durable follow "
-        "following:subscriptions key_change lease_door link:mesh local_mesh mesh node_report own_slot "
-        "printed:printed_output private_mesh references results run_handle run_view schedules settling:call_results "
-        "start_times submitting:resolver troubles wait waits:wait",
+        "call_future call_maker:calls caller_thread:client_loop calls clean connect durable following:subscriptions "
+        "key_change lease_door link:mesh local_mesh mesh own_slot private_mesh results run_handle schedules "
+        "settling:call_results start_times submitting:resolver wait waits:wait",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings"),
     ("", "keyspace", "keeper_process run_events"),
     ("", "protocol", "columns wire"),
     ("", "system", "parcel:memory_file progress:shared_progress"),
+    ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
     ("cli", "cli", "accepted:receipt"),
+    (
+        "client",
+        "views",
+        "dag_shape:graph drawing:graph follow:follower node_report:nodes printed_output:output references "
+        "run_view:run timeline troubles:nodes",
+    ),
     (
         "core",
         "core.caller",

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from meshflow.client.references import NotFound
 from meshflow.config.config import Config, password_of, smtp_url, store_url
 from meshflow.config.durations import seconds_of
 from meshflow.errors import StoreUnavailable, UsageError
+from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
-    from meshflow.client.node_report import NodeReport
     from meshflow.node.serve import NodeOptions
     from meshflow.queue.models import WorkerStats
+    from meshflow.views.nodes import NodeReport
 
 
 def start_worker(

@@ -6,7 +6,6 @@ import pytest
 from click.testing import CliRunner
 
 from meshflow.cli.workflows import workflows
-from meshflow.client.printed_output import Printed
 from meshflow.errors import WorkflowArgumentError
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_secrets
@@ -14,6 +13,7 @@ from meshflow.models.parameters import JsonText, Option, Parameters
 from meshflow.passwords import hide_in_code, hide_passwords, without_passwords
 from meshflow.processes.runner.runner import describe
 from meshflow.protocol.requests import WriteOutput
+from meshflow.views.output import Printed
 from meshflow.web.parts import parts_of
 
 ODD = [

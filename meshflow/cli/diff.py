@@ -18,15 +18,15 @@ from meshflow.cli.output import (
     seconds,
     table,
 )
-from meshflow.client.references import LAST, NotFound
 from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN, hide_passwords, without_passwords
+from meshflow.views.references import LAST, NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.run_diff import RunDiff
-    from meshflow.client.value_diff import Difference
     from meshflow.protocol.records import RunRecord
+    from meshflow.views.value_diff import Difference
 
 _SECTIONS = ("arguments", "code", "packages", "inputs", "tasks", "results", "outputs")
 _FEW = 12
@@ -92,7 +92,7 @@ def _document(both: Sequence[Document], found: "RunDiff") -> Document:
 
 
 def _item(difference: "Difference") -> Document:
-    from meshflow.client.value_diff import ABSENT
+    from meshflow.views.value_diff import ABSENT
 
     place, first, second, note = difference
     if ABSENT in (first, second):

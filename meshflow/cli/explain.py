@@ -9,9 +9,9 @@ from meshflow.cli.completion import runs
 from meshflow.cli.output import Document, document, instant, print_json, seconds
 from meshflow.client.explanation import store_error_of
 from meshflow.client.mesh import NoMesh
-from meshflow.client.references import LAST, NotFound
 from meshflow.core.reasons import Reason, failure_lines, of_store
 from meshflow.errors import StoreUnavailable
+from meshflow.views.references import LAST, NotFound
 
 __all__ = ["explain", "failure_lines", "reason_document", "show_reason"]
 

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 import click
 
 from meshflow.cli.base import SETTINGS, Command, load_config, mesh_options
-from meshflow.client.references import NotFound
+from meshflow.views.references import NotFound
 
 _GROUP = "meshflow.extensions"
 

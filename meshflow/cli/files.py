@@ -5,7 +5,7 @@ import click
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.output import document, listing, print_json, size, table
-from meshflow.client.references import LAST
+from meshflow.views.references import LAST
 
 
 @command("files")

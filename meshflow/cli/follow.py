@@ -9,14 +9,14 @@ from typing import IO, TYPE_CHECKING
 from meshflow.cli.output import print_json, run_document
 from meshflow.cli.progress import JsonLines, Progress
 from meshflow.client.explanation import Explainer
-from meshflow.client.references import WaitTimeout
 from meshflow.client.run_summary import history_of
 from meshflow.protocol.records import State
+from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle
-    from meshflow.client.run_view import RunView
     from meshflow.client.subscriptions import Following
+    from meshflow.views.run import RunView
 
 _REDRAW_S = 0.2
 

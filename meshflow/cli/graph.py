@@ -12,12 +12,12 @@ from meshflow.cli.arguments import load_submission
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client
 from meshflow.cli.completion import workflows_and_runs
 from meshflow.cli.output import STATE_COLORS, cells, colored, padded
-from meshflow.client.drawing import Box, Drawing, folded
 from meshflow.client.mesh import NoMesh
-from meshflow.client.references import LAST, NotFound
-from meshflow.client.run_view import TaskView
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowNotFound
+from meshflow.views.graph import Box, Drawing, folded
+from meshflow.views.references import LAST, NotFound
+from meshflow.views.run import TaskView
 
 _RUN = re.compile(r"@.*|[0-9a-f]{1,24}")
 """These texts name a run, unless there is a workflow of that name."""

@@ -15,9 +15,9 @@ from meshflow.cli.explain import failure_lines
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, event_document, line_document, listing, print_json
 from meshflow.client.explanation import last_words
-from meshflow.client.printed_output import Line
-from meshflow.client.references import LAST, check_task
 from meshflow.protocol.records import RunRecord, State
+from meshflow.views.output import Line
+from meshflow.views.references import LAST, check_task
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle

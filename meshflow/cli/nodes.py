@@ -7,7 +7,7 @@ from meshflow.cli.base import command, hint, mesh_options, open_client, output_o
 from meshflow.cli.output import listing, node_document, print_json, seconds, table
 
 if TYPE_CHECKING:
-    from meshflow.client.node_report import NodeReport
+    from meshflow.views.nodes import NodeReport
 
 
 @command("nodes")
@@ -20,7 +20,7 @@ def nodes(output: str) -> None:
     if output == "json":
         print_json(listing("nodes", map(node_document, reports)))
     else:
-        from meshflow.client.troubles import node_troubles
+        from meshflow.views.nodes import node_troubles
 
         node_table(reports)
         for each in node_troubles(reports):

@@ -25,12 +25,12 @@ from meshflow.protocol.requests import Pickled
 from meshflow.strict_json import dumps, dumps_large
 
 if TYPE_CHECKING:
-    from meshflow.client.node_report import CallCounts, NodeReport
-    from meshflow.client.printed_output import Line
     from meshflow.client.run_summary import RunSummary
-    from meshflow.client.run_view import DagView, RunView, TaskView
     from meshflow.flows.registry import Registration
     from meshflow.queue.models import JobEvent
+    from meshflow.views.nodes import CallCounts, NodeReport
+    from meshflow.views.output import Line
+    from meshflow.views.run import DagView, RunView, TaskView
 
 Document = dict[str, Any]
 

@@ -13,14 +13,14 @@ from typing import IO, TYPE_CHECKING
 
 from meshflow.cli.base import echo
 from meshflow.cli.output import colored, event_document, line_document, one_line, print_json, seconds
-from meshflow.client.follow import News
-from meshflow.client.forecast import History
-from meshflow.client.printed_output import Line
 from meshflow.client.run_summary import summary_of, time_left
-from meshflow.client.run_view import RunView
 from meshflow.core.reasons import Reason, sentences
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
+from meshflow.views.follower import News
+from meshflow.views.forecast import History
+from meshflow.views.output import Line
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.cli.terminal import Footer

@@ -6,7 +6,7 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_client
 from meshflow.cli.completion import runs
-from meshflow.client.references import LAST
+from meshflow.views.references import LAST
 
 
 @command("report")

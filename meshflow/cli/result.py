@@ -10,9 +10,9 @@ import click
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs, tasks
 from meshflow.cli.output import Document, document, print_json, size, terminal_width
-from meshflow.client.references import LAST, NotFound
 from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, jsonable, labels
+from meshflow.views.references import LAST, NotFound
 
 file_option = click.option(
     "-O",
@@ -74,7 +74,7 @@ def result_document(run: str, task: str, value: Any) -> Document:
 
 def show(value: Any) -> bool:
     """Print a value for people. Returns whether all of it was shown."""
-    from meshflow.client.result_text import as_text
+    from meshflow.views.result_text import as_text
 
     text = as_text(value, terminal_width())
     click.echo(text.text)

@@ -97,7 +97,7 @@ def _follow(
     from meshflow.cli.follow import follow_run
     from meshflow.cli.run_result import hand_over
     from meshflow.client.client import Client
-    from meshflow.client.references import WaitTimeout
+    from meshflow.views.references import WaitTimeout
 
     with Client(config, mesh=mesh.connect()) as client:
         told = config.settings.notify

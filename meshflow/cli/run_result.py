@@ -26,7 +26,7 @@ from meshflow.volumes.made_files import made_files
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle
-    from meshflow.client.run_view import RunView
+    from meshflow.views.run import RunView
 
 _MOST_PRINTED_BYTES = 16 * 1024 * 1024
 _MOST_NAMED_FILES = 20

@@ -31,18 +31,18 @@ from meshflow.cli.output import (
 )
 from meshflow.client.explanation import explained, store_error_of, what_tasks_wait_for
 from meshflow.client.mesh import NoMesh
-from meshflow.client.node_report import call_counts
 from meshflow.client.run_summary import RunSummary, Summaries, summary_of_record, time_left
-from meshflow.client.run_view import DagView, RunView, TaskView
 from meshflow.core.reasons import of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
+from meshflow.views.nodes import call_counts
+from meshflow.views.run import DagView, RunView, TaskView
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.node_report import NodeReport
     from meshflow.client.run_handle import RunHandle
+    from meshflow.views.nodes import NodeReport
 
 _MOST_SHOWN = 50
 """The number of tasks that a terminal shows without `--all`."""
@@ -76,7 +76,7 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
 
 
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:
-    from meshflow.client.troubles import find_troubles, waiting_by_queue
+    from meshflow.views.nodes import find_troubles, waiting_by_queue
 
     reports = client.nodes()
     open_jobs, open_runs, ended = [], [], []

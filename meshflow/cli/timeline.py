@@ -11,9 +11,9 @@ import click
 from meshflow.cli.base import command, hint, mesh_options, open_client
 from meshflow.cli.completion import runs
 from meshflow.cli.output import cells, one_line, padded, seconds, terminal_width
-from meshflow.client.references import LAST
-from meshflow.client.timeline import Span, lanes, spans_in
 from meshflow.strict_json import dumps
+from meshflow.views.references import LAST
+from meshflow.views.timeline import Span, lanes, spans_in
 
 _WIDTH = 100
 _MIN_BAR = 10

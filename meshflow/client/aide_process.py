@@ -9,7 +9,6 @@ import time
 from collections.abc import Sequence
 
 from meshflow.client.connect import open_mesh
-from meshflow.client.follow import Follower
 from meshflow.client.late_runs import LateRuns
 from meshflow.client.mesh import Mesh
 from meshflow.client.subscriptions import Following
@@ -23,6 +22,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Request
 from meshflow.protocol.structs import msgspec
 from meshflow.queue.models import JobEvent
+from meshflow.views.follower import Follower
 
 
 def main() -> None:

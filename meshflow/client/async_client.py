@@ -26,10 +26,7 @@ from meshflow.client.async_calls import AsyncCalling, AsyncFuture, Bridge, as_co
 from meshflow.client.async_run_handle import AsyncRunHandle
 from meshflow.client.calls import CallOptions, Options, program_code
 from meshflow.client.client import Client
-from meshflow.client.follow import News
 from meshflow.client.mesh import Mesh
-from meshflow.client.node_report import NodeReport
-from meshflow.client.references import LAST
 from meshflow.client.subscriptions import FollowingAll, Listening
 from meshflow.config.config import Config
 from meshflow.ids import RunId
@@ -39,6 +36,9 @@ from meshflow.pickling.kept_value import KeptValue, StandIn
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
 from meshflow.sources.program import ProgramCode
+from meshflow.views.follower import News
+from meshflow.views.nodes import NodeReport
+from meshflow.views.references import LAST
 
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert

@@ -6,14 +6,14 @@ from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.follow import News
-from meshflow.client.printed_output import Line
-from meshflow.client.references import WaitTimeout
 from meshflow.client.run_handle import RunHandle
-from meshflow.client.run_view import RunView
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.queue.models import JobEvent
+from meshflow.views.follower import News
+from meshflow.views.output import Line
+from meshflow.views.references import WaitTimeout
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.async_client import AsyncClient

@@ -34,7 +34,6 @@ from meshflow.client.call_results import CallFailed, settle, settle_batch
 from meshflow.client.lease_door import LeaseDoor
 from meshflow.client.mesh import SHORT_ID, NoMesh
 from meshflow.client.own_slot import OwnSlot
-from meshflow.client.printed_output import Texts
 from meshflow.client.store_asks import ANSWER_S, StoreAsks
 from meshflow.client.subscriptions import HostedListeners, Listening, Step
 from meshflow.client.wait import Waits
@@ -60,6 +59,7 @@ from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.sources import notebook
+from meshflow.views.output import Texts
 
 _ASK_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are

@@ -3,9 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Any, Unpack
 
-from meshflow.client.references import NotFound
 from meshflow.client.results import Ask, Fetch, all_results, failure_of
-from meshflow.client.run_view import RunView
 from meshflow.models.task_data import value_of
 from meshflow.packing.calls import load_results, unpack_flat
 from meshflow.packing.submission import Submission, pack_dag
@@ -13,6 +11,8 @@ from meshflow.pickling.buffers import load_data
 from meshflow.protocol.records import State
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of
 from meshflow.tasks.options import TaskOptions
+from meshflow.views.references import NotFound
+from meshflow.views.run import RunView
 
 
 def pack_calls(

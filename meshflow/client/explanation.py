@@ -9,10 +9,6 @@ from itertools import dropwhile, takewhile
 from typing import TYPE_CHECKING
 
 from meshflow.client.mesh import NoMesh
-from meshflow.client.node_report import NodeReport
-from meshflow.client.printed_output import Line
-from meshflow.client.references import NotFound, check_task
-from meshflow.client.run_view import DagView, RunView
 from meshflow.core.reasons import (
     Dag,
     Node,
@@ -33,6 +29,10 @@ from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
+from meshflow.views.nodes import NodeReport
+from meshflow.views.output import Line
+from meshflow.views.references import NotFound, check_task
+from meshflow.views.run import DagView, RunView
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle

@@ -367,7 +367,7 @@ def _write_pickle(value: Any, file: BinaryIO) -> None:
 
 
 def _write_text(value: Any, file: BinaryIO) -> None:
-    from meshflow.client.result_text import as_text
+    from meshflow.views.result_text import as_text
 
     text = as_text(value)
     if not text.is_whole:

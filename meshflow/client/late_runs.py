@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from meshflow.client.explanation import nodes_of
-from meshflow.client.follow import Follower
 from meshflow.client.mesh import Mesh
-from meshflow.client.references import NotFound
 from meshflow.client.subscriptions import Following
 from meshflow.core.notices import Late, of_wait
 from meshflow.ids import RunId
+from meshflow.views.follower import Follower
+from meshflow.views.references import NotFound
 
 
 class LateRuns:

@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.client.node_report import NodeReport
 from meshflow.errors import PeerError, StoreUnavailable, UsageError
 from meshflow.ids import NodeId, RunId
 from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
@@ -25,6 +24,7 @@ from meshflow.protocol.messages import Message
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, ListNodes, RegisterNode, Request
 from meshflow.store.remote import AskTooLarge, RemoteStore
+from meshflow.views.nodes import NodeReport
 
 if TYPE_CHECKING:
     from meshflow.client.client_loop import ClientLoop

@@ -19,13 +19,13 @@ from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
-from meshflow.client.printed_output import Line
-from meshflow.client.references import LAST, NotFound, WaitTimeout
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import jsonable
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import State
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
+from meshflow.views.output import Line
+from meshflow.views.references import LAST, NotFound, WaitTimeout
 
 _ANSWER_S = 150.0
 """The page imports workflows in a new process, for which it allows two minutes."""

@@ -22,7 +22,7 @@ from meshflow.sources.snapshot import imported_at_start, unpacked
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_view import RunView
+    from meshflow.views.run import RunView
 
 _CODE = (".py", ".sh", ".bash", ".r", ".jl", ".m", ".pl", ".sql")
 """Other files are data or settings, which may be secret."""

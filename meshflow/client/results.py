@@ -6,8 +6,6 @@ from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
 from meshflow.client.mesh import Mesh
-from meshflow.client.references import Ambiguous, NotFound
-from meshflow.client.run_view import RunView
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
@@ -15,6 +13,8 @@ from meshflow.protocol.blob_messages import AskBlob
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import Entry, PackEnded, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
+from meshflow.views.references import Ambiguous, NotFound
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.system.memory_file import Parcel

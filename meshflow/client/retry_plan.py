@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Any
 from meshflow.client.creation import creation, keep_code, telling_of
 from meshflow.client.earlier_runs import submitted_as
 from meshflow.client.inspection import Inspector
-from meshflow.client.references import NotFound
 from meshflow.client.run_handle import RunHandle
 from meshflow.config.document import path_of
 from meshflow.core.retry.changes import CHANGED, HANGS_ON, Mended
@@ -41,6 +40,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
 from meshflow.sources.script import current_folder
 from meshflow.store.base import perform_steps
+from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

@@ -7,7 +7,6 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.exports import format_of
-from meshflow.client.references import NotFound
 from meshflow.client.results import Pickle, failure_of, kept_results, want_from
 from meshflow.client.run_handle import RunHandle
 from meshflow.errors import MeshflowError
@@ -17,12 +16,13 @@ from meshflow.pickling.buffers import load_data
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import LoadRun
 from meshflow.rare_collection import rarely_collected
+from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.made_files import made_files, without_files
 
 if TYPE_CHECKING:
-    from meshflow.client.run_view import DagView, RunView, TaskView
+    from meshflow.views.run import DagView, RunView, TaskView
 
 _MOST_EMPTY_BYTES = 1024
 

@@ -14,8 +14,6 @@ from meshflow.client.provenance import provenance
 from meshflow.client.results import pickle_of, want_from
 from meshflow.client.run_logs import task_ends
 from meshflow.client.run_search import path_of, whole_arguments
-from meshflow.client.run_view import DagView, TaskView
-from meshflow.client.value_diff import ABSENT, Difference, differences
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, flow_run_id
@@ -25,6 +23,8 @@ from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.graph import OF_LISTS
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import LoadRun, Pickled
+from meshflow.views.run import DagView, TaskView
+from meshflow.views.value_diff import ABSENT, Difference, differences
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

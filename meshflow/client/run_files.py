@@ -3,7 +3,7 @@
 from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.client.results import Ask, Fetch, kept_results
-from meshflow.client.run_view import RunView
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.volumes.file_ref import FileRef

@@ -10,11 +10,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.follow import Follower, News
 from meshflow.client.mesh import Mesh
-from meshflow.client.printed_output import Line, Printed
 from meshflow.client.results import find_result, result_task, want_from
-from meshflow.client.run_view import RunView
 from meshflow.client.subscriptions import Following, Listening
 from meshflow.client.unserved_queues import Lookout
 from meshflow.client.wait import Waiter
@@ -29,6 +26,9 @@ from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 from meshflow.store.remote import TooLargeForMesh
+from meshflow.views.follower import Follower, News
+from meshflow.views.output import Line, Printed
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.retry_plan import PlannedRetry

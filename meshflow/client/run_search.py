@@ -22,8 +22,8 @@ from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import GetField, ListRuns, Pickled
 
 if TYPE_CHECKING:
-    from meshflow.client.node_report import NodeReport
     from meshflow.client.session import Session
+    from meshflow.views.nodes import NodeReport
 
 _FIRST_PAGE, _LAST_PAGE = 64, 2048
 """The number of records in a request grows, because most searches end among the newest runs."""

@@ -6,9 +6,6 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
 from meshflow.client.explanation import nodes_of, store_error_of
-from meshflow.client.forecast import History, durations, likely_end
-from meshflow.client.node_report import NodeReport
-from meshflow.client.run_view import RunView
 from meshflow.core.reasons import Reason, of_run
 from meshflow.core.run.counts import Counts
 from meshflow.errors import MeshflowError
@@ -16,6 +13,9 @@ from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct, replace
+from meshflow.views.forecast import History, durations, likely_end
+from meshflow.views.nodes import NodeReport
+from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.session import Session

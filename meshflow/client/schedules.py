@@ -20,7 +20,6 @@ from meshflow.client.clean import sweep
 from meshflow.client.creation import creation, keep_code
 from meshflow.client.load_task import with_loader
 from meshflow.client.mesh import NoMesh
-from meshflow.client.references import Ambiguous, NotFound
 from meshflow.client.resolver import find_and_pack
 from meshflow.config.cron import CronCalendar, check_steps, zone_named
 from meshflow.core.reasons import Reason, of_schedule
@@ -31,6 +30,7 @@ from meshflow.interpreter.variable_reads import read_variables
 from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
 from meshflow.protocol.structs import Struct, replace
+from meshflow.views.references import Ambiguous, NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

@@ -13,8 +13,6 @@ from os import getpid
 from typing import TYPE_CHECKING, Any, NoReturn, Self, cast
 
 from meshflow.client.mesh import Mesh, NoMesh
-from meshflow.client.node_report import NodeReport
-from meshflow.client.references import LAST, NotFound, find_node, find_run
 from meshflow.client.run_handle import RunHandle
 from meshflow.client.shared_mesh import SharedMesh
 from meshflow.client.subscriptions import FollowingAll
@@ -27,6 +25,8 @@ from meshflow.protocol.requests import Answer, ListRuns, LoadRun, Refused, Reque
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
+from meshflow.views.nodes import NodeReport
+from meshflow.views.references import LAST, NotFound, find_node, find_run
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

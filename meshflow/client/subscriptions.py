@@ -10,11 +10,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from meshflow.client.follow import Follower, News
 from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.client.own_slot import lent_slot
-from meshflow.client.printed_output import Line
-from meshflow.client.references import NotFound, WaitTimeout
 from meshflow.client.wait import ALL_RUNS, WATCH_S, Waiter
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, flow_run_id, workflow_of
@@ -24,6 +21,9 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, ReadOutput, Request
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.remote import TooLargeForMesh
+from meshflow.views.follower import Follower, News
+from meshflow.views.output import Line
+from meshflow.views.references import NotFound, WaitTimeout
 
 if TYPE_CHECKING:
     from concurrent.futures import Future

@@ -19,7 +19,7 @@ from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 
 if TYPE_CHECKING:
-    from meshflow.client.run_view import RunView
+    from meshflow.views.run import RunView
 
 _BATCH_COUNT = 512
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 from meshflow.client.mesh import Mesh, NoMesh
-from meshflow.client.references import WaitTimeout
 from meshflow.core.reasons import node_command
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, dag_run_name, workflow_of
@@ -18,6 +17,7 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, ListRuns, LoadRun, Request
+from meshflow.views.references import WaitTimeout
 
 _LOG = logging.getLogger(__name__)
 

@@ -1,6 +1,6 @@
 """Waiting for the ends of runs, without any other news. The number of tasks in a run makes no difference.
 
-A waiter works like a follower (`follow.py`), but reads only the workflow run's own log. `Waits` manages any number of
+A waiter works like a follower (`views/follower.py`), but reads only the workflow run's own log. `Waits` manages any number of
 waiters in the event loop of a client.
 
 Invariants:
@@ -16,14 +16,14 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from meshflow.client.follow import News
-from meshflow.client.references import NotFound
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import Watch, Watched
 from meshflow.protocol.effects import Send
 from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord
 from meshflow.protocol.requests import Answer, LoadRun, ReadLog, Request
 from meshflow.protocol.structs import replace
+from meshflow.views.follower import News
+from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
@@ -38,7 +38,7 @@ WATCH_S = 30.0
 has changed."""
 
 QUIET_S = 1.0
-"""If no news of a log arrive for this time, the log is read from the store, as in `follow.py`."""
+"""If no news of a log arrive for this time, the log is read from the store, as in `views/follower.py`."""
 
 _FEW = 30
 """If an answer of the store contains at most this number of log entries, the store has no more of them, because an

@@ -5,12 +5,12 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from meshflow.client.references import WaitTimeout
 from meshflow.client.run_handle import RunHandle
 from meshflow.errors import UsageError
 from meshflow.flows.errors import FlowFailedError
 from meshflow.flows.fields import read_labels
 from meshflow.protocol.records import State
+from meshflow.views.references import WaitTimeout
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,6 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any
 
-from meshflow.client.references import NotFound
 from meshflow.client.session import Session
 from meshflow.errors import UsageError
 from meshflow.flows.plain_values import from_plain, to_plain
@@ -33,6 +32,7 @@ from meshflow.ids import RunId, new_run_id
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetField, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
+from meshflow.views.references import NotFound
 
 RESULTS, CONTENTS = RunId("results"), RunId("contents")
 """The parents in the records of results and of their contents. There are no such runs."""

@@ -21,9 +21,9 @@ from starlette.routing import Route
 
 from meshflow.cli.logs import stored_lines
 from meshflow.cli.output import Document, document
-from meshflow.client.printed_output import Line
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
+from meshflow.views.output import Line
 from meshflow.web import looks, output
 from meshflow.web.attachments import attachment
 from meshflow.web.looks import Asked, Look, Site

@@ -25,24 +25,23 @@ from meshflow.cli.output import (
     task_document,
     view_document,
 )
-from meshflow.client.drawing import critical, folded, stem, stems
 from meshflow.client.explanation import TaskFinder, explained, nodes_of, what_tasks_wait_for
-from meshflow.client.node_report import call_counts
 from meshflow.client.run_search import all_runs
 from meshflow.client.run_summary import RunSummary, Summaries
-from meshflow.client.timeline import Span, bars, lanes
-from meshflow.client.troubles import find_troubles, waiting_by_queue
 from meshflow.errors import UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State, Usage
+from meshflow.views.graph import critical, folded, stem, stems
+from meshflow.views.nodes import call_counts, find_troubles, waiting_by_queue
+from meshflow.views.timeline import Span, bars, lanes
 from meshflow.web.sources import sources
 from meshflow.web.views import Seen, Views
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.node_report import NodeReport
-    from meshflow.client.run_view import DagView, RunView, TaskView
+    from meshflow.views.nodes import NodeReport
+    from meshflow.views.run import DagView, RunView, TaskView
 
 _MOST_LISTED = 500
 _MOST_TASKS = 1000

@@ -19,7 +19,6 @@ from urllib.parse import urlencode
 
 from meshflow.cli.output import Document, document, listing
 from meshflow.client.exports import copy_file, export, format_of
-from meshflow.client.references import NotFound
 from meshflow.client.results import Pickle, find_result, kept_results, want_from
 from meshflow.client.returned import load_result, own_data, size_bytes, split_task
 from meshflow.errors import MeshflowError, UsageError
@@ -34,6 +33,7 @@ from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.strict_json import dumps
+from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.made_files import made_by, without_files
 from meshflow.web.attachments import safe_name
@@ -42,7 +42,7 @@ from meshflow.web.parts import MOST_BYTES, Part, inner_value, parts_of, parts_of
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.run_handle import RunHandle
-    from meshflow.client.run_view import DagView, RunView, TaskView
+    from meshflow.views.run import DagView, RunView, TaskView
 
 _MOST_TASKS = 100
 _MOST_INSTANCES = 200

@@ -16,13 +16,12 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.exposition import choose_encoder
 
-from meshflow.client.node_report import NodeReport
-from meshflow.client.troubles import find_troubles, waiting_by_queue
 from meshflow.errors import MeshflowError, StoreError
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, LoadRun
+from meshflow.views.nodes import NodeReport, find_troubles, waiting_by_queue
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

@@ -10,13 +10,13 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING
 
-from meshflow.client import follow
 from meshflow.client.subscriptions import Listening, Question
 from meshflow.client.wait import ALL_RUNS
 from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
 from meshflow.protocol.requests import Answer, ListRuns
 from meshflow.strict_json import dumps
+from meshflow.views import follower
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -68,7 +68,7 @@ class Changes(Listening):
         for chunk in news.output:
             self._note(workflow_of(chunk.run))
 
-    def take(self) -> list[follow.News]:
+    def take(self) -> list[follower.News]:
         """Nothing: no log is read."""
         return []
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING
 from starlette.concurrency import iterate_in_threadpool, run_in_threadpool
 
 from meshflow.cli.output import Document, line_document, listing
-from meshflow.client.printed_output import Line
 from meshflow.errors import MeshflowError
 from meshflow.strict_json import dumps
+from meshflow.views.output import Line
 from meshflow.web.problems import described
 
 if TYPE_CHECKING:

@@ -19,13 +19,13 @@ from typing import Any
 
 from meshflow.cli.output import size
 from meshflow.client.exports import as_array, drawn, picture_format
-from meshflow.client.result_text import as_line
 from meshflow.client.returned import size_bytes
 from meshflow.config.texts import BadText, to_text
 from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, library_of, table_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
+from meshflow.views.result_text import as_line
 
 Part = dict[str, Any]
 """Has `name` and `form`. The form `text` has `text`, `code` too, `picture` has `url`, and `table` has `columns`, `rows`

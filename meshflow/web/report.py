@@ -27,7 +27,7 @@ from meshflow.web.sources import sources
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.client.run_handle import RunHandle
-    from meshflow.client.run_view import TaskView
+    from meshflow.views.run import TaskView
 
 _MOST_TASKS = 1000
 _MOST_LINES = 5000

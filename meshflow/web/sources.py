@@ -8,7 +8,7 @@ from meshflow.passwords import hide_in_code
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_view import RunView
+    from meshflow.views.run import RunView
 
 _MAX_BYTES = 256 * 1024
 

@@ -15,13 +15,13 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from meshflow.cli.output import Document, elapsed, instant
-from meshflow.client.follow import Follower, News
-from meshflow.client.run_view import TaskView
 from meshflow.client.subscriptions import Following
-from meshflow.client.timeline import Span, spans_in
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
+from meshflow.views.follower import Follower, News
+from meshflow.views.run import TaskView
+from meshflow.views.timeline import Span, spans_in
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

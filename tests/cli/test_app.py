@@ -16,7 +16,6 @@ from meshflow.cli import _shown
 from meshflow.cli.app import COMMANDS
 from meshflow.cli.exit_codes import MEANINGS, ExitCode, of_error, of_state
 from meshflow.client.mesh import Mesh, NoMesh
-from meshflow.client.references import NotFound, WaitTimeout
 from meshflow.config.settings import Settings
 from meshflow.errors import (
     ConfigLoadError,
@@ -27,6 +26,7 @@ from meshflow.errors import (
 )
 from meshflow.network.problems import WrongKey
 from meshflow.protocol.records import State
+from meshflow.views.references import NotFound, WaitTimeout
 from tests.cli.conftest import Run
 from tests.client.fake_mesh import FakeMesh
 from tests.patience import PATIENCE_S

@@ -3,8 +3,8 @@
 from xml.etree import ElementTree
 
 from meshflow.cli.graph import as_dot, as_mermaid, as_svg
-from meshflow.client.drawing import drawn
-from meshflow.client.run_view import TaskView
+from meshflow.views.graph import drawn
+from meshflow.views.run import TaskView
 from tests.cli.conftest import Run
 from tests.core.builders import dag
 

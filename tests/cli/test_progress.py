@@ -8,11 +8,11 @@ import click
 import pytest
 
 from meshflow.cli.progress import Progress
-from meshflow.client.follow import News
-from meshflow.client.printed_output import Line
-from meshflow.client.run_view import RunView
 from meshflow.core.reasons import Node, Reason, of_run
 from meshflow.protocol.records import Batch, Claimed, RunEnded, State, TaskEnded, TasksQueued, TaskStarted, ValuesLost
+from meshflow.views.follower import News
+from meshflow.views.output import Line
+from meshflow.views.run import RunView
 from tests.client.run_stories import (
     DAG,
     DEFINITION,

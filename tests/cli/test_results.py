@@ -7,8 +7,8 @@ import pytest
 
 from meshflow.cli.result import show
 from meshflow.cli.timeline import bars, trace
-from meshflow.client.timeline import Span
 from meshflow.jsonable import jsonable
+from meshflow.views.timeline import Span
 
 
 class Table:

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from meshflow.cli.ext import find_extension
-from meshflow.client.references import NotFound
 from meshflow.config.config import Config
 from meshflow.node.serve import NodeOptions
+from meshflow.views.references import NotFound
 from tests.cli.conftest import Run, document
 
 

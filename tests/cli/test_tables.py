@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from meshflow import strict_json
 from meshflow.cli.output import cells, instant, print_json, print_view, table, view_document
-from meshflow.client.run_view import DagView, RunView, TaskView
 from meshflow.ids import RunId
+from meshflow.views.run import DagView, RunView, TaskView
 
 HEADERS = ["TASK", "STATE", "REASON"]
 ROWS = [["测量", "failed", "[red]no :x:\x1b[2J\rmore\nlines"], ["a", "queued", ""]]

@@ -18,7 +18,6 @@ from meshflow.client.client import Client
 from meshflow.client.explanation import Explainer
 from meshflow.client.notebook_view import RunLook
 from meshflow.client.run_summary import Summaries
-from meshflow.client.run_view import RunView
 from meshflow.config.config import Config
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.dagrun import DagRun
@@ -38,6 +37,7 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import Append, CreateRun, LoadRun, UpdateRun, WriteOutput
+from meshflow.views.run import RunView
 from meshflow.web.server import application
 from tests.cli.conftest import Run, as_terminal, document
 from tests.client.fake_mesh import FakeMesh

@@ -21,9 +21,9 @@ from meshflow.client.async_calls import AsyncFuture
 from meshflow.client.async_client import AsyncClient
 from meshflow.client.client import Client
 from meshflow.client.mesh import NoMesh
-from meshflow.client.references import WaitTimeout
 from meshflow.protocol.records import State
 from meshflow.system import linux
+from meshflow.views.references import WaitTimeout
 from tests.patience import PATIENCE_S, promised
 
 pytestmark = pytest.mark.system

@@ -12,7 +12,6 @@ from meshflow import task, workflow
 from meshflow.client.calls import CallOptions
 from meshflow.client.client import Client
 from meshflow.client.creation import creation
-from meshflow.client.references import NotFound, WaitTimeout
 from meshflow.client.resolver import find_workflows, queues_of
 from meshflow.config.config import Config
 from meshflow.errors import PickleFailed, UsageError, WorkflowArgumentError, WorkflowNotFound
@@ -36,6 +35,7 @@ from meshflow.protocol.requests import (
 )
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import TooLargeForMesh
+from meshflow.views.references import NotFound, WaitTimeout
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import RECORD, RUN, dag_log, printed, whole_run, workflow_log
 from tests.client.run_stories import creation as stored

@@ -1,6 +1,6 @@
 """Layers and critical paths of dags."""
 
-from meshflow.client.dag_shape import critical_path, layers
+from meshflow.views.graph import critical_path, layers
 from tests.core.builders import dag
 
 DIAMOND = dag("a b c d alone", "a>b a>c b>d a>d c>d")

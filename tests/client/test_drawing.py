@@ -1,8 +1,8 @@
 """Dags as drawings."""
 
-from meshflow.client.drawing import Drawing, critical, drawn
-from meshflow.client.run_view import TaskView
 from meshflow.protocol.records import State
+from meshflow.views.graph import Drawing, critical, drawn
+from meshflow.views.run import TaskView
 from tests.core.builders import dag
 
 

@@ -2,8 +2,8 @@
 
 from meshflow.client.client import Client
 from meshflow.client.explanation import Explainer, what_tasks_wait_for
-from meshflow.client.node_report import NodeReport
 from meshflow.protocol.requests import Append
+from meshflow.views.nodes import NodeReport
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log
 

@@ -15,9 +15,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshflow.client.exports import save
-from meshflow.client.result_text import as_text
 from meshflow.errors import UsageError
 from meshflow.jsonable import jsonable
+from meshflow.views.result_text import as_text
 from meshflow.web.attachments import attachment
 
 PNG = b"\x89PNG\r\n\x1a\n..."

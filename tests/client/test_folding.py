@@ -1,10 +1,10 @@
 """Large runs in few shapes."""
 
-from meshflow.client.drawing import drawn, folded
-from meshflow.client.run_view import TaskView
-from meshflow.client.timeline import Span, bars
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import State
+from meshflow.views.graph import drawn, folded
+from meshflow.views.run import TaskView
+from meshflow.views.timeline import Span, bars
 
 
 def test_a_large_dag_has_the_same_boxes_as_without_folding() -> None:

@@ -4,8 +4,6 @@ import random
 
 import pytest
 
-from meshflow.client.follow import Follower, News
-from meshflow.client.printed_output import Line
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.records import Batch, Claimed, DagEnded, DagStarted, RunEnded, State
@@ -22,6 +20,8 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.store.memory import MemoryStore
+from meshflow.views.follower import Follower, News
+from meshflow.views.output import Line
 from tests.client.run_stories import (
     DAG,
     DEFINITION,

@@ -7,10 +7,10 @@ import pytest
 
 import meshflow
 from meshflow.client.call_progress import CallsLook
-from meshflow.client.forecast import History, likely_end
-from meshflow.client.run_view import RunView
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import Claimed, DagStarted, RunRecord, State, TaskEnded, Value
+from meshflow.views.forecast import History, likely_end
+from meshflow.views.run import RunView
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch
 
 SPEC = DagSpec("d", True, "dag", (TaskSpec("fit", "task", "d", splits=()), TaskSpec("sum", "task", "d")), (Edge(0, 1),))

@@ -6,11 +6,11 @@ from concurrent.futures import Future
 import pytest
 
 from meshflow.client import subscriptions
-from meshflow.client.follow import Follower
-from meshflow.client.references import NotFound
 from meshflow.client.subscriptions import Following, HostedListeners
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.requests import Append
+from meshflow.views.follower import Follower
+from meshflow.views.references import NotFound
 from tests.client.asked_store import AskedStore
 from tests.client.run_stories import RUN, creation, dag_log, node_name, printed, whole_run, workflow_log
 

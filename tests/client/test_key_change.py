@@ -9,7 +9,6 @@ import pytest
 
 from meshflow.client.key_change import KeyChange, KeyChangeRefused
 from meshflow.client.mesh import Mesh
-from meshflow.client.node_report import NodeReport
 from meshflow.ids import NodeId
 from meshflow.network.folder import runtime_folder
 from meshflow.network.key_files import keep_keys, read_keys
@@ -20,6 +19,7 @@ from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
+from meshflow.views.nodes import NodeReport
 
 OLD = make_key()
 

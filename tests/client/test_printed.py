@@ -5,8 +5,8 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshflow.client.printed_output import Line, Printed, Texts
 from meshflow.protocol.requests import WriteOutput
+from meshflow.views.output import Line, Printed, Texts
 from tests.client.run_stories import DAG, printed
 
 

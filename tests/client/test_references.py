@@ -5,10 +5,10 @@ from traceback import format_exception
 
 import pytest
 
-from meshflow.client.references import Ambiguous, NotFound, find_node, find_run
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import State
+from meshflow.views.references import Ambiguous, NotFound, find_node, find_run
 from tests.client.run_stories import RECORD
 
 NEW = replace(RECORD, run=RunId("aa11" + "0" * 20))

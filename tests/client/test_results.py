@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.client.references import Ambiguous, NotFound
 from meshflow.client.results import find_result
-from meshflow.client.run_view import DagView, RunView, TaskView
 from meshflow.ids import NodeId, RunId, dag_run_id
 from meshflow.protocol.records import Batch, Entry, State, TaskEnded, TaskStarted, Value, ValuesLost
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
+from meshflow.views.references import Ambiguous, NotFound
+from meshflow.views.run import DagView, RunView, TaskView
 
 RUN = RunId("5f" * 12)
 NAMES = ("first", "second", "waits", "skipped")

@@ -8,7 +8,6 @@ import pytest
 import yaml
 
 from meshflow.client.client import Client
-from meshflow.client.references import NotFound
 from meshflow.errors import MeshflowError, NotRetryable
 from meshflow.ids import dag_run_id
 from meshflow.packing import bundles, submission
@@ -16,6 +15,7 @@ from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Claimed, DagEnded, DagStarted, RunEnded, RunRecord, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, Append, ListRuns, Request, UpdateRun
 from meshflow.store.memory import MemoryStore
+from meshflow.views.references import NotFound
 from tests.cli.conftest import Run, document
 from tests.cli.conftest import run as run
 from tests.client.fake_mesh import FakeMesh

@@ -2,7 +2,6 @@
 
 from dataclasses import replace
 
-from meshflow.client.run_view import RunView
 from meshflow.ids import NodeId, RunId, dag_run_id
 from meshflow.protocol.records import (
     Claimed,
@@ -19,6 +18,7 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.queue.models import JobEvent
+from meshflow.views.run import RunView
 from tests.client.run_stories import (
     DAG,
     DEFINITION,

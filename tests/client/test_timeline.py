@@ -2,11 +2,11 @@
 
 from datetime import UTC, datetime, timedelta
 
-from meshflow.client.run_view import RunView
-from meshflow.client.timeline import Span, lanes, spans_in, spans_of
 from meshflow.protocol.records import Claimed, State, TaskEnded, TaskStarted, ValuesLost
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent, JobFailedEvent, JobStartedEvent, JobSucceededEvent
+from meshflow.views.run import RunView
+from meshflow.views.timeline import Span, lanes, spans_in, spans_of
 from tests.client.run_stories import DAG, DEFINITION, OWNER, RUN, WORKER, batch, node_name, workflow_log
 
 START = datetime(2026, 1, 1, tzinfo=UTC)

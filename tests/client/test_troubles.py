@@ -2,11 +2,10 @@
 
 from dataclasses import replace
 
-from meshflow.client.node_report import NodeReport
-from meshflow.client.troubles import find_troubles, waiting_by_queue
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import State
+from meshflow.views.nodes import NodeReport, find_troubles, waiting_by_queue
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import RECORD
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from meshflow.client.client import Client
-from meshflow.client.references import WaitTimeout
 from meshflow.ids import RunId
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun
+from meshflow.views.references import WaitTimeout
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, DEFINITION, RECORD, RUN
 

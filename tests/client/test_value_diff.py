@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshflow.client.value_diff import ABSENT, Difference, differences
+from meshflow.views.value_diff import ABSENT, Difference, differences
 
 numpy = pytest.importorskip("numpy")
 

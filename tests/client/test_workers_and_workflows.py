@@ -11,7 +11,6 @@ import pytest
 from meshflow import workers, workflows
 from meshflow.client.client import Client
 from meshflow.client.mesh import Mesh, NoMesh
-from meshflow.client.references import NotFound
 from meshflow.config.config import Config
 from meshflow.errors import (
     EventTypeUnknown,
@@ -29,6 +28,7 @@ from meshflow.protocol.requests import CreateRun, UpdateRun
 from meshflow.queue import JobEventName, JobStatus, JobType
 from meshflow.queue.event import create_event_model, event_stream
 from meshflow.queue.models import BrokerStats, JobStats, JobStoppedEvent, JobSucceededEvent, QueueStats, WorkerStats
+from meshflow.views.references import NotFound
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RECORD, RUN, whole_run
 from tests.client.run_stories import creation as stored

@@ -1,10 +1,10 @@
 """When a run has waited for too long, and what is said then."""
 
-from meshflow.client.run_view import DagView, RunView, TaskView
 from meshflow.core.notices import may_be_late, of_wait
 from meshflow.core.reasons import Node, of_run
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
+from meshflow.views.run import DagView, RunView, TaskView
 from tests.client.run_stories import DAG, RECORD, RUN
 
 IDLE = Node("a", ("workflow", "dag", "task"), 1, ())

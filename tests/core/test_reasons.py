@@ -5,10 +5,10 @@ from datetime import datetime
 
 import pytest
 
-from meshflow.client.run_view import DagView, RunView, TaskView
 from meshflow.core.reasons import CODES, Dag, Node, Reason, Stopping, of_run, of_task, of_tasks, sentences
 from meshflow.ids import RunId
 from meshflow.protocol.records import State
+from meshflow.views.run import DagView, RunView, TaskView
 from tests.core.builders import dag
 from tests.source_tree import ROOT
 

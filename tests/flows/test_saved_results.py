@@ -10,7 +10,6 @@ import pytest
 
 from meshflow.client.clean import clean
 from meshflow.client.client import Client
-from meshflow.client.references import NotFound
 from meshflow.core.upkeep.cleaner import ORPHAN_S, Rule
 from meshflow.errors import UsageError
 from meshflow.flows import ResultRef, load_result, remove_results, save_result, saved_results
@@ -18,6 +17,7 @@ from meshflow.flows.result_removal import take_out_results
 from meshflow.flows.saved_result import CONTENTS
 from meshflow.ids import RunId
 from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
+from meshflow.views.references import NotFound
 from tests.client.fake_mesh import FakeMesh
 from tests.flows.store_clients import mesh, mongo_url, mongod, store_client
 from tests.store.contract_base import sweep

@@ -16,12 +16,12 @@ from typing import TypeVar
 
 from meshflow.client.client import Client
 from meshflow.client.connect import open_mesh
-from meshflow.client.node_report import NodeReport
 from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
+from meshflow.views.nodes import NodeReport
 from tests.patience import PATIENCE_S
 
 PACKAGE = Path(__file__).parents[2]

@@ -21,9 +21,9 @@ import pytest
 from meshflow.client import client_loop
 from meshflow.client.call_results import CallFailed
 from meshflow.client.client import Client
-from meshflow.client.references import NotFound
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
+from meshflow.views.references import NotFound
 from tests.patience import PATIENCE_S, promised
 from tests.system.real_mesh import RealMesh, eventually
 

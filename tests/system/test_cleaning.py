@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.references import NotFound
 from meshflow.client.run_handle import RunHandle
-from meshflow.client.run_view import RunView
 from meshflow.protocol.records import State
+from meshflow.views.references import NotFound
+from meshflow.views.run import RunView
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
 

@@ -22,9 +22,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from meshflow import Client
 from meshflow.client.page_client import PageClient
-from meshflow.client.references import NotFound, WaitTimeout
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.records import State
+from meshflow.views.references import NotFound, WaitTimeout
 from meshflow.web.server import application
 from tests.client.run_stories import RUN
 from tests.web.test_api import OPEN, client

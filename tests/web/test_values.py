@@ -17,11 +17,11 @@ import pytest
 from hypothesis import given, settings
 
 from meshflow.client.page_client import PageClient
-from meshflow.client.references import NotFound
 from meshflow.client.returned import final_results, load_result
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import flow_run_id
 from meshflow.strict_json import loads
+from meshflow.views.references import NotFound
 from meshflow.web.made import made
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually

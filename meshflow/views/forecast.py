@@ -12,10 +12,10 @@ from heapq import nlargest
 from statistics import fmean, median
 from typing import NamedTuple
 
-from meshflow.client.drawing import stem
-from meshflow.client.run_view import RunView, TaskView
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
+from meshflow.views.graph import stem
+from meshflow.views.run import RunView, TaskView
 
 _LEAST_ENDED = 3
 _MOST_ENDED = 1000

@@ -17,8 +17,6 @@ Invariants:
 import math
 from collections.abc import Callable, Mapping
 
-from meshflow.client.printed_output import Line, Printed
-from meshflow.client.run_view import DagView, RunView
 from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import Watched
@@ -27,6 +25,8 @@ from meshflow.protocol.records import Batch, RunEnded, RunRecord
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, ReadOutput, Request
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.models import JobEvent
+from meshflow.views.output import Line, Printed
+from meshflow.views.run import DagView, RunView
 
 _QUIET_S = 1.0
 """If no news of a log arrive for this time, the log is read from the store. The time is long enough to spare the store,

@@ -9,11 +9,11 @@ from collections.abc import Iterable, Sequence
 from operator import attrgetter, le
 from typing import NamedTuple
 
-from meshflow.client.run_view import RunView
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import Struct
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
+from meshflow.views.run import RunView
 
 
 class Span(Struct, gc=False):

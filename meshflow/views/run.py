@@ -19,7 +19,6 @@ from datetime import UTC, datetime
 from operator import attrgetter
 from typing import assert_never
 
-from meshflow.client.printed_output import Line
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
 from meshflow.core.run.outcome import noted
@@ -65,6 +64,7 @@ from meshflow.queue.models import (
     JobStoppedEvent,
     JobSucceededEvent,
 )
+from meshflow.views.output import Line
 
 _MOST_NODES = 2
 

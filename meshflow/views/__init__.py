@@ -1,0 +1,1 @@
+"""Runs and nodes as people see them, computed without a connection."""
