@@ -32,8 +32,8 @@ from meshflow.client.adapters import Kind, slot_count
 from meshflow.client.call_future import CallFuture
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
-from meshflow.client.own_slot import is_task_process
 from meshflow.errors import PickleFailed
+from meshflow.session.connection.task_slot import is_task_process
 
 _OUT_PER_SLOT = 4
 """The number of submitted tasks for each slot. More of them hide more of the time for messages, and short tasks can

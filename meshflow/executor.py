@@ -34,7 +34,6 @@ from itertools import islice
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from meshflow.client.call_future import CallFuture
-from meshflow.client.call_results import CallFailed
 from meshflow.client.calls import CallMaker, CallOptions, Calls, end_all, program_code, told
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import open_client
@@ -43,6 +42,7 @@ from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import StandIn
+from meshflow.session.connection.call_results import CallFailed
 
 P = ParamSpec("P")
 T = TypeVar("T")

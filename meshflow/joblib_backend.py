@@ -36,8 +36,8 @@ from meshflow.client.call_future import CallFuture
 from meshflow.client.calls import CallOptions
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
-from meshflow.client.own_slot import is_task_process
 from meshflow.pickling.initializer import Initialized, dump_initargs
+from meshflow.session.connection.task_slot import is_task_process
 from meshflow.sources.state.call_settings import Batching
 
 NAME = "meshflow"

@@ -19,17 +19,27 @@ _ROOMS = (
     (
         "",
         "client",
-        "adapting:adapters alarm:bell async_calls async_client async_run_handle cached_calls call_cache:cached_calls "
-        "call_future call_maker:calls caller_thread:client_loop calls clean connect durable following:subscriptions "
-        "key_change lease_door link:mesh local_mesh mesh own_slot private_mesh results run_handle schedules "
-        "settling:call_results start_times submitting:resolver wait waits:wait",
+        "adapting:adapters async_calls async_client async_run_handle call_future call_maker:calls calls clean "
+        "durable key_change local_mesh private_mesh results run_handle schedules start_times submitting:resolver",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings"),
     ("", "keyspace", "keeper_process run_events"),
     ("", "protocol", "columns wire"),
+    (
+        "",
+        "session.connection",
+        "alarm:loop cached_calls:call_cache call_cache caller_thread:loop connect following:subscriptions "
+        "lease_door:lease_socket link:mesh mesh own_slot:task_slot settling:call_results wait:waiters waits:waiters",
+    ),
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
     ("cli", "cli", "accepted:receipt"),
+    (
+        "client",
+        "session.connection",
+        "bell:loop cached_calls:call_cache call_results client_loop:loop connect lease_door:lease_socket mesh "
+        "own_slot:task_slot shared_mesh:pool store_asks:store_requests subscriptions wait:waiters",
+    ),
     (
         "client",
         "views",

@@ -71,8 +71,8 @@ def find_submission(
     Raises: as `load_submission`, and:
         WorkflowNotFound: there is neither a script nor a registered flow, or no node to ask.
     """
-    from meshflow.client.mesh import NoMesh
     from meshflow.errors import WorkflowNotFound
+    from meshflow.session.connection.mesh import NoMesh
 
     arguments = parse_pairs(pairs)
     try:

@@ -50,9 +50,9 @@ def of_state(state: State) -> ExitCode:
 def of_error(error: Exception) -> ExitCode:
     """The exit code for an error of MeshFlow."""
     # Imported here because only a command that failed needs them.
-    from meshflow.client.mesh import NoMesh
     from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowError, WorkflowNotFound
     from meshflow.network.problems import WrongKey
+    from meshflow.session.connection.mesh import NoMesh
     from meshflow.views.references import NotFound, WaitTimeout
 
     table: tuple[tuple[type[Exception], ExitCode], ...] = (

@@ -15,7 +15,7 @@ from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
     from meshflow.client.run_handle import RunHandle
-    from meshflow.client.subscriptions import Following
+    from meshflow.session.connection.subscriptions import Following
     from meshflow.views.run import RunView
 
 _REDRAW_S = 0.2

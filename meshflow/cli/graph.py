@@ -12,9 +12,9 @@ from meshflow.cli.arguments import load_submission
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client
 from meshflow.cli.completion import workflows_and_runs
 from meshflow.cli.output import STATE_COLORS, cells, colored, padded
-from meshflow.client.mesh import NoMesh
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowNotFound
+from meshflow.session.connection.mesh import NoMesh
 from meshflow.views.graph import Box, Drawing, folded
 from meshflow.views.references import LAST, NotFound
 from meshflow.views.run import TaskView

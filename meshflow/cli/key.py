@@ -116,10 +116,10 @@ def _revoke(change: "KeyChange", fingerprint: str) -> None:
 @contextmanager
 def _changing() -> "Iterator[tuple[KeyChange, KeyRing]]":
     """The object that changes the keys of the mesh, and those of this host."""
-    from meshflow.client.connect import open_mesh
     from meshflow.client.key_change import KeyChange
     from meshflow.network.folder import runtime_folder, state_path
     from meshflow.network.key_ring import KeyRing
+    from meshflow.session.connection.connect import open_mesh
 
     config = load_config()
     own = config.settings.mesh

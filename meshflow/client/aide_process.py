@@ -8,10 +8,7 @@ import sys
 import time
 from collections.abc import Sequence
 
-from meshflow.client.connect import open_mesh
 from meshflow.client.late_runs import LateRuns
-from meshflow.client.mesh import Mesh
-from meshflow.client.subscriptions import Following
 from meshflow.client.telemetry import Exporter, spans_of
 from meshflow.config.settings import MeshSettings, Settings
 from meshflow.core.spans import parent_of
@@ -22,6 +19,9 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Request
 from meshflow.protocol.structs import msgspec
 from meshflow.queue.models import JobEvent
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.subscriptions import Following
 from meshflow.views.follower import Follower
 
 

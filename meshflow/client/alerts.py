@@ -18,10 +18,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Self, TypedDict, Unpack
 
 from meshflow.client.late_runs import LateRuns
-from meshflow.client.mesh import Mesh
 from meshflow.client.run_handle import RunHandle
-from meshflow.client.subscriptions import Listening
-from meshflow.client.wait import ALL_RUNS, Waiter
 from meshflow.config.config import smtp_url
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.notices import problems
@@ -31,6 +28,9 @@ from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListRuns, LoadRun
+from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.subscriptions import Listening
+from meshflow.session.connection.waiters import ALL_RUNS, Waiter
 
 if TYPE_CHECKING:
     from meshflow.client.session import Session

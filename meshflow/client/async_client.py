@@ -7,7 +7,7 @@
 
 Invariants:
 1. The connection to the mesh belongs to one thread, which performs one request after another. The loop of the client
-   (`client_loop.py`) makes calls, waits for runs and follows them, so thousands of these are possible at the same time.
+   (`session/connection/loop.py`) makes calls, waits for runs and follows them, so thousands of these are possible at the same time.
 2. A run continues if nobody waits for it; a call does not (`async_calls.py`).
 """
 
@@ -26,8 +26,6 @@ from meshflow.client.async_calls import AsyncCalling, AsyncFuture, Bridge, as_co
 from meshflow.client.async_run_handle import AsyncRunHandle
 from meshflow.client.calls import CallOptions, Options, program_code
 from meshflow.client.client import Client
-from meshflow.client.mesh import Mesh
-from meshflow.client.subscriptions import FollowingAll, Listening
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.models.workflow import Workflow
@@ -35,6 +33,8 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.kept_value import KeptValue, StandIn
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
+from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.subscriptions import FollowingAll, Listening
 from meshflow.sources.program import ProgramCode
 from meshflow.views.follower import News
 from meshflow.views.nodes import NodeReport
@@ -42,8 +42,8 @@ from meshflow.views.references import LAST
 
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert
-    from meshflow.client.client_loop import ClientLoop
     from meshflow.core.notices import Notice
+    from meshflow.session.connection.loop import ClientLoop
 
 P = ParamSpec("P")
 T = TypeVar("T")

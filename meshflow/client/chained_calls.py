@@ -17,13 +17,13 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.call_results import CallFailed
 from meshflow.core.caller.call_batches import MAX_DEPTH, Call
 from meshflow.packing.calls import dump_arguments
 from meshflow.packing.placeholders import Blank, is_future, replaced
 from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import LARGE_BYTES, load
 from meshflow.protocol.structs import replace
+from meshflow.session.connection.call_results import CallFailed
 
 if TYPE_CHECKING:
     from meshflow.client.calls import Prepared

@@ -4,12 +4,12 @@ import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from meshflow.client.mesh import NoMesh
 from meshflow.config.config import Config
 from meshflow.core.upkeep.cleaner import Cleaner, Rule
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, Request, Sweep, Swept
+from meshflow.session.connection.mesh import NoMesh
 
 Perform = Callable[[Sequence[Request]], list[Answer]]
 
@@ -24,8 +24,8 @@ def reach_store(
         NoMesh: no node answers, and this host has no embedded store, or a particular node was requested.
         StoreUnavailable, StoreError: no node runs, and the store cannot be opened.
     """
-    from meshflow.client.connect import own_store
     from meshflow.client.session import Session
+    from meshflow.session.connection.connect import own_store
 
     try:
         client = Session(config)

@@ -16,12 +16,12 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-from meshflow.client.mesh import Mesh
 from meshflow.client.run_handle import RunHandle
 from meshflow.client.session import Session, given_config
 from meshflow.errors import UsageError
 from meshflow.protocol.records import RunRecord
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.connection.mesh import Mesh
 
 __all__ = ["Client", "given_config"]
 

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from meshflow.client.mesh import NoMesh
 from meshflow.client.telemetry import current_traceparent
 from meshflow.core.run.provenance import instant
 from meshflow.core.upkeep.code import UNUSED_S, keep, note
@@ -18,6 +17,7 @@ from meshflow.packing.submission import Submission
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
+from meshflow.session.connection.mesh import NoMesh
 from meshflow.sources.snapshot import Snapshot
 
 if TYPE_CHECKING:

@@ -8,7 +8,6 @@ from contextlib import suppress
 from itertools import dropwhile, takewhile
 from typing import TYPE_CHECKING
 
-from meshflow.client.mesh import NoMesh
 from meshflow.core.reasons import (
     Dag,
     Node,
@@ -29,6 +28,7 @@ from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.labels import without_colors
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
+from meshflow.session.connection.mesh import NoMesh
 from meshflow.views.nodes import NodeReport
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, check_task

@@ -10,7 +10,6 @@ Nodes that are down keep the old key, and so do clients on hosts without a node.
 
 from collections.abc import Callable, Mapping, Sequence
 
-from meshflow.client.mesh import Mesh
 from meshflow.errors import UsageError
 from meshflow.ids import NodeId
 from meshflow.network.key_ring import KeyRing
@@ -18,6 +17,7 @@ from meshflow.network.mesh_key import MeshKey, make_key
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
+from meshflow.session.connection.mesh import Mesh
 
 _PATIENCE_S = 20.0
 """The maximum time for the repetitions of a step. It takes less time to detect that a node was killed."""

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.explanation import Explainer
 from meshflow.client.run_summary import history_of, summary_of, time_left
-from meshflow.client.subscriptions import Following
 from meshflow.core.reasons import of_run, sentences
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
 from meshflow.protocol.structs import Struct, replace
+from meshflow.session.connection.subscriptions import Following
 from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
 

@@ -28,8 +28,8 @@ from meshflow.system.process_tree import kill_trees
 from meshflow.system.reaper import afterwards, not_for_forks
 
 if TYPE_CHECKING:
-    from meshflow.client.mesh import Mesh
     from meshflow.config.config import Config
+    from meshflow.session.connection.mesh import Mesh
 
 _READY_S = 20.0
 """The maximum time, in seconds, for the start of a node. Normally a start takes half a second; on a busy machine it
@@ -169,8 +169,8 @@ class PrivateMesh:
         Raises:
             NodeDidNotStart: a node ended at once, or was not ready in time.
         """
-        from meshflow.client.connect import open_mesh
         from meshflow.config.config import Config
+        from meshflow.session.connection.connect import open_mesh
 
         self._await_ready()
         own = Config()

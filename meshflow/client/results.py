@@ -5,7 +5,6 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, TypeAlias
 
-from meshflow.client.mesh import Mesh
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
@@ -13,6 +12,7 @@ from meshflow.protocol.blob_messages import AskBlob
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import Entry, PackEnded, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
+from meshflow.session.connection.mesh import Mesh
 from meshflow.views.references import Ambiguous, NotFound
 from meshflow.views.run import RunView
 

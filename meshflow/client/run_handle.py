@@ -10,11 +10,8 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.mesh import Mesh
 from meshflow.client.results import find_result, result_task, want_from
-from meshflow.client.subscriptions import Following, Listening
 from meshflow.client.unserved_queues import Lookout
-from meshflow.client.wait import Waiter
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
@@ -25,6 +22,9 @@ from meshflow.protocol.requests import AskStop, LoadRun, PauseRun, ReadLog, Read
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.subscriptions import Following, Listening
+from meshflow.session.connection.waiters import Waiter
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.follower import Follower, News
 from meshflow.views.output import Line, Printed

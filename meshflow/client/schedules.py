@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 from meshflow.client.clean import sweep
 from meshflow.client.creation import creation, keep_code
 from meshflow.client.load_task import with_loader
-from meshflow.client.mesh import NoMesh
 from meshflow.client.resolver import find_and_pack
 from meshflow.config.cron import CronCalendar, check_steps, zone_named
 from meshflow.core.reasons import Reason, of_schedule
@@ -30,6 +29,7 @@ from meshflow.interpreter.variable_reads import read_variables
 from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
 from meshflow.protocol.structs import Struct, replace
+from meshflow.session.connection.mesh import NoMesh
 from meshflow.views.references import Ambiguous, NotFound
 
 if TYPE_CHECKING:

@@ -12,10 +12,7 @@ from datetime import datetime
 from os import getpid
 from typing import TYPE_CHECKING, Any, NoReturn, Self, cast
 
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.client.run_handle import RunHandle
-from meshflow.client.shared_mesh import SharedMesh
-from meshflow.client.subscriptions import FollowingAll
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, new_run_id
@@ -25,15 +22,18 @@ from meshflow.protocol.requests import Answer, ListRuns, LoadRun, Refused, Reque
 from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.session.connection.pool import SharedMesh
+from meshflow.session.connection.subscriptions import FollowingAll
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.client.client_loop import ClientLoop
     from meshflow.client.retry_plan import PlannedRetry
     from meshflow.packing.submission import Submission
+    from meshflow.session.connection.loop import ClientLoop
 
 _ID_DIGITS = 24
 _SUGGESTED_COUNT = 1000
@@ -278,7 +278,7 @@ def _only_waits(record: RunRecord) -> bool:
 def _found(config: Config | None, connect: str | None) -> tuple[Config, Mesh]:
     """A connection to the requested mesh. If no mesh is running and none was named, this is the mesh of
     `shared_client`."""
-    from meshflow.client.connect import open_mesh
+    from meshflow.session.connection.connect import open_mesh
 
     settled = given_config(config)
     mesh = open_mesh(settled.settings, connect)

@@ -9,12 +9,12 @@ from collections.abc import Mapping, Sequence
 from typing import NoReturn
 
 from meshflow.client.client import Client
-from meshflow.client.connect import own_store
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.config.config import Config
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.messages import Message
 from meshflow.protocol.requests import Answer, Request
+from meshflow.session.connection.connect import own_store
+from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.store.base import Store
 from meshflow.views.nodes import NodeReport
 

@@ -8,7 +8,6 @@ import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.core.reasons import node_command
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, dag_run_name, workflow_of
@@ -17,6 +16,7 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, ListRuns, LoadRun, Request
+from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.views.references import WaitTimeout
 
 _LOG = logging.getLogger(__name__)

@@ -14,7 +14,6 @@ from dataclasses import replace
 from typing import Any
 
 from meshflow.client.creation import creation
-from meshflow.client.mesh import NoMesh
 from meshflow.client.run_handle import RunHandle
 from meshflow.client.session import Session
 from meshflow.dependencies.observer import observer
@@ -39,6 +38,7 @@ from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import LoadRun, Refused
+from meshflow.session.connection.mesh import NoMesh
 
 _MISSING = object()
 

@@ -9,13 +9,13 @@ import re
 import threading
 from collections.abc import Callable
 
-from meshflow.client.connect import open_mesh
-from meshflow.client.subscriptions import FollowingAll
 from meshflow.config.settings import MeshSettings, Settings
 from meshflow.errors import MeshflowError
 from meshflow.event_log import log_problem
 from meshflow.keyspace.engine import Engine
 from meshflow.queue.models import JobEvent
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.subscriptions import FollowingAll
 from meshflow.strict_json import dumps
 
 _CHANNELS = b"meshflow:events:"

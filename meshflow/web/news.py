@@ -10,18 +10,18 @@ import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING
 
-from meshflow.client.subscriptions import Listening, Question
-from meshflow.client.wait import ALL_RUNS
 from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
 from meshflow.protocol.requests import Answer, ListRuns
+from meshflow.session.connection.subscriptions import Listening, Question
+from meshflow.session.connection.waiters import ALL_RUNS
 from meshflow.strict_json import dumps
 from meshflow.views import follower
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.mesh import Mesh
     from meshflow.protocol.client_messages import Watched
+    from meshflow.session.connection.mesh import Mesh
 
 _GATHER_S = 0.25
 """The minimum time between two messages to a page. More would not be visible, and a run with many tasks has thousands

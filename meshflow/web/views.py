@@ -15,18 +15,18 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from meshflow.cli.output import Document, elapsed, instant
-from meshflow.client.subscriptions import Following
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.connection.subscriptions import Following
 from meshflow.views.follower import Follower, News
 from meshflow.views.run import TaskView
 from meshflow.views.timeline import Span, spans_in
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.mesh import Mesh
     from meshflow.client.run_handle import RunHandle
+    from meshflow.session.connection.mesh import Mesh
 
 _MOST = 32
 _MOST_TASKS = 300_000

@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from meshflow.cli.app import cli
-from meshflow.client.mesh import Mesh
+from meshflow.session.connection.mesh import Mesh
 from tests.client.fake_mesh import FakeMesh
 
 Run = Callable[..., Result]
@@ -33,7 +33,7 @@ def run(mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Run:
         if name.startswith(("MESHFLOW_", "LIGHTFLOW_")):
             monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr("meshflow.client.connect.open_mesh", open_fake)
+    monkeypatch.setattr("meshflow.session.connection.connect.open_mesh", open_fake)
     monkeypatch.chdir(tmp_path)
 
     def call(*arguments: str, **more: Any) -> Result:

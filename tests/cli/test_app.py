@@ -15,7 +15,6 @@ import pytest
 from meshflow.cli import _shown
 from meshflow.cli.app import COMMANDS
 from meshflow.cli.exit_codes import MEANINGS, ExitCode, of_error, of_state
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.config.settings import Settings
 from meshflow.errors import (
     ConfigLoadError,
@@ -26,6 +25,7 @@ from meshflow.errors import (
 )
 from meshflow.network.problems import WrongKey
 from meshflow.protocol.records import State
+from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.views.references import NotFound, WaitTimeout
 from tests.cli.conftest import Run
 from tests.client.fake_mesh import FakeMesh
@@ -193,7 +193,7 @@ def test_the_node_to_talk_to_can_be_named_anywhere(run: Run, monkeypatch: pytest
         asked.append(connect or settings.mesh.connect)
         raise NoMesh("nobody")
 
-    monkeypatch.setattr("meshflow.client.connect.open_mesh", open_mesh)
+    monkeypatch.setattr("meshflow.session.connection.connect.open_mesh", open_mesh)
     for arguments in (
         ("--connect", "a:1", "nodes"),
         ("nodes", "--connect", "a:1"),

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from textual.widgets import DataTable, Static
 
 from meshflow.cli.top_screen import Seen, TopScreen
-from meshflow.client.mesh import NoMesh
+from meshflow.session.connection.mesh import NoMesh
 
 
 def run(number: int, **more: object) -> dict[str, object]:

@@ -2,11 +2,11 @@
 
 from collections.abc import Callable, Sequence
 
-from meshflow.client.store_asks import StoreAsks
 from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.effects import Send
 from meshflow.protocol.member import Member, Status
+from meshflow.session.connection.store_requests import StoreAsks
 from meshflow.store.memory import MemoryStore
 
 ALICE, BOB = NodeId("a" * 16), NodeId("b" * 16)

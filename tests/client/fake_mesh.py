@@ -4,7 +4,6 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from meshflow.client.mesh import Mesh
 from meshflow.ids import NodeId, RunId, workflow_of
 from meshflow.network.problems import NobodyThere, Unreachable
 from meshflow.protocol.attempts import Attempt
@@ -20,6 +19,7 @@ from meshflow.protocol.client_messages import (
 )
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message, RunOpen
+from meshflow.session.connection.mesh import Mesh
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import ANSWERS_TOO_LARGE, TooLargeForMesh

@@ -3,7 +3,7 @@
 import os
 import select
 
-from meshflow.client.bell import Alarm
+from meshflow.session.connection.loop import Alarm
 
 
 def rings(alarm: Alarm) -> bool:

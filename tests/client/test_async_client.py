@@ -20,8 +20,8 @@ from meshflow.client import notebook_view
 from meshflow.client.async_calls import AsyncFuture
 from meshflow.client.async_client import AsyncClient
 from meshflow.client.client import Client
-from meshflow.client.mesh import NoMesh
 from meshflow.protocol.records import State
+from meshflow.session.connection.mesh import NoMesh
 from meshflow.system import linux
 from meshflow.views.references import WaitTimeout
 from tests.patience import PATIENCE_S, promised

@@ -10,11 +10,11 @@ from typing import Any, NamedTuple
 import pytest
 
 from meshflow import executor
-from meshflow.client.call_results import CallFailed, settle
 from meshflow.client.calls import CallOptions, Calls, Options, as_completed, gather
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
 from meshflow.pickling.buffers import load
+from meshflow.session.connection.call_results import CallFailed, settle
 
 
 class Point(NamedTuple):

@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.cached_calls import MAX_BYTES, CallCache, KeyedCall
 from meshflow.client.calls import Calling, CallOptions, Calls, Prepared
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.upkeep.result_generations import PERIOD_S, generation, keep, look_up
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dumps
 from meshflow.protocol.requests import PutBlob
+from meshflow.session.connection.call_cache import MAX_BYTES, CallCache, KeyedCall
 from tests.client.asked_store import AskedStore
 
 MAGNITUDE: Any = abs
@@ -188,7 +188,7 @@ def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(cal
 def test_results_are_kept_in_parts_that_fit_into_a_message_and_not_without_end(
     calling: Calling, maker: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshflow.client.cached_calls._WAITING_BYTES", 25_000)
+    monkeypatch.setattr("meshflow.session.connection.call_cache._WAITING_BYTES", 25_000)
     maker.cache = CallCache(maker.asks, maker.call, 10_000)
     maker.function = lambda number: bytes(4000)
     calling.map(MAGNITUDE, range(10))

@@ -10,10 +10,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.client import client_loop
 from meshflow.client.call_future import CallFuture
-from meshflow.client.call_results import CallFailed
-from meshflow.client.client_loop import ClientLoop
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.lease_supply import Feed
 from meshflow.core.caller.outcomes import Ended
@@ -22,6 +19,9 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import make_key
 from meshflow.packing.calls import Callee, dump_arguments, dump_function
 from meshflow.protocol.requests import WriteOutput
+from meshflow.session.connection import loop
+from meshflow.session.connection.call_results import CallFailed
+from meshflow.session.connection.loop import ClientLoop
 from tests.patience import PATIENCE_S
 
 ABS = Function("abs", "abs")
@@ -154,8 +154,8 @@ def test_if_the_thread_fails_no_call_hangs(start: Callable[..., ClientLoop], mon
 def test_a_program_whose_mesh_does_not_answer_is_told_once(
     start: Callable[..., ClientLoop], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_loop, "_WARN_AFTER", 2)
-    monkeypatch.setattr(client_loop, "_ASK_S", 0.01)
+    monkeypatch.setattr(loop, "_WARN_AFTER", 2)
+    monkeypatch.setattr(loop, "_ASK_S", 0.01)
     asked = threading.Semaphore(0)
 
     def seeds() -> list[str]:

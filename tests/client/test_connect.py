@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.connect import open_mesh
-from meshflow.client.mesh import NoMesh
 from meshflow.config.settings import MeshSettings, Settings
 from meshflow.ids import NodeId
 from meshflow.network.address import BadAddress
 from meshflow.network.folder import runtime_folder
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import NoMesh
 
 
 @pytest.fixture

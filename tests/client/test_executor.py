@@ -22,9 +22,9 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
-from meshflow.client.mesh import NoMesh
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.executor import Executor
+from meshflow.session.connection.mesh import NoMesh
 from tests.patience import PATIENCE_S
 
 pytestmark = pytest.mark.system

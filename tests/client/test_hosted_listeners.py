@@ -5,10 +5,10 @@ from concurrent.futures import Future
 
 import pytest
 
-from meshflow.client import subscriptions
-from meshflow.client.subscriptions import Following, HostedListeners
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.requests import Append
+from meshflow.session.connection import subscriptions
+from meshflow.session.connection.subscriptions import Following, HostedListeners
 from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
 from tests.client.asked_store import AskedStore

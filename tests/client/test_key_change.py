@@ -8,7 +8,6 @@ from typing import cast
 import pytest
 
 from meshflow.client.key_change import KeyChange, KeyChangeRefused
-from meshflow.client.mesh import Mesh
 from meshflow.ids import NodeId
 from meshflow.network.folder import runtime_folder
 from meshflow.network.key_files import keep_keys, read_keys
@@ -19,6 +18,7 @@ from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
+from meshflow.session.connection.mesh import Mesh
 from meshflow.views.nodes import NodeReport
 
 OLD = make_key()

@@ -6,13 +6,13 @@ from traceback import format_exception
 
 import pytest
 
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId, RunId
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, StoreAsk, Watch, Watched
 from meshflow.protocol.member import Status
 from meshflow.protocol.requests import ListRuns, LoadRun, RegisterNode
+from meshflow.session.connection.mesh import Mesh, NoMesh
 from tests.client.fake_mesh import TIMEOUT_S, FakeMesh, FakeNode
 from tests.client.run_stories import OWNER, RECORD, RUN, creation
 

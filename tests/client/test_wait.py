@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.client.wait import Waiter
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.records import Batch, Claimed, DagEnded, DagStarted, Noted, RunEnded, State
 from meshflow.protocol.requests import Append, LoadRun, PutBlob, ReadLog, RemoveRun, Request, UpdateRun
+from meshflow.session.connection.waiters import Waiter
 from meshflow.store.memory import MemoryStore
 from tests.client.run_stories import OWNER, RECORD, RUN, batch, creation, dag_log, printed, whole_run, workflow_log
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.client.wait import ALL_RUNS, QUIET_S, WATCH_S, Waits
 from meshflow.ids import RunId
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Append, CreateRun
+from meshflow.session.connection.waiters import ALL_RUNS, QUIET_S, WATCH_S, Waits
 from meshflow.views.references import NotFound
 from tests.client.asked_store import AskedStore
 from tests.client.run_stories import RECORD, workflow_log

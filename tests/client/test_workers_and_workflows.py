@@ -10,7 +10,6 @@ import pytest
 
 from meshflow import workers, workflows
 from meshflow.client.client import Client
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.config.config import Config
 from meshflow.errors import (
     EventTypeUnknown,
@@ -28,6 +27,7 @@ from meshflow.protocol.requests import CreateRun, UpdateRun
 from meshflow.queue import JobEventName, JobStatus, JobType
 from meshflow.queue.event import create_event_model, event_stream
 from meshflow.queue.models import BrokerStats, JobStats, JobStoppedEvent, JobSucceededEvent, QueueStats, WorkerStats
+from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.views.references import NotFound
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RECORD, RUN, whole_run
@@ -41,7 +41,7 @@ def config(mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch) -> Config:
     def open_fake(*_: object) -> Mesh:
         return mesh.connect()
 
-    monkeypatch.setattr("meshflow.client.connect.open_mesh", open_fake)
+    monkeypatch.setattr("meshflow.session.connection.connect.open_mesh", open_fake)
     return Config()
 
 

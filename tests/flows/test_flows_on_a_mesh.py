@@ -8,7 +8,6 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
-from meshflow.client.connect import open_mesh
 from meshflow.config.config import Config
 from meshflow.errors import NotRetryable
 from meshflow.flows import Flow, FlowConfig, FlowRunConfig, ParameterNotInFlowError
@@ -17,6 +16,7 @@ from meshflow.flows.flow_task import submit_part
 from meshflow.ids import RunId, flow_run_id
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import LoadRun
+from meshflow.session.connection.connect import open_mesh
 from meshflow.views.references import WaitTimeout
 from tests.flows.conftest import Composer, mapped
 from tests.flows.store_clients import mesh, mongo_url, mongod, store_client

@@ -13,11 +13,11 @@ from typing import TypeVar
 import msgpack
 import pytest
 
-from meshflow.client.lease_door import Answer, LeaseDoor
 from meshflow.ids import new_node_id
 from meshflow.packing.calls import dump_arguments, dump_function, load_results
 from meshflow.processes.runner import calls as module
 from meshflow.processes.runner.calls import Callees, NotThere, serve
+from meshflow.session.connection.lease_socket import Answer, LeaseDoor
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import Parcel
 from tests.patience import PATIENCE_S
@@ -292,7 +292,7 @@ def test_without_descriptors_nobody_is_let_in(client: Client, monkeypatch: pytes
     def refuse() -> None:
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr("meshflow.client.lease_door._Line", lambda *_: refuse())
+    monkeypatch.setattr("meshflow.session.connection.lease_socket._Line", lambda *_: refuse())
     client.call()
     client.until(lambda: client.door.welcome(client.ready()) == [] and client.problems)
     assert isinstance(client.problems[0], NotThere)

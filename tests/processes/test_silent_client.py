@@ -8,9 +8,9 @@ from uuid import uuid4
 
 import pytest
 
-from meshflow.client.lease_door import LeaseDoor
 from meshflow.ids import NodeId
 from meshflow.processes.runner import calls
+from meshflow.session.connection.lease_socket import LeaseDoor
 from tests.patience import PATIENCE_S
 
 

@@ -18,11 +18,11 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from meshflow.client import client_loop
-from meshflow.client.call_results import CallFailed
 from meshflow.client.client import Client
 from meshflow.errors import UsageError
 from meshflow.protocol.records import State
+from meshflow.session.connection import loop
+from meshflow.session.connection.call_results import CallFailed
 from meshflow.views.references import NotFound
 from tests.patience import PATIENCE_S, promised
 from tests.system.real_mesh import RealMesh, eventually
@@ -291,7 +291,7 @@ def test_what_calls_print_is_printed_here(client: Client, capfd: pytest.CaptureF
 def test_a_queue_that_no_node_serves_is_told_of_and_calls_go_on_when_one_does(
     calm: RealMesh, client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_loop, "_WARN_AFTER", 2)
+    monkeypatch.setattr(loop, "_WARN_AFTER", 2)
     future = client.options(queue="gpu").submit(abs, -5)
     with caplog.at_level(logging.WARNING, "meshflow.calls"):
         (said,) = eventually(lambda: caplog.messages, "the program is told")
@@ -336,7 +336,7 @@ def test_the_key_of_the_mesh_is_changed_while_calls_run(mesh: RealMesh) -> None:
 def test_calls_wait_for_a_mesh_that_is_started_anew(
     mesh: RealMesh, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(client_loop, "_WARN_AFTER", 1)
+    monkeypatch.setattr(loop, "_WARN_AFTER", 1)
     mesh.start("a")
     mesh.await_ready()
     with mesh.connect() as client:

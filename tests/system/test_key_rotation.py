@@ -9,7 +9,6 @@ import pytest
 
 from meshflow.cli.exit_codes import ExitCode
 from meshflow.client.client import Client
-from meshflow.client.connect import open_mesh
 from meshflow.client.key_change import KeyChange
 from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
@@ -22,6 +21,7 @@ from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.records import State
+from meshflow.session.connection.connect import open_mesh
 from tests.patience import PATIENCE_S, promised
 from tests.system.real_mesh import RealMesh, events, eventually
 

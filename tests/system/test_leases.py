@@ -12,11 +12,11 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from meshflow.client.call_results import CallFailed
 from meshflow.client.client import Client
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.lease_supply import LeaseSupply
 from meshflow.protocol.records import State
+from meshflow.session.connection.call_results import CallFailed
 from tests.system.real_mesh import PATIENCE_S, RealMesh, eventually, finish, is_running
 
 numpy = pytest.importorskip("numpy")

@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from meshflow.client.local_mesh import shared_client
-from meshflow.client.mesh import NoMesh
 from meshflow.config.config import Config
+from meshflow.session.connection.mesh import NoMesh
 from tests.system.real_mesh import RealMesh, eventually, is_running
 
 pytestmark = pytest.mark.system
@@ -17,7 +17,7 @@ NOWHERE = "127.0.0.1:1"
 PROGRAM = """
 import asyncio, os
 import meshflow.processes.runner.runner
-from meshflow.client.own_slot import is_task_process
+from meshflow.session.connection.task_slot import is_task_process
 from meshflow import AsyncClient, Client, Executor, shared_client
 from meshflow.client.adapters import slot_count
 

@@ -12,13 +12,13 @@ from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import Path
 
-from meshflow.client.connect import open_mesh
-from meshflow.client.mesh import Mesh, NoMesh
 from meshflow.config.config import Config
 from meshflow.errors import MeshflowError, StoreUnavailable
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListNodes, ListRuns, RemoveRun, Sweep, Swept
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.store.sqlite import SqliteStore
 from meshflow.testing.chaos import evidence
 from meshflow.testing.chaos.faults import Injury, apply

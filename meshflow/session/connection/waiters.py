@@ -28,7 +28,7 @@ from meshflow.views.references import NotFound
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.client.store_asks import StoreAsks
+    from meshflow.session.connection.store_requests import StoreAsks
 
 ALL_RUNS = RunId("")
 """The value that means "watch all runs"."""

@@ -19,8 +19,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from meshflow.client.call_results import Outcome
-from meshflow.client.store_asks import StoreAsks
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.upkeep.result_generations import generation, keep, look_up, parts_name
 from meshflow.dependencies.check import RecordedResult
@@ -33,6 +31,8 @@ from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
 from meshflow.protocol.requests import Answer, Request
+from meshflow.session.connection.call_results import Outcome
+from meshflow.session.connection.store_requests import StoreAsks
 from meshflow.sources import program
 from meshflow.sources.state import settings
 from meshflow.system.memory_file import Parcel, filed

@@ -4,12 +4,14 @@ It hosts several machines, as `node/loop.py` does for a node: `Caller` (calls), 
 `Waits` (ends of runs), `HostedListeners` (followers of runs) and `StoreAsks` (requests of these to the store). Threads
 of the program put their requests into its inbox. The loop communicates directly with each node, processes all available
 input, and completes futures. Callbacks of futures run in this thread. If a thread sends a single request itself, it
-uses its own connection (`mesh.py`), because waking two more threads would take half as long again.
+uses its own connection (`session/connection/mesh.py`), because waking two more threads would take half as long again.
 
 Invariants:
 1. Every future is completed, even if the client is closed at this moment, the program ends, or this thread fails. Only
    at the end of a program, threads are no longer told about runs.
 2. Calls wait if no node serves their queue, or if the mesh does not answer, and the log of the program says so.
+
+Wakes a thread that waits for file descriptors. Other threads ring it.
 """
 
 import atexit
@@ -28,15 +30,6 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import Any
 
-from meshflow.client.bell import Alarm
-from meshflow.client.cached_calls import CallCache, KeyedCall
-from meshflow.client.call_results import CallFailed, settle, settle_batch
-from meshflow.client.lease_door import LeaseDoor
-from meshflow.client.mesh import SHORT_ID, NoMesh
-from meshflow.client.own_slot import OwnSlot
-from meshflow.client.store_asks import ANSWER_S, StoreAsks
-from meshflow.client.subscriptions import HostedListeners, Listening, Step
-from meshflow.client.wait import Waits
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
@@ -58,8 +51,49 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.wire import decode_message, encode_message
+from meshflow.session.connection.call_cache import CallCache, KeyedCall
+from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
+from meshflow.session.connection.lease_socket import LeaseDoor
+from meshflow.session.connection.mesh import SHORT_ID, NoMesh
+from meshflow.session.connection.store_requests import ANSWER_S, StoreAsks
+from meshflow.session.connection.subscriptions import HostedListeners, Listening, Step
+from meshflow.session.connection.task_slot import OwnSlot
+from meshflow.session.connection.waiters import Waits
 from meshflow.sources import notebook
 from meshflow.views.output import Texts
+
+
+class Alarm:
+    """A descriptor that becomes readable when `ring` is called. Any thread may call it at any time, even after the
+    alarm was closed: another file may have the same descriptor number by then, and is not touched."""
+
+    def __init__(self) -> None:
+        """Raises OSError: no descriptors are left."""
+        self._fileno = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._lock = threading.Lock()
+
+    def fileno(self) -> int:
+        """The descriptor to wait for; -1 once closed."""
+        return self._fileno
+
+    def ring(self) -> None:
+        """Wake the waiting thread. If no thread is waiting, the next wait ends at once."""
+        with self._lock:
+            if self._fileno >= 0:
+                os.eventfd_write(self._fileno, 1)
+
+    def quiet(self) -> None:
+        """Make the descriptor unreadable until the next `ring`."""
+        with suppress(BlockingIOError):
+            os.eventfd_read(self._fileno)
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        with self._lock:
+            if self._fileno >= 0:
+                os.close(self._fileno)
+                self._fileno = -1
+
 
 _ASK_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are

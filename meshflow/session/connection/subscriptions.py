@@ -10,9 +10,6 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
-from meshflow.client.mesh import Mesh, NoMesh
-from meshflow.client.own_slot import lent_slot
-from meshflow.client.wait import ALL_RUNS, WATCH_S, Waiter
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId, flow_run_id, workflow_of
 from meshflow.protocol.client_messages import Watch, Watched
@@ -20,6 +17,9 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, ReadOutput, Request
 from meshflow.protocol.structs import Struct, replace
+from meshflow.session.connection.mesh import Mesh, NoMesh
+from meshflow.session.connection.task_slot import lent_slot
+from meshflow.session.connection.waiters import ALL_RUNS, WATCH_S, Waiter
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.follower import Follower, News
 from meshflow.views.output import Line
@@ -28,7 +28,7 @@ from meshflow.views.references import NotFound, WaitTimeout
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.client.store_asks import StoreAsks
+    from meshflow.session.connection.store_requests import StoreAsks
 
 _STEP_S = 1.0
 """The longest wait within `step`, in seconds, so that an interrupted program reacts soon."""

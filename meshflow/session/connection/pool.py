@@ -8,7 +8,7 @@ from contextlib import suppress
 from threading import Semaphore
 from typing import Any
 
-from meshflow.client.mesh import Mesh
+from meshflow.session.connection.mesh import Mesh
 
 _MAX_COUNT = 8
 """The maximum number of connections. The store combines requests from several of them."""

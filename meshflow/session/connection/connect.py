@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
-from meshflow.client.mesh import Link, Mesh
 from meshflow.config.settings import Settings
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, new_node_id
@@ -16,11 +15,12 @@ from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
+from meshflow.session.connection.mesh import Link, Mesh
 
 if TYPE_CHECKING:
-    from meshflow.client.client_loop import ClientLoop
     from meshflow.config.config import Config
     from meshflow.network.limits import TransportSettings
+    from meshflow.session.connection.loop import ClientLoop
     from meshflow.store.base import Store
 
 
@@ -58,13 +58,13 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
         return Line(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
 
     def call(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
-        from meshflow.client.client_loop import ClientLoop
+        from meshflow.session.connection.loop import ClientLoop
 
         me = new_node_id(random.SystemRandom())
         return ClientLoop(me, keys, addresses, members, limits(), max_out, names, fetch)
 
     def fetch(run: RunId, value: Value, members: Sequence[Member]) -> object:
-        from meshflow.client.fetching import Fetcher
+        from meshflow.session.connection.downloads import Fetcher
 
         with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
             return Fetcher(dial, members, store).fetch(run, value)

@@ -26,7 +26,7 @@ from meshflow.values import handover
 from meshflow.values.transfer import Way
 
 if TYPE_CHECKING:
-    from meshflow.client.mesh import Dial
+    from meshflow.session.connection.mesh import Dial
 
 _LOOK_S = 0.005
 """The pause between two looks at the socket for files."""

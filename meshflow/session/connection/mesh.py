@@ -27,7 +27,7 @@ from meshflow.store.remote import AskTooLarge, RemoteStore
 from meshflow.views.nodes import NodeReport
 
 if TYPE_CHECKING:
-    from meshflow.client.client_loop import ClientLoop
+    from meshflow.session.connection.loop import ClientLoop
     from meshflow.system.memory_file import Parcel
 
 _TURN_S = 0.02
@@ -284,7 +284,7 @@ class Mesh:
 
     def fetch(self, run: RunId, value: Value, maker: str = "") -> "bytes | Parcel | None":
         """A large value, as from `Fetcher.fetch`."""
-        from meshflow.client.fetching import Fetcher
+        from meshflow.session.connection.downloads import Fetcher
 
         return Fetcher(self._dial, self.living(), self).fetch(run, value, maker)
 

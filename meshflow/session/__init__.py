@@ -1,0 +1,1 @@
+"""All that needs a mesh, but does not find workflows by name."""
