@@ -11,7 +11,6 @@ from meshflow.version import __version__
 
 if TYPE_CHECKING:
     from meshflow.client.async_client import AsyncClient
-    from meshflow.client.call_progress import progress
     from meshflow.client.client import Client
     from meshflow.client.local_mesh import local, shared_client
     from meshflow.client.run_handle import RunHandle
@@ -20,6 +19,7 @@ if TYPE_CHECKING:
     from meshflow.errors import MeshflowError
     from meshflow.executor import Executor
     from meshflow.models.workflow_function import workflow
+    from meshflow.session.calls.progress import progress
     from meshflow.tasks.function_task import task
 
 __all__ = [
@@ -48,7 +48,7 @@ _HOMES = {
     "workflow": ("meshflow.models.workflow_function", "workflow"),
     "RunHandle": ("meshflow.client.run_handle", "RunHandle"),
     "Config": ("meshflow.config.config", "Config"),
-    "progress": ("meshflow.client.call_progress", "progress"),
+    "progress": ("meshflow.session.calls.progress", "progress"),
     "default_config": ("meshflow.config.default_settings", "DEFAULT_TEXT"),
     "MeshflowError": ("meshflow.errors", "MeshflowError"),
 }

@@ -29,10 +29,10 @@ from dask.system import CPU_COUNT
 from dask.utils import ensure_dict, key_split
 
 from meshflow.client.adapters import Kind, slot_count
-from meshflow.client.call_future import CallFuture
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.errors import PickleFailed
+from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.task_slot import is_task_process
 
 _OUT_PER_SLOT = 4

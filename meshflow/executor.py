@@ -33,8 +33,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
-from meshflow.client.call_future import CallFuture
-from meshflow.client.calls import CallMaker, CallOptions, Calls, end_all, program_code, told
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import open_client
 from meshflow.core.caller.call_batches import Call
@@ -42,6 +40,8 @@ from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import StandIn
+from meshflow.session.calls.calls import CallMaker, CallOptions, Calls, end_all, program_code, told
+from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed
 
 P = ParamSpec("P")

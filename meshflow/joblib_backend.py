@@ -32,11 +32,11 @@ from typing import Any
 from joblib.parallel import AutoBatchingMixin, BatchedCalls, ParallelBackendBase, register_parallel_backend
 
 from meshflow.client.adapters import Kind, slot_count
-from meshflow.client.call_future import CallFuture
-from meshflow.client.calls import CallOptions
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.pickling.initializer import Initialized, dump_initargs
+from meshflow.session.calls.calls import CallOptions
+from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.task_slot import is_task_process
 from meshflow.sources.state.call_settings import Batching
 

@@ -19,12 +19,13 @@ _ROOMS = (
     (
         "",
         "client",
-        "adapting:adapters async_calls async_client async_run_handle call_future call_maker:calls calls clean "
-        "durable key_change local_mesh private_mesh results run_handle schedules start_times submitting:resolver",
+        "adapting:adapters async_client async_run_handle clean durable key_change local_mesh private_mesh results "
+        "run_handle schedules start_times submitting:resolver",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings"),
     ("", "keyspace", "keeper_process run_events"),
     ("", "protocol", "columns wire"),
+    ("", "session.calls", "async_calls call_future:future call_maker:calls calls"),
     (
         "",
         "session.connection",
@@ -34,6 +35,7 @@ _ROOMS = (
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
     ("cli", "cli", "accepted:receipt"),
+    ("client", "session.calls", "async_calls call_future:future call_spans:tracing calls chained_calls:dependencies"),
     (
         "client",
         "session.connection",

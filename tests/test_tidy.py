@@ -117,7 +117,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "textual": ("cli/top_screen",),
     "rich": ("cli/",),
     "prometheus_client": ("web/metrics.py",),
-    "opentelemetry": ("client/call_spans.py", "client/telemetry.py", "processes/runner/tracing.py"),
+    "opentelemetry": ("session/calls/tracing.py", "client/telemetry.py", "processes/runner/tracing.py"),
     "IPython": ("client/notebook_view.py",),
     "uvicorn": ("cli/web.py",),
 }

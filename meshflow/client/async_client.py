@@ -8,7 +8,7 @@
 Invariants:
 1. The connection to the mesh belongs to one thread, which performs one request after another. The loop of the client
    (`session/connection/loop.py`) makes calls, waits for runs and follows them, so thousands of these are possible at the same time.
-2. A run continues if nobody waits for it; a call does not (`async_calls.py`).
+2. A run continues if nobody waits for it; a call does not (`session/calls/async_calls.py`).
 """
 
 import asyncio
@@ -22,9 +22,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
 
-from meshflow.client.async_calls import AsyncCalling, AsyncFuture, Bridge, as_completed, gather
 from meshflow.client.async_run_handle import AsyncRunHandle
-from meshflow.client.calls import CallOptions, Options, program_code
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.ids import RunId
@@ -33,6 +31,8 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.kept_value import KeptValue, StandIn
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
+from meshflow.session.calls.async_calls import AsyncCalling, AsyncFuture, Bridge, as_completed, gather
+from meshflow.session.calls.calls import CallOptions, Options, program_code
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import FollowingAll, Listening
 from meshflow.sources.program import ProgramCode

@@ -27,8 +27,6 @@ __all__ = ["Client", "given_config"]
 
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert, AlertOptions
-    from meshflow.client.call_future import CallFuture
-    from meshflow.client.calls import Calling, Calls, Options
     from meshflow.client.retry_plan import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
@@ -36,6 +34,8 @@ if TYPE_CHECKING:
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
     from meshflow.pickling.kept_value import KeptValue, StandIn
+    from meshflow.session.calls.calls import Calling, Calls, Options
+    from meshflow.session.calls.future import CallFuture
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -130,7 +130,7 @@ class Client(Session):
     @property
     def calling(self) -> "Calling":
         """An object that submits functions without further options."""
-        from meshflow.client.calls import Calling, CallOptions, Calls, program_code
+        from meshflow.session.calls.calls import Calling, CallOptions, Calls, program_code
 
         if self._calls is None:  # If two threads come here at once, the later one uses the existing object.
             made = Calls(self.loop, program=program_code(self._another))
@@ -221,14 +221,14 @@ class Client(Session):
     def gather(self, futures: Any, *, return_exceptions: bool = False) -> Any:
         """Wait for futures, and return their results in order. For a single future, a dict or nested lists, see
         `calls.gather`."""
-        from meshflow.client.calls import gather
+        from meshflow.session.calls.calls import gather
 
         __tracebackhide__ = True  # As in `CallFuture.result`.
         return gather(futures, return_exceptions=return_exceptions)
 
     def as_completed(self, futures: "Iterable[Future[T]]", timeout_s: float | None = None) -> "Iterator[Future[T]]":
         """The futures in the order in which they end; see `calls.as_completed`."""
-        from meshflow.client.calls import as_completed
+        from meshflow.session.calls.calls import as_completed
 
         return as_completed(futures, timeout_s)
 

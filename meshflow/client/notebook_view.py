@@ -25,10 +25,10 @@ from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
-    from meshflow.client.async_calls import AsyncFuture
-    from meshflow.client.call_future import CallFuture
     from meshflow.client.run_handle import RunHandle
     from meshflow.client.session import Session
+    from meshflow.session.calls.async_calls import AsyncFuture
+    from meshflow.session.calls.future import CallFuture
 
 _EVERY_S = 0.5
 _WORK_SHARE = 0.1

@@ -253,7 +253,7 @@ class Callee:
     ) -> list[Result]:
         """Perform the calls one after the other, and return their results for `load_results`. This ends early, with at
         least one result, if the results are large, if the calls take long, or if the node requests it through `cells`,
-        which also show the progress (`call_progress.py`). If there are `notes`, each result is written there before the
+        which also show the progress (`session/calls/progress.py`). If there are `notes`, each result is written there before the
         next call begins, for `shown_results`."""
         if self._folder:
             with suppress(OSError):
@@ -277,7 +277,7 @@ class Callee:
         before_first = (packet << BITS) + 1 - SHOWN
         for cell, data in enumerate(calls if notes is None else calls[:MAX_SHOWN], SHOWN):
             cells[BEGUN] = before_first + cell
-            if results and cells[HALT] == packet:  # After it was written: see `call_progress.py`.
+            if results and cells[HALT] == packet:  # After it was written: see `session/calls/progress.py`.
                 break
             result = _result(function, data)
             results.append(result)

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.async_calls import AsyncCalling, AsyncFuture, Bridge, as_completed, gather
-from meshflow.client.calls import CallOptions
 from meshflow.core.caller.call_batches import Call
+from meshflow.session.calls.async_calls import AsyncCalling, AsyncFuture, Bridge, as_completed, gather
+from meshflow.session.calls.calls import CallOptions
 
 
 class FakeMaker:

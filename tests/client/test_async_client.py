@@ -17,10 +17,10 @@ import pytest
 import meshflow
 from meshflow import task, workflow
 from meshflow.client import notebook_view
-from meshflow.client.async_calls import AsyncFuture
 from meshflow.client.async_client import AsyncClient
 from meshflow.client.client import Client
 from meshflow.protocol.records import State
+from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.system import linux
 from meshflow.views.references import WaitTimeout

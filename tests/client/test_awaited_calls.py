@@ -10,10 +10,10 @@ from typing import Any, NamedTuple
 import pytest
 
 from meshflow import executor
-from meshflow.client.calls import CallOptions, Calls, Options, as_completed, gather
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
 from meshflow.pickling.buffers import load
+from meshflow.session.calls.calls import CallOptions, Calls, Options, as_completed, gather
 from meshflow.session.connection.call_results import CallFailed, settle
 
 

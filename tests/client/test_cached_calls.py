@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.calls import Calling, CallOptions, Calls, Prepared
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.upkeep.result_generations import PERIOD_S, generation, keep, look_up
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dumps
 from meshflow.protocol.requests import PutBlob
+from meshflow.session.calls.calls import Calling, CallOptions, Calls, Prepared
 from meshflow.session.connection.call_cache import MAX_BYTES, CallCache, KeyedCall
 from tests.client.asked_store import AskedStore
 

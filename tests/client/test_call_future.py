@@ -6,11 +6,11 @@ from concurrent.futures import CancelledError, InvalidStateError, as_completed, 
 
 import pytest
 
-from meshflow.client.call_future import CallFuture
-from meshflow.client.calls import gather
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import dump_arguments
+from meshflow.session.calls.calls import gather
+from meshflow.session.calls.future import CallFuture
 
 PATIENCE_S = 10.0
 

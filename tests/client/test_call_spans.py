@@ -10,8 +10,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from meshflow.client.async_calls import AsyncCalling
-from meshflow.client.calls import Calling, CallMaker, CallOptions, Calls
+from meshflow.session.calls.async_calls import AsyncCalling
+from meshflow.session.calls.calls import Calling, CallMaker, CallOptions, Calls
 from tests.client.test_async_calls import FakeMaker, run, settle
 
 

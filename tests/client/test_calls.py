@@ -1,6 +1,6 @@
 """What a function that is called becomes for the core."""
 
-from meshflow.client.calls import CallOptions, Prepared
+from meshflow.session.calls.calls import CallOptions, Prepared
 
 
 def test_every_option_is_that_of_the_call() -> None:

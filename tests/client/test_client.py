@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from meshflow import task, workflow
-from meshflow.client.calls import CallOptions
 from meshflow.client.client import Client
 from meshflow.client.creation import creation
 from meshflow.client.resolver import find_workflows, queues_of
@@ -33,6 +32,7 @@ from meshflow.protocol.requests import (
     Request,
     UpdateRun,
 )
+from meshflow.session.calls.calls import CallOptions
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.references import NotFound, WaitTimeout

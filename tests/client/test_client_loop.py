@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.call_future import CallFuture
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.lease_supply import Feed
 from meshflow.core.caller.outcomes import Ended
@@ -19,6 +18,7 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import make_key
 from meshflow.packing.calls import Callee, dump_arguments, dump_function
 from meshflow.protocol.requests import WriteOutput
+from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection import loop
 from meshflow.session.connection.call_results import CallFailed
 from meshflow.session.connection.loop import ClientLoop

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 import meshflow
-from meshflow.client.call_progress import CallsLook
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import Claimed, DagStarted, RunRecord, State, TaskEnded, Value
+from meshflow.session.calls.progress import CallsLook
 from meshflow.views.forecast import History, likely_end
 from meshflow.views.run import RunView
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch

@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 import meshflow
-from meshflow.client.async_calls import AsyncFuture
 from meshflow.client.async_client import AsyncClient
 from meshflow.client.client import Client
 from meshflow.errors import UsageError
 from meshflow.network.problems import NobodyThere
+from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.session.connection.mesh import NoMesh
 from tests.client.fake_mesh import FakeMesh
 

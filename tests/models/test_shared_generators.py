@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 
 from meshflow import task
-from meshflow.client.calls import CallOptions, Prepared
 from meshflow.models.action import Action
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import recording
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling import buffers, pickler, random_streams
+from meshflow.session.calls.calls import CallOptions, Prepared
 
 pytestmark = pytest.mark.parametrize(
     "make", [random.Random, np.random.default_rng, np.random.PCG64, np.random.SeedSequence]

@@ -21,9 +21,9 @@ from concurrent.futures import Future
 from typing import assert_type
 
 import meshflow
-from meshflow.client.async_calls import AsyncFuture
+from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.client.async_run_handle import AsyncRunHandle
-from meshflow.client.call_future import CallFuture
+from meshflow.session.calls.future import CallFuture
 from meshflow.protocol.records import State
 from meshflow.models.wiring import Handle
 

@@ -26,7 +26,7 @@ from meshflow.protocol.structs import replace
 from meshflow.session.connection.call_results import CallFailed
 
 if TYPE_CHECKING:
-    from meshflow.client.calls import Prepared
+    from meshflow.session.calls.calls import Prepared
 
 
 class AwaitedCall:

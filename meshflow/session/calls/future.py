@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 from meshflow.core.caller.call_batches import Call
 
 if TYPE_CHECKING:
-    from meshflow.client.calls import Calls
+    from meshflow.session.calls.calls import Calls
 
 T = TypeVar("T")
 

@@ -21,9 +21,6 @@ from operator import methodcaller
 from typing import Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
 from weakref import WeakSet
 
-from meshflow.client.call_future import CallFuture
-from meshflow.client.call_spans import trace_calls, traced_since
-from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import keep, note
 from meshflow.errors import UsageError
@@ -35,6 +32,9 @@ from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import StandIn
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.calls.dependencies import AwaitedCall, AwaitedCalls
+from meshflow.session.calls.future import CallFuture
+from meshflow.session.calls.tracing import trace_calls, traced_since
 from meshflow.session.connection.call_cache import KeyedCall, arguments_key, function_key
 from meshflow.session.connection.mesh import Mesh
 from meshflow.sources.program import ProgramCode

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Any
 from meshflow.passwords import hide_passwords
 
 if TYPE_CHECKING:
-    from meshflow.client.async_calls import AsyncFuture
-    from meshflow.client.call_future import CallFuture
+    from meshflow.session.calls.async_calls import AsyncFuture
+    from meshflow.session.calls.future import CallFuture
 
     _Future = CallFuture[Any] | AsyncFuture[Any]
 

@@ -19,15 +19,15 @@ from inspect import isawaitable
 from itertools import islice
 from typing import Any, Generic, Literal, NoReturn, ParamSpec, TypeVar, Unpack, cast, overload
 
-from meshflow.client.call_future import CallFuture
-from meshflow.client.call_spans import trace_calls, traced_since
-from meshflow.client.calls import CallMaker, CallOptions, Options, Prepared, told
-from meshflow.client.chained_calls import AwaitedCall, AwaitedCalls, PickledCall
 from meshflow.core.caller.call_batches import Call
 from meshflow.packing.calls import ArgumentsAwaited
 from meshflow.packing.placeholders import taken_apart
 from meshflow.pickling.kept_value import StandIn
 from meshflow.pickling.random_streams import Stream
+from meshflow.session.calls.calls import CallMaker, CallOptions, Options, Prepared, told
+from meshflow.session.calls.dependencies import AwaitedCall, AwaitedCalls, PickledCall
+from meshflow.session.calls.future import CallFuture
+from meshflow.session.calls.tracing import trace_calls, traced_since
 from meshflow.sources.program import ProgramCode
 
 P = ParamSpec("P")

@@ -1,0 +1,1 @@
+"""Calls of functions on the mesh, and their futures."""
