@@ -22,12 +22,12 @@ from pathlib import Path
 
 from benchmarks.measure import Figure, Report, save, show
 from benchmarks.mesh import WORKFLOWS, run_once
-from meshflow.client.clean import clean
 from meshflow.client.client import Client
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
 from meshflow.config.config import Config
 from meshflow.core.upkeep.cleaner import Rule
 from meshflow.protocol.records import State
+from meshflow.session.runs.gc import clean
 
 _DRIVERS = ("workflow", "dag")
 _MORTAL = ("first", "second")

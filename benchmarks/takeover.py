@@ -14,10 +14,10 @@ from benchmarks.measure import Figure, Report
 from benchmarks.mesh import WORKFLOWS
 from meshflow.client.client import Client
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
-from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobStartedEvent
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.follower import News
 
 PLANS = (

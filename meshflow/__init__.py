@@ -13,13 +13,13 @@ if TYPE_CHECKING:
     from meshflow.client.async_client import AsyncClient
     from meshflow.client.client import Client
     from meshflow.client.local_mesh import local, shared_client
-    from meshflow.client.run_handle import RunHandle
     from meshflow.config.config import Config
     from meshflow.config.default_settings import DEFAULT_TEXT as default_config
     from meshflow.errors import MeshflowError
     from meshflow.executor import Executor
     from meshflow.models.workflow_function import workflow
     from meshflow.session.calls.progress import progress
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.tasks.function_task import task
 
 __all__ = [
@@ -46,7 +46,7 @@ _HOMES = {
     "shared_client": ("meshflow.client.local_mesh", "shared_client"),
     "task": ("meshflow.tasks.function_task", "task"),
     "workflow": ("meshflow.models.workflow_function", "workflow"),
-    "RunHandle": ("meshflow.client.run_handle", "RunHandle"),
+    "RunHandle": ("meshflow.session.runs.handle", "RunHandle"),
     "Config": ("meshflow.config.config", "Config"),
     "progress": ("meshflow.session.calls.progress", "progress"),
     "default_config": ("meshflow.config.default_settings", "DEFAULT_TEXT"),

@@ -19,8 +19,8 @@ _ROOMS = (
     (
         "",
         "client",
-        "adapting:adapters async_client async_run_handle clean durable key_change local_mesh private_mesh results "
-        "run_handle schedules start_times submitting:resolver",
+        "adapting:adapters async_client async_run_handle key_change local_mesh private_mesh schedules "
+        "submitting:resolver",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings"),
     ("", "keyspace", "keeper_process run_events"),
@@ -32,6 +32,7 @@ _ROOMS = (
         "alarm:loop cached_calls:call_cache call_cache caller_thread:loop connect following:subscriptions "
         "lease_door:lease_socket link:mesh mesh own_slot:task_slot settling:call_results wait:waiters waits:waiters",
     ),
+    ("", "session.runs", "clean:gc durable results run_handle:handle start_times"),
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
     ("cli", "cli", "accepted:receipt"),
@@ -41,6 +42,12 @@ _ROOMS = (
         "session.connection",
         "bell:loop cached_calls:call_cache call_results client_loop:loop connect lease_door:lease_socket mesh "
         "own_slot:task_slot shared_mesh:pool store_asks:store_requests subscriptions wait:waiters",
+    ),
+    (
+        "client",
+        "session.runs",
+        "clean:gc creation durable explanation late_runs notebook_view:notebook results run_files:results "
+        "run_handle:handle session start_times telemetry:tracing unserved_queues",
     ),
     (
         "client",

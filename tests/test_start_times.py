@@ -4,8 +4,8 @@ from datetime import UTC, datetime, timedelta, timezone
 
 import pytest
 
-from meshflow.client.start_times import read_moment, start_of
 from meshflow.errors import UsageError
+from meshflow.session.runs.start_times import read_moment, start_of
 
 NOW = datetime(2026, 12, 24, 17, 0, tzinfo=UTC)
 

@@ -117,8 +117,8 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "textual": ("cli/top_screen",),
     "rich": ("cli/",),
     "prometheus_client": ("web/metrics.py",),
-    "opentelemetry": ("session/calls/tracing.py", "client/telemetry.py", "processes/runner/tracing.py"),
-    "IPython": ("client/notebook_view.py",),
+    "opentelemetry": ("session/calls/tracing.py", "session/runs/tracing.py", "processes/runner/tracing.py"),
+    "IPython": ("session/runs/notebook.py",),
     "uvicorn": ("cli/web.py",),
 }
 """Where each may be imported; a path that ends in a slash stands for all files below it."""

@@ -7,10 +7,10 @@ import click
 from meshflow.cli.base import command, echo, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
 from meshflow.cli.output import Document, document, instant, print_json, seconds
-from meshflow.client.explanation import store_error_of
 from meshflow.core.reasons import Reason, failure_lines, of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.explanation import store_error_of
 from meshflow.views.references import LAST, NotFound
 
 __all__ = ["explain", "failure_lines", "reason_document", "show_reason"]

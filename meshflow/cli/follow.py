@@ -8,14 +8,14 @@ from typing import IO, TYPE_CHECKING
 
 from meshflow.cli.output import print_json, run_document
 from meshflow.cli.progress import JsonLines, Progress
-from meshflow.client.explanation import Explainer
-from meshflow.client.run_summary import history_of
 from meshflow.protocol.records import State
+from meshflow.session.runs.explanation import Explainer
+from meshflow.session.runs.summary import history_of
 from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
-    from meshflow.client.run_handle import RunHandle
     from meshflow.session.connection.subscriptions import Following
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import RunView
 
 _REDRAW_S = 0.2

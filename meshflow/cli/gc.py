@@ -66,8 +66,8 @@ def gc(
 
     No node needs to be up. If the command is interrupted, the next gc removes the rest.
     """
-    from meshflow.client.clean import clean, reach_store
     from meshflow.core.upkeep.cleaner import Rule
+    from meshflow.session.runs.gc import clean, reach_store
 
     if older_than is None and keep is None and (workflow is not None or states or output_only or dry_run or results):
         raise click.UsageError(f"say which {'results' if results else 'runs'}: --older-than AGE, --keep N, or both")
@@ -101,8 +101,8 @@ def gc(
 
 
 def _remove_results(flow: str | None, older_than: float | None, keep: int | None, output: str, *, is_dry: bool) -> None:
-    from meshflow.client.clean import clean, reach_store
     from meshflow.flows.result_removal import take_out_results
+    from meshflow.session.runs.gc import clean, reach_store
 
     now = time.time()
     with reach_store(load_config()) as (perform, _):

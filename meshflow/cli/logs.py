@@ -14,14 +14,14 @@ from meshflow.cli.exit_codes import of_state
 from meshflow.cli.explain import failure_lines
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, event_document, line_document, listing, print_json
-from meshflow.client.explanation import last_words
 from meshflow.protocol.records import RunRecord, State
+from meshflow.session.runs.explanation import last_words
 from meshflow.views.output import Line
 from meshflow.views.references import LAST, check_task
 
 if TYPE_CHECKING:
-    from meshflow.client.run_handle import RunHandle
     from meshflow.queue.models import JobEvent
+    from meshflow.session.runs.handle import RunHandle
 
 _REDRAW_S = 0.2
 

@@ -25,9 +25,9 @@ from meshflow.protocol.requests import Pickled
 from meshflow.strict_json import dumps, dumps_large
 
 if TYPE_CHECKING:
-    from meshflow.client.run_summary import RunSummary
     from meshflow.flows.registry import Registration
     from meshflow.queue.models import JobEvent
+    from meshflow.session.runs.summary import RunSummary
     from meshflow.views.nodes import CallCounts, NodeReport
     from meshflow.views.output import Line
     from meshflow.views.run import DagView, RunView, TaskView

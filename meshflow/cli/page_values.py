@@ -85,7 +85,7 @@ def _document(request: Mapping[str, Any]) -> Document:
                 return run_document(planned.start().record, client.mesh.node_name)
             case "result":
                 from meshflow.cli.result import result_document
-                from meshflow.client.returned import load_result
+                from meshflow.session.runs.return_values import load_result
 
                 return result_document(run.id, request["task"], load_result(run, request["task"]))
             case "made":

@@ -11,7 +11,7 @@ from meshflow.cli.output import print_json, run_document
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
 
 F = TypeVar("F", bound=Callable[..., Any])
 

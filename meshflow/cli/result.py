@@ -36,8 +36,8 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
     RUN is an id, the beginning of one, a workflow's name, or @last (the default). Without TASK, the command waits for
     the end of the run, and prints what its last task returned.
     """
-    from meshflow.client.returned import load_result, own_data
     from meshflow.models.task_data import MultiTaskData
+    from meshflow.session.runs.return_values import load_result, own_data
     from meshflow.sources.import_guard import printing
 
     name, _, task = reference.partition("/")
@@ -66,7 +66,7 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
 
 def result_document(run: str, task: str, value: Any) -> Document:
     """The result of a run, or of its task `[DAG/]NAME`."""
-    from meshflow.client.returned import own_data, split_task
+    from meshflow.session.runs.return_values import own_data, split_task
 
     shown = f"{run}/{split_task(task)[1]}" if task else run
     return document("result", shown, type=type(value).__name__, value=jsonable(own_data(value)))
@@ -87,8 +87,8 @@ def write(value: Any, path: Path) -> None:
     Raises:
         UsageError: see `exports.save`.
     """
-    from meshflow.client.exports import save
-    from meshflow.client.returned import file_for, own_data
+    from meshflow.session.runs.exports import save
+    from meshflow.session.runs.return_values import file_for, own_data
 
     value = file_for(value, path) or own_data(value)
     try:

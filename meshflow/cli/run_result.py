@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Any
 from meshflow.cli.base import hint
 from meshflow.cli.output import print_json
 from meshflow.cli.result import result_document, show, write
-from meshflow.client.exports import drawn, picture_format
-from meshflow.client.returned import final_results, own_data, size_bytes
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
+from meshflow.session.runs.exports import drawn, picture_format
+from meshflow.session.runs.return_values import final_results, own_data, size_bytes
 from meshflow.sources.import_guard import printing
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.made_files import made_files
 
 if TYPE_CHECKING:
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import RunView
 
 _MOST_PRINTED_BYTES = 16 * 1024 * 1024

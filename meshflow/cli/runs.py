@@ -10,9 +10,9 @@ from meshflow.cli.arguments import parse_pairs
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import workflows
 from meshflow.cli.output import listing, print_json, run_document, table
-from meshflow.client.run_summary import Summaries
 from meshflow.errors import UsageError
 from meshflow.passwords import hide_passwords
+from meshflow.session.runs.summary import Summaries
 
 if TYPE_CHECKING:
     from meshflow.client.run_search import FileUse, Match, RunSearch
@@ -97,8 +97,8 @@ def runs(
 
 
 def _moment(text: str | None) -> float | None:
-    from meshflow.client.start_times import read_moment
     from meshflow.config.durations import seconds_of
+    from meshflow.session.runs.start_times import read_moment
 
     if text is None:
         return None

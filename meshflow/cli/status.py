@@ -29,19 +29,19 @@ from meshflow.cli.output import (
     table,
     terminal_width,
 )
-from meshflow.client.explanation import explained, store_error_of, what_tasks_wait_for
-from meshflow.client.run_summary import RunSummary, Summaries, summary_of_record, time_left
 from meshflow.core.reasons import of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.explanation import explained, store_error_of, what_tasks_wait_for
+from meshflow.session.runs.summary import RunSummary, Summaries, summary_of_record, time_left
 from meshflow.views.nodes import call_counts
 from meshflow.views.run import DagView, RunView, TaskView
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.views.nodes import NodeReport
 
 _MOST_SHOWN = 50

@@ -43,7 +43,7 @@ def submit(
     With --in or --at, the run waits in the mesh until this time. If no node is up then, it starts with the next node.
     `meshflow cancel` cancels it.
     """
-    from meshflow.client.start_times import read_delay, read_moment
+    from meshflow.session.runs.start_times import read_delay, read_moment
 
     if delay is not None and moment is not None:
         raise click.UsageError("a run starts once: give --in or --at, not both")

@@ -17,9 +17,9 @@ from textual.widgets import DataTable, Footer, Static
 
 from meshflow.cli.output import STATE_COLORS, Document, cells, one_line
 from meshflow.cli.terminal import broken
-from meshflow.client.run_summary import time_left
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
+from meshflow.session.runs.summary import time_left
 
 _RUNS = ("RUN", "WORKFLOW", "ARGUMENTS", "STATE", "DONE", "NOW")
 _NODES = ("NODE", "STATE", "SLOTS", "QUEUES", "RUNNING")

@@ -8,8 +8,6 @@ import sys
 import time
 from collections.abc import Sequence
 
-from meshflow.client.late_runs import LateRuns
-from meshflow.client.telemetry import Exporter, spans_of
 from meshflow.config.settings import MeshSettings, Settings
 from meshflow.core.spans import parent_of
 from meshflow.errors import MeshflowError
@@ -22,6 +20,8 @@ from meshflow.queue.models import JobEvent
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import Following
+from meshflow.session.runs.late_runs import LateRuns
+from meshflow.session.runs.tracing import Exporter, spans_of
 from meshflow.views.follower import Follower
 
 

@@ -17,8 +17,6 @@ from collections.abc import Callable, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Self, TypedDict, Unpack
 
-from meshflow.client.late_runs import LateRuns
-from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import smtp_url
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.notices import problems
@@ -31,9 +29,11 @@ from meshflow.protocol.requests import ListRuns, LoadRun
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import Listening
 from meshflow.session.connection.waiters import ALL_RUNS, Waiter
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.late_runs import LateRuns
 
 if TYPE_CHECKING:
-    from meshflow.client.session import Session
+    from meshflow.session.runs.session import Session
 
 _LOG = logging.getLogger("meshflow.client")
 

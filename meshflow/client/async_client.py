@@ -77,7 +77,7 @@ class AsyncClient:
 
     def _ipython_display_(self) -> None:
         """In a notebook: the nodes and the open runs, which are updated in place."""
-        from meshflow.client.notebook_view import show_client
+        from meshflow.session.runs.notebook import show_client
 
         show_client(self._client, self)
 

@@ -6,10 +6,10 @@ from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.queue.models import JobEvent
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.follower import News
 from meshflow.views.output import Line
 from meshflow.views.references import WaitTimeout
@@ -17,7 +17,7 @@ from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.async_client import AsyncClient
-    from meshflow.client.run_files import RunFile
+    from meshflow.session.runs.results import RunFile
 
 
 class AsyncRunHandle:
@@ -32,7 +32,7 @@ class AsyncRunHandle:
 
     def _ipython_display_(self) -> None:
         """In a notebook: the progress of the run, which is updated in place until its end."""
-        from meshflow.client.notebook_view import show_run
+        from meshflow.session.runs.notebook import show_run
 
         show_run(self._handle, type(self).__name__)
 

@@ -16,12 +16,12 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-from meshflow.client.run_handle import RunHandle
-from meshflow.client.session import Session, given_config
 from meshflow.errors import UsageError
 from meshflow.protocol.records import RunRecord
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session, given_config
 
 __all__ = ["Client", "given_config"]
 
@@ -178,7 +178,7 @@ class Client(Session):
             UsageError: an option is out of its range.
             NoMesh, StoreUnavailable: as `submit` of a workflow.
         """
-        from meshflow.client.durable import pack_calls
+        from meshflow.session.runs.durable import pack_calls
 
         rows = zip(*iterables, strict=False)
         return self.submit_packed(

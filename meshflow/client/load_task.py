@@ -20,7 +20,6 @@ from datetime import date
 from pathlib import Path
 from typing import Any
 
-from meshflow.client.session import Session
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
@@ -43,6 +42,7 @@ from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.session import Session
 from meshflow.sources.importer import Origin, enter
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot

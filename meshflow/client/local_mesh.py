@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, NoReturn
 
 from meshflow.client.client import Client, given_config
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
-from meshflow.client.session import shared, started
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.session import shared, started
 
 DEFAULT_QUEUES = ("workflow", "dag", "task")
 

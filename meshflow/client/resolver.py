@@ -1,4 +1,4 @@
-"""Finds the workflow that a user names or provides, and packs it (`creation.py` does the next step).
+"""Finds the workflow that a user names or provides, and packs it (`session/runs/creation.py` does the next step).
 
 Invariant: all errors in a workflow or its arguments are found before anything is sent.
 """

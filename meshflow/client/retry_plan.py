@@ -15,10 +15,8 @@ from itertools import product
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.creation import creation, keep_code, telling_of
 from meshflow.client.earlier_runs import submitted_as
 from meshflow.client.inspection import Inspector
-from meshflow.client.run_handle import RunHandle
 from meshflow.config.document import path_of
 from meshflow.core.retry.changes import CHANGED, HANGS_ON, Mended
 from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
@@ -38,6 +36,8 @@ from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
+from meshflow.session.runs.creation import creation, keep_code, telling_of
+from meshflow.session.runs.handle import RunHandle
 from meshflow.sources.script import current_folder
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound

@@ -10,9 +10,6 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from meshflow.client.provenance import provenance
-from meshflow.client.results import pickle_of, want_from
-from meshflow.client.run_logs import task_ends
 from meshflow.client.run_search import path_of, whole_arguments
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
@@ -23,6 +20,9 @@ from meshflow.protocol.dependencies import Kind
 from meshflow.protocol.graph import OF_LISTS
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import LoadRun, Pickled
+from meshflow.session.runs.logs import task_ends
+from meshflow.session.runs.provenance import provenance
+from meshflow.session.runs.results import pickle_of, want_from
 from meshflow.views.run import DagView, TaskView
 from meshflow.views.value_diff import ABSENT, Difference, differences
 

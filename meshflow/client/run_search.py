@@ -12,24 +12,24 @@ from functools import cached_property
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from meshflow.client.run_logs import task_ends
-from meshflow.client.run_summary import Summaries
 from meshflow.ids import RunId, workflow_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.dependencies import ABSENT, FOLDER, Dependency, Kind, decode
 from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import GetField, ListRuns, Pickled
+from meshflow.session.runs.logs import task_ends
+from meshflow.session.runs.summary import Summaries
 
 if TYPE_CHECKING:
-    from meshflow.client.session import Session
+    from meshflow.session.runs.session import Session
     from meshflow.views.nodes import NodeReport
 
 _FIRST_PAGE, _LAST_PAGE = 64, 2048
 """The number of records in a request grows, because most searches end among the newest runs."""
 
 _DESCRIBED = re.compile(r"<\w+, \d+ bytes>")
-"""Stands for a large argument in a record (`creation.py`)."""
+"""Stands for a large argument in a record (`session/runs/creation.py`)."""
 
 _USES = {Kind.WROTE: "made", Kind.SAVED: "made", Kind.READ: "read", Kind.INPUT: "read"}
 _FINAL = {state.value for state in State if state.is_final}

@@ -16,8 +16,6 @@ from datetime import date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.clean import sweep
-from meshflow.client.creation import creation, keep_code
 from meshflow.client.load_task import with_loader
 from meshflow.client.resolver import find_and_pack
 from meshflow.config.cron import CronCalendar, check_steps, zone_named
@@ -30,6 +28,8 @@ from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.creation import creation, keep_code
+from meshflow.session.runs.gc import sweep
 from meshflow.views.references import Ambiguous, NotFound
 
 if TYPE_CHECKING:

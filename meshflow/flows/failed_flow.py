@@ -4,12 +4,12 @@ A failed task ends its run, but the other flows should continue as far as possib
 document of the run, and then wait for each other. They poll only while a flow has failed and others continue.
 """
 
-from meshflow.client.session import Session
 from meshflow.flows.plan import Plan
 from meshflow.flows.stopping import pause
 from meshflow.ids import RunId
 from meshflow.models.datastore import DataStoreDocument, DataStoreDocumentSection
 from meshflow.models.signal import TaskSignal
+from meshflow.session.runs.session import Session
 
 _LOOK_AGAIN_S = 1.0
 """Each check takes three small requests to the store, and a failure is reported at most this much later."""

@@ -4,8 +4,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
-from meshflow.client.run_handle import RunHandle
-from meshflow.client.session import Session, given_config
 from meshflow.config.config import Config, workflow_folders
 from meshflow.flows.errors import FlowInvalid, ParameterNotInFlowError
 from meshflow.flows.fields import check_keys, optional_text, read_labels, text, texts
@@ -19,6 +17,8 @@ from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models.parameters import Parameters
 from meshflow.models.workflow import Workflow
 from meshflow.packing.submission import Submission
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session, given_config
 
 _KEYS = ("name", "project_name", "mapped_parameters", "after", "labels", "image", "env")
 

@@ -10,8 +10,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, Self
 
-from meshflow.client.run_handle import RunHandle
-from meshflow.client.session import Session, given_config
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import naming, path_of, read_document
 from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowNotFound
@@ -32,6 +30,8 @@ from meshflow.models.task import BaseTask
 from meshflow.models.workflow import require_arguments
 from meshflow.packing.relative_paths import with_relative_paths
 from meshflow.packing.submission import Submission, pack_dag
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session, given_config
 from meshflow.sources.script import current_folder
 
 _KEYS = ("name", "project_name", "composing_flows", "labels", "image", "env")

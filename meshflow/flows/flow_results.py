@@ -6,12 +6,12 @@ if this is empty, the task has no result.
 
 from typing import Any
 
-from meshflow.client.run_handle import RunHandle
-from meshflow.client.session import Session
 from meshflow.flows.errors import EmptyResultError, SelectionFailed, TaskNotInFlowError
 from meshflow.flows.mapped_parameter import MappedParameter
 from meshflow.flows.saved_result import ResultRef, load_result
 from meshflow.models.task_data import MultiTaskData
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
 from meshflow.volumes.made_files import HAD

@@ -13,9 +13,6 @@ import time
 from dataclasses import replace
 from typing import Any
 
-from meshflow.client.creation import creation
-from meshflow.client.run_handle import RunHandle
-from meshflow.client.session import Session
 from meshflow.dependencies.observer import observer
 from meshflow.errors import StopTask, StoreUnavailable, UsageError
 from meshflow.flows.errors import FlowFailedError, TaskNotInFlowError
@@ -39,6 +36,9 @@ from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import LoadRun, Refused
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.creation import creation
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session
 
 _MISSING = object()
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from meshflow.client.session import Session
 from meshflow.config.config import Config
 from meshflow.config.document import path_of, read_document
 from meshflow.errors import UsageError, WorkflowNotFound
@@ -20,6 +19,7 @@ from meshflow.models.workflow import Workflow
 from meshflow.packing.relative_paths import retyped, with_relative_paths, working_in
 from meshflow.packing.submission import Submission
 from meshflow.protocol.graph import Submitted
+from meshflow.session.runs.session import Session
 from meshflow.sources.script import current_folder
 
 

@@ -21,7 +21,6 @@ from difflib import get_close_matches
 from hashlib import blake2b
 from typing import Any
 
-from meshflow.client.session import Session
 from meshflow.errors import UsageError
 from meshflow.fingerprints.digest import digest_of
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
@@ -30,6 +29,7 @@ from meshflow.ids import RunId
 from meshflow.pickling import pickler
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, ListRuns, Refused, RemoveDocument, UpdateRun
+from meshflow.session.runs.session import Session
 
 _FLOWS = RunId("flows")
 """The parent in the records of versions. There is no such run."""

@@ -10,13 +10,13 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import timedelta
 
-from meshflow.client.clean import sweep
-from meshflow.client.session import Session
 from meshflow.core.upkeep.cleaner import ORPHAN_S
 from meshflow.errors import UsageError
 from meshflow.flows.saved_result import CONTENTS, RESULTS, ResultRef, content_of
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
+from meshflow.session.runs.gc import sweep
+from meshflow.session.runs.session import Session
 
 
 def remove_results(

@@ -5,11 +5,11 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.errors import UsageError
 from meshflow.flows.errors import FlowFailedError
 from meshflow.flows.fields import read_labels
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.references import WaitTimeout
 
 

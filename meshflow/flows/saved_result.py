@@ -25,13 +25,13 @@ from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any
 
-from meshflow.client.session import Session
 from meshflow.errors import UsageError
 from meshflow.flows.plain_values import from_plain, to_plain
 from meshflow.ids import RunId, new_run_id
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetField, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
+from meshflow.session.runs.session import Session
 from meshflow.views.references import NotFound
 
 RESULTS, CONTENTS = RunId("results"), RunId("contents")

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from threading import Thread
 
-from meshflow.client.run_handle import RunHandle
-from meshflow.client.session import Session
 from meshflow.ids import RunId
 from meshflow.models.signal import TaskSignal
 from meshflow.protocol.records import Stop
 from meshflow.session.connection.task_slot import lent_slot
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session
 
 CANCELLED = "the run of flows was cancelled"
 """The reason for the end of the flows in a cancelled run of flows."""

@@ -33,7 +33,7 @@ from meshflow.web.worker import answer_of_worker
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
 
 _COMMAND_S = 120.0
 """The time limit for a worker, because the import of a workflow may take long."""

@@ -25,13 +25,13 @@ from meshflow.cli.output import (
     task_document,
     view_document,
 )
-from meshflow.client.explanation import TaskFinder, explained, nodes_of, what_tasks_wait_for
 from meshflow.client.run_search import all_runs
-from meshflow.client.run_summary import RunSummary, Summaries
 from meshflow.errors import UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State, Usage
+from meshflow.session.runs.explanation import TaskFinder, explained, nodes_of, what_tasks_wait_for
+from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.graph import critical, folded, stem, stems
 from meshflow.views.nodes import call_counts, find_troubles, waiting_by_queue
 from meshflow.views.timeline import Span, bars, lanes

@@ -18,9 +18,6 @@ from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import urlencode
 
 from meshflow.cli.output import Document, document, listing
-from meshflow.client.exports import copy_file, export, format_of
-from meshflow.client.results import Pickle, find_result, kept_results, want_from
-from meshflow.client.returned import load_result, own_data, size_bytes, split_task
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
@@ -32,6 +29,9 @@ from meshflow.pickling.buffers import load_data
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
+from meshflow.session.runs.exports import copy_file, export, format_of
+from meshflow.session.runs.results import Pickle, find_result, kept_results, want_from
+from meshflow.session.runs.return_values import load_result, own_data, size_bytes, split_task
 from meshflow.strict_json import dumps
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
@@ -41,7 +41,7 @@ from meshflow.web.parts import MOST_BYTES, Part, inner_value, parts_of, parts_of
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import DagView, RunView, TaskView
 
 _MOST_TASKS = 100

@@ -16,7 +16,7 @@ from meshflow.views.output import Line
 from meshflow.web.problems import described
 
 if TYPE_CHECKING:
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
 
 _AT_ONCE = 1000
 _PAUSE_S = 0.2

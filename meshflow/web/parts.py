@@ -18,13 +18,13 @@ from itertools import islice
 from typing import Any
 
 from meshflow.cli.output import size
-from meshflow.client.exports import as_array, drawn, picture_format
-from meshflow.client.returned import size_bytes
 from meshflow.config.texts import BadText, to_text
 from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, library_of, table_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
+from meshflow.session.runs.exports import as_array, drawn, picture_format
+from meshflow.session.runs.return_values import size_bytes
 from meshflow.views.result_text import as_line
 
 Part = dict[str, Any]

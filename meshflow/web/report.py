@@ -14,9 +14,9 @@ from contextlib import closing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.cli.output import Document, instant, listing, task_document
-from meshflow.client.explanation import TaskFinder
 from meshflow.passwords import without_passwords
 from meshflow.protocol.records import State
+from meshflow.session.runs.explanation import TaskFinder
 from meshflow.strict_json import dumps
 from meshflow.version import __version__
 from meshflow.web import looks
@@ -26,7 +26,7 @@ from meshflow.web.sources import sources
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import TaskView
 
 _MOST_TASKS = 1000

@@ -3,8 +3,8 @@
 from typing import TYPE_CHECKING
 
 from meshflow.cli.output import Document, document, listing
-from meshflow.client.provenance import provenance
 from meshflow.passwords import hide_in_code
+from meshflow.session.runs.provenance import provenance
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

@@ -25,8 +25,8 @@ from meshflow.views.timeline import Span, spans_in
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.client.run_handle import RunHandle
     from meshflow.session.connection.mesh import Mesh
+    from meshflow.session.runs.handle import RunHandle
 
 _MOST = 32
 _MOST_TASKS = 300_000

@@ -373,6 +373,6 @@ def test_result_takes_the_task_as_a_second_argument(run: Run) -> None:
 
 def test_the_data_that_a_task_has_passed_on_is_printed_by_its_keys(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     data = MultiTaskData(dataset=TaskData({"peak": 7.1, MADE: {}}), aliases=["put"])
-    monkeypatch.setattr("meshflow.client.run_handle.RunHandle.result", lambda *_: data)
+    monkeypatch.setattr("meshflow.session.runs.handle.RunHandle.result", lambda *_: data)
     assert run("result", "simple", "put").stdout == "peak  7.1\n"
     assert document(run("result", "simple", "put", "-o", "json"))["value"] == {"peak": 7.1}

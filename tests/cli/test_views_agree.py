@@ -15,9 +15,6 @@ from meshflow.cli.progress import Progress
 from meshflow.cli.terminal import folded
 from meshflow.cli.top_screen import _run_cells
 from meshflow.client.client import Client
-from meshflow.client.explanation import Explainer
-from meshflow.client.notebook_view import RunLook
-from meshflow.client.run_summary import Summaries
 from meshflow.config.config import Config
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.dagrun import DagRun
@@ -37,6 +34,9 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import Append, CreateRun, LoadRun, UpdateRun, WriteOutput
+from meshflow.session.runs.explanation import Explainer
+from meshflow.session.runs.notebook import RunLook
+from meshflow.session.runs.summary import Summaries
 from meshflow.views.run import RunView
 from meshflow.web.server import application
 from tests.cli.conftest import Run, as_terminal, document

@@ -124,8 +124,8 @@ def test_mistakes_are_refused_at_once(
 
 def test_without_traces_and_alerts_nothing_is_loaded_for_them() -> None:
     program = """\
-import sys, meshflow.client.client, meshflow.client.creation
-assert not meshflow.client.creation.current_traceparent()
+import sys, meshflow.client.client, meshflow.session.runs.creation
+assert not meshflow.session.runs.creation.current_traceparent()
 assert "meshflow.node.notifier" not in sys.modules
 import meshflow.node.serve, meshflow.processes.runner.template
 assert not [name for name in sys.modules if name.startswith(("opentelemetry", "smtplib", "urllib.request"))]

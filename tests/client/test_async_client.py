@@ -16,12 +16,12 @@ import pytest
 
 import meshflow
 from meshflow import task, workflow
-from meshflow.client import notebook_view
 from meshflow.client.async_client import AsyncClient
 from meshflow.client.client import Client
 from meshflow.protocol.records import State
 from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs import notebook
 from meshflow.system import linux
 from meshflow.views.references import WaitTimeout
 from tests.patience import PATIENCE_S, promised
@@ -109,8 +109,8 @@ def test_clients_and_futures_show_what_they_do(run: Run) -> None:
 
 
 def test_a_notebook_shows_clients_futures_and_runs_until_they_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    looks: list[Callable[[], notebook_view.Picture]] = []
-    monkeypatch.setattr(notebook_view, "show", looks.append)
+    looks: list[Callable[[], notebook.Picture]] = []
+    monkeypatch.setattr(notebook, "show", looks.append)
 
     async def act(client: AsyncClient) -> None:
         future = client.submit(abs, -1)

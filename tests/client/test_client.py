@@ -10,7 +10,6 @@ import pytest
 
 from meshflow import task, workflow
 from meshflow.client.client import Client
-from meshflow.client.creation import creation
 from meshflow.client.resolver import find_workflows, queues_of
 from meshflow.config.config import Config
 from meshflow.errors import PickleFailed, UsageError, WorkflowArgumentError, WorkflowNotFound
@@ -33,6 +32,7 @@ from meshflow.protocol.requests import (
     UpdateRun,
 )
 from meshflow.session.calls.calls import CallOptions
+from meshflow.session.runs.creation import creation
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.references import NotFound, WaitTimeout
@@ -140,7 +140,7 @@ def test_large_payloads_go_ahead_of_the_run_one_by_one(script: Path, monkeypatch
     workflow = Workflow()
     workflow.load(str(script))
     submission = pack(workflow)
-    monkeypatch.setattr("meshflow.client.creation._MAX_TOGETHER_BYTES", 10)
+    monkeypatch.setattr("meshflow.session.runs.creation._MAX_TOGETHER_BYTES", 10)
     _, requests = creation(submission, RUN, 1.0)
     assert [type(request).__name__ for request in requests] == ["PutBlob", "CreateRun"]
 

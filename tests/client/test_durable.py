@@ -5,8 +5,6 @@ from collections.abc import Sequence
 
 import pytest
 
-from meshflow.client.durable import pack_calls, results_of
-from meshflow.client.results import RunFailed
 from meshflow.errors import PickleFailed
 from meshflow.ids import RunId, dag_run_id
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
@@ -14,6 +12,8 @@ from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
 from meshflow.pickling.pickler import dump_data
 from meshflow.protocol.records import Batch, Entry, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, ReadLog, Request
+from meshflow.session.runs.durable import pack_calls, results_of
+from meshflow.session.runs.results import RunFailed
 from meshflow.views.references import NotFound
 from meshflow.views.run import DagView, RunView, TaskView
 

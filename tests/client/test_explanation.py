@@ -1,8 +1,8 @@
 """The reasons that need the reports of the nodes, and how often a follower asks for these."""
 
 from meshflow.client.client import Client
-from meshflow.client.explanation import Explainer, what_tasks_wait_for
 from meshflow.protocol.requests import Append
+from meshflow.session.runs.explanation import Explainer, what_tasks_wait_for
 from meshflow.views.nodes import NodeReport
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log

@@ -14,9 +14,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshflow.client.exports import save
 from meshflow.errors import UsageError
 from meshflow.jsonable import jsonable
+from meshflow.session.runs.exports import save
 from meshflow.views.result_text import as_text
 from meshflow.web.attachments import attachment
 

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.load_task import LOADER, LoadTask, with_loader
-from meshflow.client.session import Session
 from meshflow.client.store_only import StoreAlone
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
@@ -18,6 +17,7 @@ from meshflow.packing.bundles import load_task
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol import wire
 from meshflow.protocol.requests import GetBlob, GetField
+from meshflow.session.runs.session import Session
 from meshflow.store.memory import MemoryStore
 
 SCRIPT = """

@@ -4,8 +4,8 @@ from dataclasses import replace
 from itertools import count
 
 from meshflow.client.client import Client
-from meshflow.client.notebook_view import Bar, Displays, Picture, RunLook, picture_of_client
 from meshflow.protocol.requests import Append
+from meshflow.session.runs.notebook import Bar, Displays, Picture, RunLook, picture_of_client
 from tests.client.fake_mesh import FakeClock, FakeMesh
 from tests.client.run_stories import RECORD, RUN, creation, dag_log, workflow_log
 

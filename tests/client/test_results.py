@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.client.results import find_result
 from meshflow.ids import NodeId, RunId, dag_run_id
 from meshflow.protocol.records import Batch, Entry, State, TaskEnded, TaskStarted, Value, ValuesLost
 from meshflow.protocol.requests import Answer, GetBlob, ReadLog, Request
+from meshflow.session.runs.results import find_result
 from meshflow.views.references import Ambiguous, NotFound
 from meshflow.views.run import DagView, RunView, TaskView
 

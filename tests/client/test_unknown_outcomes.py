@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.client import Client
-from meshflow.client.run_handle import RunHandle
 from meshflow.errors import MeshflowError
 from meshflow.protocol.records import Stop
 from meshflow.protocol.requests import Answer, ListRuns, Request
+from meshflow.session.runs.handle import RunHandle
 from meshflow.store.memory import MemoryStore
 from tests.client.fake_mesh import FakeMesh
 

@@ -7,8 +7,8 @@ import pytest
 
 import meshflow
 from meshflow.client.client import Client
-from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import printed
 

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.clean import clean
 from meshflow.client.client import Client
 from meshflow.core.upkeep.cleaner import ORPHAN_S, Rule
 from meshflow.flows import (
@@ -23,6 +22,7 @@ from meshflow.flows import (
 )
 from meshflow.flows import registry as registry_module
 from meshflow.protocol.requests import Answer, CreateRun, Request
+from meshflow.session.runs.gc import clean
 from tests.client.fake_mesh import FakeMesh
 from tests.flows.conftest import SCRIPTS, Composer, mapped
 from tests.flows.store_clients import mesh, mongo_url, mongod, store_client

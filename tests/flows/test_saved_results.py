@@ -8,7 +8,6 @@ from typing import Any
 import numpy
 import pytest
 
-from meshflow.client.clean import clean
 from meshflow.client.client import Client
 from meshflow.core.upkeep.cleaner import ORPHAN_S, Rule
 from meshflow.errors import UsageError
@@ -17,6 +16,7 @@ from meshflow.flows.result_removal import take_out_results
 from meshflow.flows.saved_result import CONTENTS
 from meshflow.ids import RunId
 from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
+from meshflow.session.runs.gc import clean
 from meshflow.views.references import NotFound
 from tests.client.fake_mesh import FakeMesh
 from tests.flows.store_clients import mesh, mongo_url, mongod, store_client

@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from meshflow.client.client import Client
-from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
 from meshflow.protocol.member import Status
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.session.connection.connect import open_mesh
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.nodes import NodeReport
 from tests.patience import PATIENCE_S
 

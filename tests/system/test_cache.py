@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 
 from meshflow import AsyncClient, Executor, task, workflow
-from meshflow.client.run_handle import RunHandle
 from meshflow.core.upkeep.result_generations import GENERATIONS
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ListRuns
+from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, events, finish, printed, words
 
 pytestmark = pytest.mark.system

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
 from tests.system.conftest import MakeMesh

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import PATIENCE_S, RealMesh, finish
 
 pytestmark = pytest.mark.system

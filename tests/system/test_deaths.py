@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
 from meshflow.session.connection.call_results import CallFailed
+from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S, promised
 from tests.system.real_mesh import RealMesh, events, eventually, finish, is_running, printed
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from meshflow import task, workflow
-from meshflow.client.results import RunFailed
 from meshflow.errors import AbortWorkflow, WorkflowArgumentError
 from meshflow.models import Action, TaskContext
 from meshflow.protocol.records import State
+from meshflow.session.runs.results import RunFailed
 from meshflow.views.references import Ambiguous
 from tests.source_tree import ROOT
 from tests.system.real_mesh import RealMesh, finish, printed, words

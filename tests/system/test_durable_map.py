@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.client import Client
-from meshflow.client.results import RunFailed
+from meshflow.session.runs.results import RunFailed
 from tests.system.real_mesh import RealMesh
 
 pytestmark = pytest.mark.system

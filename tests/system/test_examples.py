@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.errors import WorkflowArgumentError
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, events, eventually, finish, printed, words
 
 pytestmark = pytest.mark.system

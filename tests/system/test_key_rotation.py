@@ -10,7 +10,6 @@ import pytest
 from meshflow.cli.exit_codes import ExitCode
 from meshflow.client.client import Client
 from meshflow.client.key_change import KeyChange
-from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
 from meshflow.ids import new_node_id
 from meshflow.network.folder import runtime_folder, state_path
@@ -22,6 +21,7 @@ from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.records import State
 from meshflow.session.connection.connect import open_mesh
+from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S, promised
 from tests.system.real_mesh import RealMesh, events, eventually
 

@@ -3,8 +3,8 @@ fails."""
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
 from tests.system.test_store_away import executions
 

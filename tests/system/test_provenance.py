@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.client import Client
-from meshflow.client.provenance import provenance
+from meshflow.session.runs.provenance import provenance
 from meshflow.sources.snapshot import imported_at_start
 from meshflow.web.report import report
 

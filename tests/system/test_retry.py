@@ -13,12 +13,12 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.async_client import AsyncClient
-from meshflow.client.run_handle import RunHandle
 from meshflow.errors import NotRetryable, WorkflowImportError
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ListRuns, RemoveRun, Sweep, Swept
+from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import RealMesh, events, eventually, finish
 

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.results import kept_results
 from meshflow.client.run_diff import diff_runs
 from meshflow.client.run_search import FileUse, RunSearch
 from meshflow.protocol.records import State
+from meshflow.session.runs.results import kept_results
 from tests.system.real_mesh import RealMesh, finish
 
 pytestmark = pytest.mark.system

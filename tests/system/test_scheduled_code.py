@@ -10,7 +10,6 @@ import pytest
 from meshflow import task, workflow
 from meshflow.client.client import Client
 from meshflow.client.load_task import LOADER, with_loader
-from meshflow.client.run_handle import RunHandle
 from meshflow.client.schedules import Plan
 from meshflow.ids import dag_run_id
 from meshflow.models.workflow import Workflow
@@ -18,6 +17,7 @@ from meshflow.packing.submission import pack
 from meshflow.protocol import dependencies
 from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.requests import ReadLog
+from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import eventually, finish
 
 pytestmark = pytest.mark.system

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ReadOutput, WriteOutput
+from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, eventually, finish
 from tests.system.test_store_away import executions, locked, recorded
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.core.run.packs import singly
 from meshflow.ids import RunId
 from meshflow.protocol.records import Claimed, Entry, State, TaskEnded
 from meshflow.protocol.requests import ReadLog
+from meshflow.session.runs.handle import RunHandle
 from meshflow.store.sqlite import SqliteStore
 from tests.patience import IS_LONG
 from tests.system.conftest import MakeMesh

@@ -16,11 +16,11 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.core.run.packs import singly
 from meshflow.ids import RunId
 from meshflow.protocol.records import Batch, State, TaskEnded
 from meshflow.protocol.requests import ReadLog
+from meshflow.session.runs.handle import RunHandle
 from tests.patience import IS_LONG, PATIENCE_S
 from tests.system.real_mesh import PACKAGE, RealMesh, eventually, finish
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish
 

@@ -17,9 +17,9 @@ import pytest
 from hypothesis import given, settings
 
 from meshflow.client.page_client import PageClient
-from meshflow.client.returned import final_results, load_result
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import flow_run_id
+from meshflow.session.runs.return_values import final_results, load_result
 from meshflow.strict_json import loads
 from meshflow.views.references import NotFound
 from meshflow.web.made import made

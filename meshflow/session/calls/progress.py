@@ -9,11 +9,11 @@ from collections.abc import Callable
 from concurrent import futures
 from typing import IO, Any
 
-from meshflow.client.notebook_view import Bar, Picture, show
-from meshflow.client.run_summary import time_left
 from meshflow.packing.placeholders import taken_apart
 from meshflow.session.calls.calls import end_all
 from meshflow.session.calls.future import CallFuture
+from meshflow.session.runs.notebook import Bar, Picture, show
+from meshflow.session.runs.summary import time_left
 
 _REDRAW_S = 0.2
 _FIRST_LINE_S = 2.0

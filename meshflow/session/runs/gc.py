@@ -24,8 +24,8 @@ def reach_store(
         NoMesh: no node answers, and this host has no embedded store, or a particular node was requested.
         StoreUnavailable, StoreError: no node runs, and the store cannot be opened.
     """
-    from meshflow.client.session import Session
     from meshflow.session.connection.connect import own_store
+    from meshflow.session.runs.session import Session
 
     try:
         client = Session(config)

@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING
 
-from meshflow.client.explanation import nodes_of, store_error_of
 from meshflow.core.reasons import Reason, of_run
 from meshflow.core.run.counts import Counts
 from meshflow.errors import MeshflowError
@@ -13,12 +12,13 @@ from meshflow.labels import without_colors
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct, replace
+from meshflow.session.runs.explanation import nodes_of, store_error_of
 from meshflow.views.forecast import History, durations, likely_end
 from meshflow.views.nodes import NodeReport
 from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
-    from meshflow.client.session import Session
+    from meshflow.session.runs.session import Session
 
 _MOST_READ = 30
 """The number of runs in a list whose logs are read. The others are described by their records."""

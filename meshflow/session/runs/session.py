@@ -12,7 +12,6 @@ from datetime import datetime
 from os import getpid
 from typing import TYPE_CHECKING, Any, NoReturn, Self, cast
 
-from meshflow.client.run_handle import RunHandle
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.ids import RunId, new_run_id
@@ -25,6 +24,7 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.pool import SharedMesh
 from meshflow.session.connection.subscriptions import FollowingAll
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
 
@@ -93,7 +93,7 @@ class Session:
 
     def _ipython_display_(self) -> None:
         """In a notebook: the nodes and the open runs, which are updated in place."""
-        from meshflow.client.notebook_view import show_client
+        from meshflow.session.runs.notebook import show_client
 
         show_client(self)
 
@@ -154,8 +154,8 @@ class Session:
                 contains its id.
             UsageError: the store refuses the arguments, or the time has passed.
         """
-        from meshflow.client.creation import creation, keep_code, telling_of
-        from meshflow.client.start_times import start_of
+        from meshflow.session.runs.creation import creation, keep_code, telling_of
+        from meshflow.session.runs.start_times import start_of
 
         now = time.time()
         start_at = None if at is None else start_of(at, now)

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from meshflow.client.telemetry import current_traceparent
 from meshflow.core.run.provenance import instant
 from meshflow.core.upkeep.code import UNUSED_S, keep, note
 from meshflow.errors import StoreUnavailable, UsageError
@@ -18,10 +17,11 @@ from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
 from meshflow.session.connection.mesh import NoMesh
+from meshflow.session.runs.tracing import current_traceparent
 from meshflow.sources.snapshot import Snapshot
 
 if TYPE_CHECKING:
-    from meshflow.client.session import Session
+    from meshflow.session.runs.session import Session
 
 _MAX_TOLD_BYTES = 4096
 """For a larger argument, the record of a run contains only a description."""

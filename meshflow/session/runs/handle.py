@@ -10,8 +10,6 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.results import find_result, result_task, want_from
-from meshflow.client.unserved_queues import Lookout
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
@@ -25,6 +23,8 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import Following, Listening
 from meshflow.session.connection.waiters import Waiter
+from meshflow.session.runs.results import find_result, result_task, want_from
+from meshflow.session.runs.unserved_queues import Lookout
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.follower import Follower, News
 from meshflow.views.output import Line, Printed
@@ -32,10 +32,10 @@ from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.retry_plan import PlannedRetry
-    from meshflow.client.run_files import RunFile
-    from meshflow.client.session import Session
     from meshflow.core.reasons import Reason
     from meshflow.models.datastore import DataStoreDocument
+    from meshflow.session.runs.results import RunFile
+    from meshflow.session.runs.session import Session
 
 _FEW_TASKS = 256
 _END_OF_DAG = re.compile(r":\d+/")
@@ -65,7 +65,7 @@ class RunHandle:
 
     def _ipython_display_(self) -> None:
         """In a notebook: the progress of the run, which is updated in place until its end."""
-        from meshflow.client.notebook_view import show_run
+        from meshflow.session.runs.notebook import show_run
 
         show_run(self)
 
@@ -137,7 +137,7 @@ class RunHandle:
         Raises:
             NotFound: it has no such task.
         """
-        from meshflow.client.explanation import explained
+        from meshflow.session.runs.explanation import explained
 
         return explained(self, self._client.nodes(), task, with_output=True)
 
@@ -302,7 +302,7 @@ class RunHandle:
 
     def files(self) -> "list[RunFile]":
         """The files that the completed steps of the run have made on volumes, each with its task."""
-        from meshflow.client.run_files import files_of
+        from meshflow.session.runs.results import files_of
 
         return files_of(self._client.ask, self.view(), self._client.mesh.fetch)
 
@@ -316,7 +316,7 @@ class RunHandle:
             The error of the first failed call. With `return_exceptions`, errors are returned in place of results
                 instead.
         """
-        from meshflow.client.durable import results_of
+        from meshflow.session.runs.durable import results_of
 
         self.wait(timeout_s)
         return results_of(

@@ -35,7 +35,7 @@ from meshflow.views.references import NotFound, check_task
 from meshflow.views.run import DagView, RunView
 
 if TYPE_CHECKING:
-    from meshflow.client.run_handle import RunHandle
+    from meshflow.session.runs.handle import RunHandle
 
 _STATES = ("alive", "draining", "suspect")
 

@@ -14,21 +14,21 @@ from functools import cache, partial
 from html import escape
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.explanation import Explainer
-from meshflow.client.run_summary import history_of, summary_of, time_left
 from meshflow.core.reasons import of_run, sentences
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.subscriptions import Following
+from meshflow.session.runs.explanation import Explainer
+from meshflow.session.runs.summary import history_of, summary_of, time_left
 from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
-    from meshflow.client.run_handle import RunHandle
-    from meshflow.client.session import Session
     from meshflow.session.calls.async_calls import AsyncFuture
     from meshflow.session.calls.future import CallFuture
+    from meshflow.session.runs.handle import RunHandle
+    from meshflow.session.runs.session import Session
 
 _EVERY_S = 0.5
 _WORK_SHARE = 0.1

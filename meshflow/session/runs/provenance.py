@@ -9,7 +9,6 @@ from contextlib import suppress
 from importlib.util import decode_source
 from typing import TYPE_CHECKING, NamedTuple
 
-from meshflow.client.run_logs import task_ends
 from meshflow.config.texts import to_source
 from meshflow.core.upkeep.code import FILES
 from meshflow.ids import RunId
@@ -18,6 +17,7 @@ from meshflow.protocol.dependencies import MEASURED, POSSIBLE, Dependency, Kind,
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import TaskEnded
 from meshflow.protocol.requests import GetBlob
+from meshflow.session.runs.logs import task_ends
 from meshflow.sources.snapshot import imported_at_start, unpacked
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from meshflow.protocol.records import PackEnded, RunEnded, TaskEnded
 from meshflow.protocol.requests import ReadLog
 
 if TYPE_CHECKING:
-    from meshflow.client.session import Session
+    from meshflow.session.runs.session import Session
 
 _TOGETHER = 64
 _TOGETHER_BYTES = 8 * 1024 * 1024

@@ -3,11 +3,11 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from meshflow.client.explanation import nodes_of
 from meshflow.core.notices import Late, of_wait
 from meshflow.ids import RunId
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import Following
+from meshflow.session.runs.explanation import nodes_of
 from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
 

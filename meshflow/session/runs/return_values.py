@@ -6,9 +6,6 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.exports import format_of
-from meshflow.client.results import Pickle, failure_of, kept_results, want_from
-from meshflow.client.run_handle import RunHandle
 from meshflow.errors import MeshflowError
 from meshflow.ids import flow_run_id
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
@@ -16,6 +13,9 @@ from meshflow.pickling.buffers import load_data
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import LoadRun
 from meshflow.rare_collection import rarely_collected
+from meshflow.session.runs.exports import format_of
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.results import Pickle, failure_of, kept_results, want_from
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL

@@ -1,0 +1,1 @@
+"""Creating runs, and reading and controlling them."""
