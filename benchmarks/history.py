@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.measure import Figure, Report, repeat
 from meshflow.client.client import Client
-from meshflow.client.store_only import StoreAlone
+from meshflow.client.offline import StoreAlone
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State

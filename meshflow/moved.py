@@ -19,7 +19,7 @@ _ROOMS = (
     (
         "",
         "client",
-        "adapting:adapters async_client async_run_handle key_change local_mesh private_mesh schedules "
+        "adapting:adapters async_client async_run_handle key_change:key_rotation local_mesh private_mesh schedules "
         "submitting:resolver",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings"),
@@ -36,6 +36,12 @@ _ROOMS = (
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
     ("cli", "cli", "accepted:receipt"),
+    ("cli", "client", "exit_codes"),
+    (
+        "client",
+        "client",
+        "earlier_runs:retry key_change:key_rotation page_client:http_client retry_plan:retry store_only:offline",
+    ),
     ("client", "session.calls", "async_calls call_future:future call_spans:tracing calls chained_calls:dependencies"),
     (
         "client",

@@ -76,7 +76,7 @@ def stop_worker(config: Config, *, worker_ids: str | Sequence[str] | None = None
         NotFound: there are nodes, but none with one of the names; the others were told to leave.
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.store_only import reach
+    from meshflow.client.offline import reach
 
     with reach(config) as client:
         given = [worker_ids] if isinstance(worker_ids, str) else worker_ids
@@ -97,7 +97,7 @@ def list_workers(config: Config, *, filter_by_queues: str | Sequence[str] | None
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.store_only import reach
+    from meshflow.client.offline import reach
 
     queues = [filter_by_queues] if isinstance(filter_by_queues, str) else filter_by_queues
     with reach(config) as client:

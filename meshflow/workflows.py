@@ -39,7 +39,7 @@ def start_workflow(
         WorkflowDefinitionError: a dag has a cycle, or two tasks with the same name.
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.store_only import reach
+    from meshflow.client.offline import reach
 
     with reach(config) as client:
         return client.submit(name, store_args, queue=queue, keep_data=not clear_data_store).id
@@ -52,7 +52,7 @@ def stop_workflow(config: Config, *, names: str | Sequence[str] | None = None) -
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.store_only import reach
+    from meshflow.client.offline import reach
 
     given = [names] if isinstance(names, str) else names
     stopped: list[JobStats] = []
@@ -98,7 +98,7 @@ def list_jobs(
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.store_only import reach
+    from meshflow.client.offline import reach
 
     types = [filter_by_type] if isinstance(filter_by_type, str) else filter_by_type
     workers = [filter_by_worker] if isinstance(filter_by_worker, str) else filter_by_worker
@@ -115,7 +115,7 @@ def events(config: Config) -> Iterator[JobEvent]:
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.store_only import reach
+    from meshflow.client.offline import reach
 
     with reach(config) as client:
         yield from client.events()

@@ -5,8 +5,8 @@ import platform
 import click
 
 from meshflow.cli.base import command, output_option
-from meshflow.cli.exit_codes import MEANINGS
 from meshflow.cli.output import document, print_json
+from meshflow.client.exit_codes import MEANINGS
 from meshflow.version import __version__
 
 JSON_HELP = """\

@@ -61,14 +61,14 @@ class Command(click.Command):
                 raise
             raise click.ClickException(f"the disk is full: {problem}") from None
         except KeyboardInterrupt:
-            from meshflow.cli.exit_codes import ExitCode
+            from meshflow.client.exit_codes import ExitCode
 
             ctx.exit(ExitCode.INTERRUPTED)
 
 
 def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
     """End the command with the sentence and the exit code of an error."""
-    from meshflow.cli.exit_codes import of_error
+    from meshflow.client.exit_codes import of_error
     from meshflow.passwords import hide_passwords
 
     code = of_error(problem)

@@ -6,8 +6,8 @@ import time
 import click
 
 from meshflow.cli.base import command, load_config
-from meshflow.cli.exit_codes import of_state
 from meshflow.cli.output import seconds, table
+from meshflow.client.exit_codes import of_state
 
 _WORKFLOW = "simple"
 

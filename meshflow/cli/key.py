@@ -12,7 +12,7 @@ from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options
 from meshflow.cli.output import document, print_json
 
 if TYPE_CHECKING:
-    from meshflow.client.key_change import KeyChange
+    from meshflow.client.key_rotation import KeyChange
     from meshflow.network.key_ring import KeyRing
 
 
@@ -116,7 +116,7 @@ def _revoke(change: "KeyChange", fingerprint: str) -> None:
 @contextmanager
 def _changing() -> "Iterator[tuple[KeyChange, KeyRing]]":
     """The object that changes the keys of the mesh, and those of this host."""
-    from meshflow.client.key_change import KeyChange
+    from meshflow.client.key_rotation import KeyChange
     from meshflow.network.folder import runtime_folder, state_path
     from meshflow.network.key_ring import KeyRing
     from meshflow.session.connection.connect import open_mesh

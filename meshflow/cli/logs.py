@@ -10,10 +10,10 @@ import click
 
 from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.exit_codes import of_state
 from meshflow.cli.explain import failure_lines
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, event_document, line_document, listing, print_json
+from meshflow.client.exit_codes import of_state
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.runs.explanation import last_words
 from meshflow.views.output import Line

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import click
 
 from meshflow.cli.base import hint
-from meshflow.cli.exit_codes import of_state
 from meshflow.cli.output import print_json, run_document
+from meshflow.client.exit_codes import of_state
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client

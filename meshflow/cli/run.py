@@ -13,7 +13,7 @@ from meshflow.cli.result import file_option
 from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:
-    from meshflow.cli.exit_codes import ExitCode
+    from meshflow.client.exit_codes import ExitCode
     from meshflow.client.private_mesh import PrivateMesh
     from meshflow.config.config import Config
     from meshflow.packing.submission import Submission
@@ -93,10 +93,10 @@ def _follow(
     Raises:
         WaitTimeout: the run has not ended in time.
     """
-    from meshflow.cli.exit_codes import of_state
     from meshflow.cli.follow import follow_run
     from meshflow.cli.run_result import hand_over
     from meshflow.client.client import Client
+    from meshflow.client.exit_codes import of_state
     from meshflow.views.references import WaitTimeout
 
     with Client(config, mesh=mesh.connect()) as client:

@@ -27,7 +27,7 @@ __all__ = ["Client", "given_config"]
 
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert, AlertOptions
-    from meshflow.client.retry_plan import PlannedRetry
+    from meshflow.client.retry import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
     from meshflow.core.notices import Notice
@@ -62,7 +62,7 @@ class Client(Session):
     def __new__(cls, config: Any = None, *arguments: Any, **keywords: Any) -> Any:
         """The client, or one of a page."""
         if isinstance(config, str) and config.startswith(("https://", "http://")):
-            from meshflow.client.page_client import PageClient
+            from meshflow.client.http_client import PageClient
 
             return PageClient(config, *arguments, **keywords)
         return super().__new__(cls)
@@ -328,6 +328,6 @@ class Client(Session):
 
     def plan_retry(self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any) -> "PlannedRetry":
         """The tasks that a retry of the run would run again; see `RunHandle.plan_retry`."""
-        from meshflow.client.retry_plan import PlannedRetry
+        from meshflow.client.retry import PlannedRetry
 
         return PlannedRetry(self, run, arguments, **options)

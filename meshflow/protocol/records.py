@@ -1,6 +1,6 @@
 """The data that must survive a crash: run records and the entries of a run's log.
 
-Entries before the first Claimed come from the run that this one retries (`client/retry_plan.py`).
+Entries before the first Claimed come from the run that this one retries (`client/retry.py`).
 
 The state of a run follows from its log (`dagrun.py`, `workflowrun.py`). The record is an index for lists of runs, and
 may be slightly older. Log entries are appended in batches, one batch per `(run, seq)`.

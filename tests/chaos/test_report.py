@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.cli.chaos import exit_code_of
-from meshflow.cli.exit_codes import ExitCode
+from meshflow.client.exit_codes import ExitCode
 from meshflow.testing.chaos.checker import Finding, Problem
 from meshflow.testing.chaos.history import Accepted, BrokenOff, Event, Refused, Submitted
 from meshflow.testing.chaos.report import HEADS, Row, cells_of, rows

@@ -14,7 +14,7 @@ import pytest
 
 from meshflow.cli import _shown
 from meshflow.cli.app import COMMANDS
-from meshflow.cli.exit_codes import MEANINGS, ExitCode, of_error, of_state
+from meshflow.client.exit_codes import MEANINGS, ExitCode, of_error, of_state
 from meshflow.config.settings import Settings
 from meshflow.errors import (
     ConfigLoadError,

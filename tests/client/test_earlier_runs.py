@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from meshflow.client.earlier_runs import submitted_as
+from meshflow.client.retry import submitted_as
 from meshflow.models.workflow import Workflow
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted

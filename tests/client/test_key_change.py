@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from meshflow.client.key_change import KeyChange, KeyChangeRefused
+from meshflow.client.key_rotation import KeyChange, KeyChangeRefused
 from meshflow.ids import NodeId
 from meshflow.network.folder import runtime_folder
 from meshflow.network.key_files import keep_keys, read_keys

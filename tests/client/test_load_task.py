@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.load_task import LOADER, LoadTask, with_loader
-from meshflow.client.store_only import StoreAlone
+from meshflow.client.offline import StoreAlone
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows.shipped_flow import ShippedFlow

@@ -7,9 +7,9 @@ from contextlib import closing
 
 import pytest
 
-from meshflow.cli.exit_codes import ExitCode
 from meshflow.client.client import Client
-from meshflow.client.key_change import KeyChange
+from meshflow.client.exit_codes import ExitCode
+from meshflow.client.key_rotation import KeyChange
 from meshflow.config.config import Config
 from meshflow.ids import new_node_id
 from meshflow.network.folder import runtime_folder, state_path

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from meshflow import Client
-from meshflow.client.page_client import PageClient
+from meshflow.client.http_client import PageClient
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.records import State
 from meshflow.views.references import NotFound, WaitTimeout

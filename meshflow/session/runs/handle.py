@@ -31,7 +31,7 @@ from meshflow.views.output import Line, Printed
 from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
-    from meshflow.client.retry_plan import PlannedRetry
+    from meshflow.client.retry import PlannedRetry
     from meshflow.core.reasons import Reason
     from meshflow.models.datastore import DataStoreDocument
     from meshflow.session.runs.results import RunFile

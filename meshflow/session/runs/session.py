@@ -31,7 +31,7 @@ from meshflow.views.references import LAST, NotFound, find_node, find_run
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.client.retry_plan import PlannedRetry
+    from meshflow.client.retry import PlannedRetry
     from meshflow.packing.submission import Submission
     from meshflow.session.connection.loop import ClientLoop
 

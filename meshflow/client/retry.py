@@ -2,6 +2,10 @@
 keep their results (`core/retry/changes.py`).
 
 If this is impossible, the retry uses the code of the old run, and the plan contains the reason.
+
+Runs of commit 0cdfa20, whose records do not contain the origin of the workflow.
+
+It is determined from the stored code, so that a retry can load these workflows again like all others.
 """
 
 import random
@@ -13,17 +17,18 @@ from dataclasses import replace
 from functools import partial
 from itertools import product
 from pathlib import Path
+from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
-from meshflow.client.earlier_runs import submitted_as
-from meshflow.client.inspection import Inspector
+from meshflow.client.dependency_check import Inspector
 from meshflow.config.document import path_of
 from meshflow.core.retry.changes import CHANGED, HANGS_ON, Mended
 from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
 from meshflow.dependencies.places import Code
-from meshflow.errors import NotRetryable, PeerError, WorkflowImportError
+from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.models.datastore import decode
+from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing import submission as submissions
@@ -38,12 +43,53 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
 from meshflow.session.runs.creation import creation, keep_code, telling_of
 from meshflow.session.runs.handle import RunHandle
-from meshflow.sources.script import current_folder
+from meshflow.sources.script import current_folder, find_script
+from meshflow.sources.snapshot import is_installed
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
+
+
+def tasks_of(definition: DagDefinition) -> list[BaseTask]:
+    """The tasks of a dag as they were submitted.
+
+    Raises:
+        WorkflowImportError: they cannot be made here.
+    """
+    spec = definition.spec
+    try:
+        bundles = {digest: Bundle(data) for digest, data in definition.payloads.items()}
+    except Exception as problem:  # Bytes that are not a pickle may cause any error.
+        raise WorkflowImportError(f"the code of dag {spec.name!r} is damaged: {problem}") from problem
+    return [bundles[task.payload].task(task.name) for task in spec.tasks]
+
+
+def submitted_as(
+    spec: WorkflowSpec, dags: Iterable[DagDefinition], given: Iterable[str], folders: Sequence[str | Path]
+) -> Submitted | None:
+    """The origin of a workflow: the functions of its tasks or, if it has none, its name in the folders of workflows.
+    None if both are unknown. Its arguments are known, but not which of them the user gave, so all count as given."""
+    files: dict[str, None] = {}
+    for dag in dags:
+        for task in tasks_of(dag):
+            files |= dict.fromkeys(_files(task))
+    if not files:
+        with suppress(WorkflowNotFound):
+            files = {str(find_script(spec.name, folders).resolve()): None}
+    named = [file for file in files if Path(file).stem == spec.name]
+    if not named and len(files) != 1:
+        return None
+    return Submitted(*((named[0], "") if named else (next(iter(files)), spec.name)), given=tuple(given))
+
+
+def _files(task: BaseTask) -> Iterator[str]:
+    """The files of the functions of a task."""
+    for value in vars(task).values():
+        if isinstance(value, FunctionType) and not is_installed(value.__code__.co_filename):
+            yield value.__code__.co_filename
+
 
 _MAX_NAMED = 8
 """The maximum number of task names that are listed for one reason."""
