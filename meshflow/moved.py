@@ -23,8 +23,8 @@ _ROOMS = (
         "submitting:resolver",
     ),
     ("", "config", "aliases cron default_settings document durations redaction settings"),
-    ("", "keyspace", "keeper_process run_events"),
     ("", "protocol", "columns wire"),
+    ("", "services", "keeper_process run_events"),
     ("", "session.calls", "async_calls call_future:future call_maker:calls calls"),
     (
         "",
@@ -42,6 +42,7 @@ _ROOMS = (
         "client",
         "earlier_runs:retry key_change:key_rotation page_client:http_client retry_plan:retry store_only:offline",
     ),
+    ("client", "services", "aide_process:monitor private_node"),
     ("client", "session.calls", "async_calls call_future:future call_spans:tracing calls chained_calls:dependencies"),
     (
         "client",
@@ -102,6 +103,7 @@ _ROOMS = (
     ("keyspace", "keyspace", "handing:undo inline:resp observing:monitor pausing:pause scripting:lua waiting:waiters"),
     ("keyspace", "keyspace.cluster", "places:slots"),
     ("keyspace", "keyspace.commands", "expiry:strings"),
+    ("keyspace", "services", "keeper_process run_events"),
     (
         "keyspace.cluster",
         "keyspace.cluster",

@@ -58,7 +58,7 @@ MAY_IMPORT: dict[str, tuple[str, ...]] = {
 """What each part may import beside itself. A part that is not named here (client, cli, ...) is on top: it may import
 anything, and nothing that is named here may import it."""
 
-TELLS_OF_RUNS = "keyspace/run_events.py"
+TELLS_OF_RUNS = "services/run_events.py"
 """Follows runs as a client does, and publishes what happens."""
 
 KINDS_OF_TASK = "tasks/__init__.py"
@@ -100,7 +100,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "lupa": ("keyspace/lua.py",),
     "sortedcontainers": ("keyspace/",),
     "redis": ("models/signal.py",),
-    "uvloop": ("keyspace/keeper_process.py",),
+    "uvloop": ("services/keeper_process.py",),
     "cronsim": ("config/cron.py",),
     "yaml": ("config/config.py", "config/document.py", "volumes/file_types.py"),
     "fsspec": ("volumes/filesystems.py",),

@@ -78,7 +78,7 @@ def node(
     if web_port is not None:
         check_packages()
     with started_early(), early_child(), ExitStack() as opened:
-        from meshflow.client.private_node import announce, end_with_input
+        from meshflow.services.private_node import announce, end_with_input
         from meshflow.workers import node_options, run_node
 
         def ready(member: "Member") -> None:

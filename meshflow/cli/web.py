@@ -67,7 +67,7 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
         site = replace(site, url=site.url.replace("{port}", str(port)))
         address = _announce(site, port, token, config.settings.mesh.name, "" if until_eof else "      (Ctrl-C ends it)")
         if until_eof:
-            from meshflow.client.private_node import end_with_input
+            from meshflow.services.private_node import end_with_input
 
             end_with_input()
         if opens:

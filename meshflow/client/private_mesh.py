@@ -58,7 +58,7 @@ import sys
 folder = sys.argv.pop(1)
 if folder not in sys.path:
     sys.path.insert(0, folder)
-from meshflow.client.private_node import main
+from meshflow.services.private_node import main
 main()
 """
 """Runs a node of this package, from the folder that it was imported from. With `-P`, files in the current folder, such

@@ -1,4 +1,4 @@
-"""A process that does slow work for a node, as a client of it: it reads the logs of runs (`client/aide_process.py`).
+"""A process that does slow work for a node, as a client of it: it reads the logs of runs (`services/monitor.py`).
 
 The node writes a line of JSON with the setup, then one line for each order. The process answers each order with a line.
 
@@ -27,7 +27,7 @@ from meshflow.protocol.structs import Struct, msgspec
 _START = """\
 import sys
 sys.path[:] = sys.argv[1:]
-from meshflow.client import aide_process
+from meshflow.services import monitor as aide_process
 aide_process.main()
 """
 

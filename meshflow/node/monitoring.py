@@ -1,7 +1,7 @@
 """What a node tells others about runs: notices of ends and of long waits, and traces.
 
 The node that manages a run tells of it. If it dies at the very end of the run, nobody does. Every node looks at runs
-without a living owner, and the store decides which of them tells (`client/aide_process.py`).
+without a living owner, and the store decides which of them tells (`services/monitor.py`).
 
 Invariant: a node without runs does nothing for this. It learns of old runs from the list that it reads in any case.
 """

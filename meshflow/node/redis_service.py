@@ -30,7 +30,7 @@ SOCKET_VARIABLE = "MESHFLOW_REDIS_SOCKET"
 _START = """\
 import sys
 sys.path[:] = sys.argv[1:]
-from meshflow.keyspace import keeper_process
+from meshflow.services import keeper_process
 keeper_process.main()
 """
 

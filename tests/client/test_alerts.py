@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.aide_process import Waits
 from meshflow.client.alerts import Outlook
 from meshflow.client.client import Client
 from meshflow.core.notices import Notice
@@ -18,6 +17,7 @@ from meshflow.node.notifier import Notices
 from meshflow.protocol.records import Claimed, RunRecord, State, TasksQueued
 from meshflow.protocol.requests import Append, RemoveRun, UpdateRun
 from meshflow.protocol.structs import replace
+from meshflow.services.monitor import Waits
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RECORD, RUN, WORKER, batch, creation, dag_log, whole_run, workflow_log
 
@@ -135,7 +135,7 @@ assert not [name for name in sys.modules if name.startswith(("opentelemetry", "s
 
 def test_the_aide_of_a_node_loads_nothing_of_ours_that_unpickles() -> None:
     program = """\
-import sys, meshflow.client.aide_process
+import sys, meshflow.services.monitor
 assert not {"meshflow.pickling.pickler", "cloudpickle"} & set(sys.modules)
 """
     subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})

@@ -23,7 +23,6 @@ from meshflow.event_log import log_problem
 from meshflow.ids import new_node_id
 from meshflow.keyspace.keeper import KeeperLoop
 from meshflow.keyspace.redis_port import now_ms
-from meshflow.keyspace.run_events import RunEvents
 from meshflow.keyspace.settings import Settings
 from meshflow.keyspace.vote_file import VoteFile
 from meshflow.logger import install
@@ -36,6 +35,7 @@ from meshflow.node.keeper_options import KeeperOptions
 from meshflow.node.redis_service import keeper_name
 from meshflow.protocol.keyspace_messages import Keeper
 from meshflow.protocol.member import Member
+from meshflow.services.run_events import RunEvents
 from meshflow.store.base import Store
 from meshflow.store.open import open_store
 from meshflow.store.remote import RemoteStore
