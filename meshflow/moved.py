@@ -36,6 +36,13 @@ _ROOMS = (
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
     ("cli", "cli", "accepted:receipt"),
+    (
+        "cli",
+        "cli.commands",
+        "about chaos configuration demo events explain ext files gc graph key lightflow logs node nodes page_values "
+        "pause register report result retry run schedule status stop submit timeline top top_screen "
+        "unregister:register web workflows",
+    ),
     ("cli", "client", "exit_codes"),
     (
         "client",

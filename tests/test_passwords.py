@@ -5,7 +5,7 @@ import time
 import pytest
 from click.testing import CliRunner
 
-from meshflow.cli.workflows import workflows
+from meshflow.cli.commands.workflows import workflows
 from meshflow.errors import WorkflowArgumentError
 from meshflow.ids import RunId
 from meshflow.labels import label_of, without_secrets

@@ -119,7 +119,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "prometheus_client": ("web/metrics.py",),
     "opentelemetry": ("session/calls/tracing.py", "session/runs/tracing.py", "processes/runner/tracing.py"),
     "IPython": ("session/runs/notebook.py",),
-    "uvicorn": ("cli/web.py",),
+    "uvicorn": ("cli/commands/web.py",),
 }
 """Where each may be imported; a path that ends in a slash stands for all files below it."""
 

@@ -19,7 +19,7 @@ TASK_SIDE = ("models.payload", "processes.child", "processes.node_line", "proces
 
 LOADED = """\
 import sys
-import meshflow.cli.node, meshflow.node.serve, meshflow.workers, meshflow.logger, meshflow.client.client, yaml
+import meshflow.cli.commands.node, meshflow.node.serve, meshflow.workers, meshflow.logger, meshflow.client.client, yaml
 import meshflow.store.sqlite, meshflow.store.mongo, meshflow.store.remote
 print(" ".join(sys.modules))
 """

@@ -20,7 +20,7 @@ CONTEXT_SETTINGS = {"help_option_names": ["-h", "--help"], "max_content_width": 
 
 
 class Entry(NamedTuple):
-    """A command: its place (`module:attribute` below `meshflow.cli`), its line in the help, and its section there."""
+    """A command: its place (`module:attribute` in `commands/`), its line in the help, and its section there."""
 
     place: str
     help: str
@@ -36,7 +36,7 @@ COMMANDS = {
     "node": Entry("node:node", "Run a node of the mesh in this terminal.", START),
     "submit": Entry("submit:submit", "Send a workflow to the mesh.", WORK),
     "register": Entry("register:register", "Save a workflow in the mesh, to submit it later without its files.", WORK),
-    "unregister": Entry("unregister:unregister", "Remove a registered workflow.", WORK),
+    "unregister": Entry("register:unregister", "Remove a registered workflow.", WORK),
     "schedule": Entry("schedule:schedule", "Run workflows regularly, at the times of a cron expression.", WORK),
     "retry": Entry("retry:retry", "Run the failed and changed tasks of a run again, as a new run.", WORK),
     "stop": Entry("stop:stop", "Stop runs (running tasks finish), or drain nodes.", WORK),
@@ -92,7 +92,7 @@ class Commands(click.Group):
         if entry is None:
             return _plugin(cmd_name)
         module, _, attribute = entry.place.partition(":")
-        command: click.Command = getattr(import_module(f"meshflow.cli.{module}"), attribute)
+        command: click.Command = getattr(import_module(f"meshflow.cli.commands.{module}"), attribute)
         return command
 
     def resolve_command(

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshflow.cli.base import hint
+from meshflow.cli.commands.result import result_document, show, write
 from meshflow.cli.output import print_json
-from meshflow.cli.result import result_document, show, write
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData

@@ -19,7 +19,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from meshflow.cli.logs import stored_lines
+from meshflow.cli.commands.logs import stored_lines
 from meshflow.cli.output import Document, document
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads

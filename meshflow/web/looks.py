@@ -10,7 +10,7 @@ from itertools import chain, islice, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.cli.explain import reason_document
+from meshflow.cli.commands.explain import reason_document
 from meshflow.cli.output import (
     Document,
     calls_document,
@@ -436,7 +436,7 @@ def logs(site: Site, asked: Asked) -> Document:
 
 def schedules(site: Site, asked: Asked) -> Document:
     """The schedules with their next times."""
-    from meshflow.cli.schedule import plan_document
+    from meshflow.cli.commands.schedule import plan_document
 
     items = []
     for plan in site.client.schedules.all():

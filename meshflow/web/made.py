@@ -1,6 +1,6 @@
 """What a run has made, as parts for the page: the results of its tasks, its files, notebooks and document.
 
-This unpickles the data of users. So it runs in a command (`cli/page_values.py`, `meshflow report`), never in the
+This unpickles the data of users. So it runs in a command (`cli/commands/page_values.py`, `meshflow report`), never in the
 server of the page.
 
 Invariant: a value that cannot be read or shown is replaced by the reason, and does not hide the others.

@@ -1,4 +1,4 @@
-"""Has a request answered by a new process (`cli/page_values.py`), so that the server runs no code of users.
+"""Has a request answered by a new process (`cli/commands/page_values.py`), so that the server runs no code of users.
 
 The request goes to the process on its stdin, where it may have any size and content, and no other user sees it. The
 process writes the body of the answer into a file without a name, and then the status and the headers to its stdout.
@@ -32,7 +32,7 @@ async def answer_of_worker(options: Sequence[str], request: Mapping[str, object]
         body = stack.enter_context(tempfile.TemporaryFile(buffering=0))
         with tempfile.TemporaryFile() as errors:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "meshflow.cli.page_values", *options, str(body.fileno())),
+                *(sys.executable, "-P", "-m", "meshflow.cli.commands.page_values", *options, str(body.fileno())),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=errors,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from meshflow.cli.chaos import chaos
+from meshflow.cli.commands.chaos import chaos
 from meshflow.testing.chaos import sandbox
 from meshflow.testing.chaos.game import HISTORY, play
 from meshflow.testing.chaos.history import BrokenOff, read

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.cli.chaos import exit_code_of
+from meshflow.cli.commands.chaos import exit_code_of
 from meshflow.client.exit_codes import ExitCode
 from meshflow.testing.chaos.checker import Finding, Problem
 from meshflow.testing.chaos.history import Accepted, BrokenOff, Event, Refused, Submitted

@@ -47,7 +47,7 @@ def test_every_command_has_help(run: Run, name: str) -> None:
     assert result.stdout.startswith(f"Usage: meshflow {name}")
 
 
-@pytest.mark.parametrize("module", ["meshflow.cli.app", "meshflow.cli.status"])
+@pytest.mark.parametrize("module", ["meshflow.cli.app", "meshflow.cli.commands.status"])
 def test_ctrl_c_while_a_command_is_imported_ends_it_without_a_traceback(module: str) -> None:
     script = (
         "import os, signal, sys\n"

@@ -2,7 +2,7 @@
 
 from xml.etree import ElementTree
 
-from meshflow.cli.graph import as_dot, as_mermaid, as_svg
+from meshflow.cli.commands.graph import as_dot, as_mermaid, as_svg
 from meshflow.views.graph import drawn
 from meshflow.views.run import TaskView
 from tests.cli.conftest import Run

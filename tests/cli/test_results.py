@@ -5,8 +5,8 @@ from collections.abc import Mapping
 import click
 import pytest
 
-from meshflow.cli.result import show
-from meshflow.cli.timeline import bars, trace
+from meshflow.cli.commands.result import show
+from meshflow.cli.commands.timeline import bars, trace
 from meshflow.jsonable import jsonable
 from meshflow.views.timeline import Span
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.cli.ext import find_extension
+from meshflow.cli.commands.ext import find_extension
 from meshflow.config.config import Config
 from meshflow.node.serve import NodeOptions
 from meshflow.views.references import NotFound
@@ -146,7 +146,7 @@ def test_an_extension_may_be_an_entry_point(monkeypatch: pytest.MonkeyPatch) -> 
         del args
 
     point = types.SimpleNamespace(name="greet", value="x:main", load=lambda: main)
-    monkeypatch.setattr("meshflow.cli.ext.entry_points", lambda **_: [point])
+    monkeypatch.setattr("meshflow.cli.commands.ext.entry_points", lambda **_: [point])
     assert find_extension("greet") is main
 
 

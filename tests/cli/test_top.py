@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from textual.widgets import DataTable, Static
 
-from meshflow.cli.top_screen import Seen, TopScreen
+from meshflow.cli.commands.top_screen import Seen, TopScreen
 from meshflow.session.connection.mesh import NoMesh
 
 

@@ -11,9 +11,9 @@ from dataclasses import replace
 import pytest
 from starlette.testclient import TestClient
 
+from meshflow.cli.commands.top_screen import _run_cells
 from meshflow.cli.progress import Progress
 from meshflow.cli.terminal import folded
-from meshflow.cli.top_screen import _run_cells
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.core.run.counts import Counts

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import meshflow
-from meshflow.cli.logs import _show_errors
+from meshflow.cli.commands.logs import _show_errors
 from meshflow.client.client import Client
 from meshflow.flows import (
     EmptyResultError,

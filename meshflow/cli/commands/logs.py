@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
+from meshflow.cli.commands.explain import failure_lines
 from meshflow.cli.completion import runs
-from meshflow.cli.explain import failure_lines
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, event_document, line_document, listing, print_json
 from meshflow.client.exit_codes import of_state

@@ -43,7 +43,7 @@ def _answer(request: Mapping[str, Any], body: BinaryIO) -> Mapping[str, str]:
     """Write the body. Returns the headers."""
     match request["action"]:
         case "workflows":
-            from meshflow.cli.workflows import workflows
+            from meshflow.cli.commands.workflows import workflows
 
             with redirect_stdout(text := io.TextIOWrapper(body, "utf-8")):
                 try:
@@ -84,7 +84,7 @@ def _document(request: Mapping[str, Any]) -> Document:
                     return planned.document()
                 return run_document(planned.start().record, client.mesh.node_name)
             case "result":
-                from meshflow.cli.result import result_document
+                from meshflow.cli.commands.result import result_document
                 from meshflow.session.runs.return_values import load_result
 
                 return result_document(run.id, request["task"], load_result(run, request["task"]))

@@ -82,7 +82,7 @@ def runs(
                 items = [{**item, "files": [*map(_file, each.files)]} for item, each in zip(items, shown, strict=True)]
             print_json(listing("runs", items, has_more=len(found) > len(shown), undecided=search.undecided))
         elif shown:
-            from meshflow.cli.status import run_table
+            from meshflow.cli.commands.status import run_table
 
             run_table(records, client.mesh.node_name, config.settings.cli.time_format, summaries)
             if file is not None:

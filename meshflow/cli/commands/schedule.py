@@ -7,7 +7,7 @@ import click
 
 from meshflow.cli.arguments import find_submission, workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
-from meshflow.cli.explain import reason_document, show_reason
+from meshflow.cli.commands.explain import reason_document, show_reason
 from meshflow.cli.output import Document, document, instant, listing, print_json, shown_arguments, table
 from meshflow.protocol.records import Missed
 

@@ -18,7 +18,7 @@ def top(delay: float) -> None:
     """Show the runs and nodes of the mesh on a full screen, as they change, and explain the selected run."""
     if find_spec("textual") is None:
         raise UsageError("the screen needs another package; install MeshFlow with the extra 'top'")
-    from meshflow.cli.top_screen import Seen, TopScreen
+    from meshflow.cli.commands.top_screen import Seen, TopScreen
     from meshflow.web import looks
 
     with open_client() as client:

@@ -9,7 +9,7 @@ import click
 
 from meshflow.cli.arguments import load_submission, workflow_arguments
 from meshflow.cli.base import command, load_config
-from meshflow.cli.result import file_option
+from meshflow.cli.commands.result import file_option
 from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, output_option
+from meshflow.cli.commands.explain import show_reason
+from meshflow.cli.commands.nodes import node_table
 from meshflow.cli.completion import runs
-from meshflow.cli.explain import show_reason
-from meshflow.cli.nodes import node_table
 from meshflow.cli.output import (
     arguments_label,
     calls_document,

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import SETTINGS, Command, is_terminal, load_config, mesh_options, open_client
+from meshflow.cli.commands.submit import submit
+from meshflow.cli.commands.workflows import workflows
 from meshflow.cli.output import colored, local_time, plain
-from meshflow.cli.submit import submit
-from meshflow.cli.workflows import workflows
 
 if TYPE_CHECKING:
     from meshflow.queue.models import JobStats, WorkerStats
@@ -78,7 +78,7 @@ def worker() -> None:
 @click.pass_context
 def start(ctx: click.Context, queues: str, name: str | None, concurrency: int | None, config: str | None) -> None:
     """Run a worker until it is stopped. Options of Celery other than -c are ignored."""
-    from meshflow.cli.node import node
+    from meshflow.cli.commands.node import node
     from meshflow.workers import full_name
 
     if ctx.args:
