@@ -35,7 +35,7 @@ _ROOMS = (
     ("", "session.runs", "clean:gc durable results run_handle:handle start_times"),
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
-    ("cli", "cli", "accepted:receipt"),
+    ("cli", "cli", "accepted:follow page_process:web_process receipt:follow"),
     (
         "cli",
         "cli.commands",

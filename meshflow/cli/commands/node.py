@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshflow.cli.base import command, hint, load_config, mesh_options
-from meshflow.cli.page_process import PORT, check_packages, page_of
+from meshflow.cli.web_process import PORT, check_packages, page_of
 from meshflow.errors import UsageError
 from meshflow.version import __version__
 

@@ -5,8 +5,8 @@ import click
 from meshflow.cli.arguments import parse_pairs
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
+from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.output import print_json
-from meshflow.cli.receipt import show_accepted, waiting_options
 
 
 @command("retry")

@@ -6,7 +6,7 @@ import click
 
 from meshflow.cli.arguments import find_submission, workflow_arguments
 from meshflow.cli.base import command, load_config, mesh_options, open_client, output_option
-from meshflow.cli.receipt import show_accepted, waiting_options
+from meshflow.cli.follow import show_accepted, waiting_options
 
 
 @command("submit")

@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import click
 
 from meshflow.cli.base import _options, command, hint, load_config, mesh_options, open_client
-from meshflow.cli.page_process import PORT, check_packages
+from meshflow.cli.web_process import PORT, check_packages
 from meshflow.errors import UsageError
 
 if TYPE_CHECKING:
