@@ -134,6 +134,7 @@ _ROOMS = (
         "cells:notebook entering:importer importing:import_guard neighbours:local_modules patches:module_state "
         "program script snapshot",
     ),
+    ("node", "node", "aide:monitor"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",

@@ -15,7 +15,7 @@ from hashlib import blake2b
 from meshflow.core.notices import may_be_late, pause_s
 from meshflow.core.spans import PROTOCOL, is_on, protocol_of
 from meshflow.event_log import log_problem
-from meshflow.node.aide import Aide, Setup
+from meshflow.node.monitor import Aide, Setup
 from meshflow.node.notifier import Notices, Notifier
 from meshflow.protocol.events import RunFinished
 from meshflow.protocol.member import Member

@@ -1,4 +1,4 @@
-"""The process that looks for long waits, or exports traces, for a node (`node/aide.py`). It unpickles nothing."""
+"""The process that looks for long waits, or exports traces, for a node (`node/monitor.py`). It unpickles nothing."""
 
 import json
 import logging
@@ -12,7 +12,7 @@ from meshflow.config.settings import MeshSettings, Settings
 from meshflow.core.spans import parent_of
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
-from meshflow.node.aide import Done, Setup
+from meshflow.node.monitor import Done, Setup
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Request
 from meshflow.protocol.structs import msgspec

@@ -5,7 +5,7 @@ import time
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.node.aide import Aide
+from meshflow.node.monitor import Aide
 from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.protocol.member import Member
