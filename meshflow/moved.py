@@ -106,6 +106,7 @@ _ROOMS = (
         "asks attempts blob_messages client_messages effects events graph key_messages keys keyspace_messages member "
         "messages records requests",
     ),
+    ("core.owner", "core.owner", "births:admission"),
     ("keyspace", "config", "policies:eviction"),
     ("keyspace", "keyspace", "handing:undo inline:resp observing:monitor pausing:pause scripting:lua waiting:waiters"),
     ("keyspace", "keyspace.cluster", "places:slots"),

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.owner.births import birth_of
+from meshflow.core.owner.admission import birth_of
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.messages import RunOpen

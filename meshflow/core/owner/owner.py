@@ -16,9 +16,9 @@ from collections.abc import Sequence
 
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
+from meshflow.core.owner.admission import FIRST_EPOCH, Birth, birth_of
 from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.batches import hand_out
-from meshflow.core.owner.births import FIRST_EPOCH, Birth, birth_of
 from meshflow.core.owner.claims import Claims, ClaimSettings, Load
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.definitions import Definitions

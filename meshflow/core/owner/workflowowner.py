@@ -11,7 +11,7 @@ Invariants:
 import math
 from collections.abc import Collection, Sequence
 
-from meshflow.core.owner.births import dag_record, note_start, owned
+from meshflow.core.owner.admission import dag_record, note_start, owned
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
 from meshflow.core.run.outcome import is_outcome, noted
