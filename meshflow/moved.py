@@ -182,6 +182,7 @@ _ROOMS = (
     ),
     ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group"),
     ("values", "system", "parcel:memory_file"),
+    ("web", "web", "looks:queries made:artifacts news:changes"),
 )
 """Former and current packages, with the modules that have moved between them: `before:today`, or one name if it is
 unchanged."""

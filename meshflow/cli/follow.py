@@ -55,7 +55,7 @@ def show_accepted(
     if follow or wait:
         try:
             if follow:
-                from meshflow.cli.follow import follow_run
+                pass
 
                 state = follow_run(run, output, timeout)
             else:

@@ -24,11 +24,11 @@ from meshflow.cli.output import Document, document
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
-from meshflow.web import looks, output
+from meshflow.web import output, queries
 from meshflow.web.attachments import attachment
-from meshflow.web.looks import Asked, Look, Site
-from meshflow.web.news import News
+from meshflow.web.changes import News
 from meshflow.web.problems import described
+from meshflow.web.queries import Asked, Look, Site
 from meshflow.web.worker import answer_of_worker
 
 if TYPE_CHECKING:
@@ -273,28 +273,28 @@ _OF_RUN = {"limit": "the most to be listed"}
 _OF_OUTPUT = {"task": "the name of a task", "attempt": "a number"}
 
 ENDPOINTS = (
-    Endpoint("GET", "/mesh", _seen(looks.mesh), "The mesh: its nodes, what waits, and what needs a person."),
-    Endpoint("GET", "/queues", _seen(looks.queues), "The queues, their nodes, and the runs that wait for them."),
+    Endpoint("GET", "/mesh", _seen(queries.mesh), "The mesh: its nodes, what waits, and what needs a person."),
+    Endpoint("GET", "/queues", _seen(queries.queues), "The queues, their nodes, and the runs that wait for them."),
     Endpoint("POST", "/nodes/{node}/drain", _seen(_drain), "Let a node finish its tasks and leave."),
-    Endpoint("GET", "/runs", _seen(looks.runs), "Runs, newest first.",
+    Endpoint("GET", "/runs", _seen(queries.runs), "Runs, newest first.",
              {"q": "words that a run has to have", "state": "states, with commas", "workflow": "a name",
               "since": "seconds since 1970", "before": "seconds since 1970, such as `older` of an answer", **_OF_RUN}),
     Endpoint("POST", "/runs", _submit, "Submit a workflow.",
              body={"workflow": "its name", "arguments": "an object with its arguments"}),
-    Endpoint("GET", "/runs/{run}", _seen(looks.run), "A run, why it is in its state, and its dag runs."),
-    Endpoint("GET", "/runs/{run}/tasks", _seen(looks.tasks), "The tasks of a run, and the reasons why they wait.",
+    Endpoint("GET", "/runs/{run}", _seen(queries.run), "A run, why it is in its state, and its dag runs."),
+    Endpoint("GET", "/runs/{run}/tasks", _seen(queries.tasks), "The tasks of a run, and the reasons why they wait.",
              {"q": "a part of the name", "state": "a state", "offset": "how many to leave out", **_OF_RUN}),
-    Endpoint("GET", "/runs/{run}/task", _seen(looks.task), "A task, why it waits or failed, its attempts.",
+    Endpoint("GET", "/runs/{run}/task", _seen(queries.task), "A task, why it waits or failed, its attempts.",
              {"task": "DAG/NAME of the task"}),
-    Endpoint("GET", "/runs/{run}/tasks/{dag}/{task:path}", _seen(looks.task), "The same, with the task in the path."),
-    Endpoint("GET", "/runs/{run}/graph", _seen(looks.graph), "The dags of a run as drawings: boxes and arrows."),
-    Endpoint("GET", "/runs/{run}/timeline", _seen(looks.timeline), "When attempts ran, and where.", _OF_RUN),
-    Endpoint("GET", "/runs/{run}/slots", _seen(looks.slots), "What each slot did, and the time by node and by task."),
-    Endpoint("GET", "/runs/{run}/code", _seen(looks.code), "The submitted files, and the versions of packages."),
+    Endpoint("GET", "/runs/{run}/tasks/{dag}/{task:path}", _seen(queries.task), "The same, with the task in the path."),
+    Endpoint("GET", "/runs/{run}/graph", _seen(queries.graph), "The dags of a run as drawings: boxes and arrows."),
+    Endpoint("GET", "/runs/{run}/timeline", _seen(queries.timeline), "When attempts ran, and where.", _OF_RUN),
+    Endpoint("GET", "/runs/{run}/slots", _seen(queries.slots), "What each slot did, and the time by node and by task."),
+    Endpoint("GET", "/runs/{run}/code", _seen(queries.code), "The submitted files, and the versions of packages."),
     Endpoint("GET", "/runs/{run}/made", _made, "Results, files, notebooks and the document, as the page shows them.",
              {"task": "DAG/NAME of a task"}),
     Endpoint("GET", "/runs/{run}/report", _report, "The run as one HTML file.", media="text/html"),
-    Endpoint("GET", "/runs/{run}/logs", _seen(looks.logs), "The last lines that tasks printed.",
+    Endpoint("GET", "/runs/{run}/logs", _seen(queries.logs), "The last lines that tasks printed.",
              _OF_OUTPUT | _OF_RUN),
     Endpoint("GET", "/runs/{run}/logs.txt", _log_file, "All lines that tasks printed, as a file.", _OF_OUTPUT,
              media="text/plain"),
@@ -312,7 +312,7 @@ ENDPOINTS = (
     Endpoint("POST", "/runs/{run}/cancel", _ending("cancel"), "End a run at once."),
     Endpoint("POST", "/runs/{run}/pause", _pausing("pause"), "Start no further task until the run is resumed."),
     Endpoint("POST", "/runs/{run}/resume", _pausing("resume"), "Let a paused run continue."),
-    Endpoint("GET", "/schedules", _seen(looks.schedules), "The schedules, and when each runs next."),
+    Endpoint("GET", "/schedules", _seen(queries.schedules), "The schedules, and when each runs next."),
     Endpoint("POST", "/schedules/{schedule}/pause", _turning("pause"), "Let a schedule start no runs."),
     Endpoint("POST", "/schedules/{schedule}/resume", _turning("resume"), "Let a paused schedule start runs again."),
     Endpoint("GET", "/workflows", _workflows, "The workflows that can be submitted, with their parameters."),

@@ -19,9 +19,9 @@ from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import TaskFinder
 from meshflow.strict_json import dumps
 from meshflow.version import __version__
-from meshflow.web import looks
+from meshflow.web import queries
+from meshflow.web.artifacts import made
 from meshflow.web.files import PAGE
-from meshflow.web.made import made
 from meshflow.web.sources import sources
 
 if TYPE_CHECKING:
@@ -55,23 +55,23 @@ def report(client: "Client", run: "RunHandle") -> str:
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
     """
-    site, address = looks.Site(client), f"runs/{run.id}"
+    site, address = queries.Site(client), f"runs/{run.id}"
     with closing(site.views):
         kept = without_passwords(_answers(site, run))
     return _page(kept, _plain(kept[address], kept[f"{address}/tasks"]))
 
 
-def _answers(site: looks.Site, run: "RunHandle") -> dict[str, Any]:
+def _answers(site: queries.Site, run: "RunHandle") -> dict[str, Any]:
     """The answers to the requests of the page, by their addresses."""
     client, own, address = site.client, {"run": run.id}, f"runs/{run.id}"
     kept: dict[str, Any] = {
         "run": run.id,
         "at": instant(time.time()),
         "version": __version__,
-        address: looks.run(site, _Asked(own)),
-        f"{address}/graph": looks.graph(site, _Asked(own)),
-        f"{address}/slots": looks.slots(site, _Asked(own)),
-        f"{address}/logs": looks.logs(site, _Asked(own, {"limit": str(_MOST_LINES)})),
+        address: queries.run(site, _Asked(own)),
+        f"{address}/graph": queries.graph(site, _Asked(own)),
+        f"{address}/slots": queries.slots(site, _Asked(own)),
+        f"{address}/logs": queries.logs(site, _Asked(own, {"limit": str(_MOST_LINES)})),
     }
     with site.views.see(run.id) as seen:
         kept[f"{address}/code"] = sources(client, seen.view)
@@ -84,9 +84,9 @@ def _answers(site: looks.Site, run: "RunHandle") -> dict[str, Any]:
         reports = [] if seen.view.state.is_final else client.nodes()
         finder = TaskFinder(seen.view)
         for (dag, task), found in events.items():
-            kept[f"{address}/tasks/{dag}/{task}"] = looks.task_detail(seen, reports, dag, task, found, finder)
+            kept[f"{address}/tasks/{dag}/{task}"] = queries.task_detail(seen, reports, dag, task, found, finder)
     for name in [f"{dag.name}/{task.name}" for dag, task in chosen if _interest(task) <= 1][:_MOST_FAILURES]:
-        kept[f"{address}/logs?task={name}"] = looks.logs(site, _Asked(own, {"task": name}))
+        kept[f"{address}/logs?task={name}"] = queries.logs(site, _Asked(own, {"task": name}))
     return kept
 
 

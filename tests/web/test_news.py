@@ -4,7 +4,7 @@ from meshflow.client.client import Client
 from meshflow.ids import dag_run_id
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.requests import WriteOutput
-from meshflow.web.news import Changes
+from meshflow.web.changes import Changes
 from tests.web.test_api import OPEN, client
 
 __all__ = ["client"]

@@ -99,7 +99,7 @@ def test_the_log_and_the_edges_are_not_read_again_for_each_task(monkeypatch: pyt
     mesh = FakeMesh()
     mesh.store.perform(whole_run())
     again = Mock(side_effect=AssertionError)
-    monkeypatch.setattr("meshflow.web.made.find_result", again)
+    monkeypatch.setattr("meshflow.web.artifacts.find_result", again)
     monkeypatch.setattr("meshflow.core.reasons.Dag._parents", property(again), raising=False)
     with Client(Config(), mesh=mesh.connect()) as client:
         report(client, client.run(RUN))

@@ -22,7 +22,7 @@ from meshflow.ids import flow_run_id
 from meshflow.session.runs.return_values import final_results, load_result
 from meshflow.strict_json import loads
 from meshflow.views.references import NotFound
-from meshflow.web.made import made
+from meshflow.web.artifacts import made
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually
 from tests.test_strict_json import VALUES, strictly

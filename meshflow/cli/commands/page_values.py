@@ -58,7 +58,7 @@ def _answer(request: Mapping[str, Any], body: BinaryIO) -> Mapping[str, str]:
                 body.write(report(client, run).encode())
             return attachment(file_name(run), "text/html; charset=utf-8")
         case "download":
-            from meshflow.web.made import download
+            from meshflow.web.artifacts import download
 
             with open_client() as client:
                 return attachment(download(client, client.run(request["run"]), request["query"], body))
@@ -89,7 +89,7 @@ def _document(request: Mapping[str, Any]) -> Document:
 
                 return result_document(run.id, request["task"], load_result(run, request["task"]))
             case "made":
-                from meshflow.web.made import made
+                from meshflow.web.artifacts import made
 
                 return made(client, run.view(), request["task"])
     raise UsageError(f"there is no action {request['action']!r}")

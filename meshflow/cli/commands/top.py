@@ -19,13 +19,13 @@ def top(delay: float) -> None:
     if find_spec("textual") is None:
         raise UsageError("the screen needs another package; install MeshFlow with the extra 'top'")
     from meshflow.cli.commands.top_screen import Seen, TopScreen
-    from meshflow.web import looks
+    from meshflow.web import queries
 
     with open_client() as client:
-        site = looks.Site(client)
+        site = queries.Site(client)
         everything = SimpleNamespace(path_params={}, query_params={})
 
         def look() -> Seen:
-            return Seen(looks.mesh(site, everything), looks.runs(site, everything))
+            return Seen(queries.mesh(site, everything), queries.runs(site, everything))
 
         TopScreen(look, delay).run()

@@ -1,4 +1,4 @@
-"""The screen of `meshflow top`. It gets the same documents as the page (`meshflow.web.looks`).
+"""The screen of `meshflow top`. It gets the same documents as the page (`meshflow.web.queries`).
 
 Invariant: texts from users are shown as they are. Textual would otherwise read `[red]` in them as a colour.
 """
