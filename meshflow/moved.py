@@ -119,7 +119,7 @@ _ROOMS = (
     ),
     ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
     ("models", "fingerprints", "description:digest"),
-    ("models", "interpreter", "byte_code circumstances:environment when_imported:import_hooks"),
+    ("models", "interpreter", "byte_code circumstances:process_environment when_imported:import_hooks"),
     ("models", "models", "alike:task_series indices:utils named_fields:conversion typed_texts:conversion"),
     ("models", "packing", "awaited:placeholders bundles calls remaking:copies rows submission"),
     (

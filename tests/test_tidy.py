@@ -7,65 +7,27 @@ import ast
 import builtins
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import networkx
 
-from tests.source_tree import Module, check, functions, imports, is_within, module_of, modules, refuse
+from tests.source_tree import Module, check, functions, imports, module_of, modules, refuse
 
-BASE = ("errors", "ids", "labels", "moved", "passwords", "rare_collection", "system", "version")
-WRITTEN = ("config.document", "config.durations", "config.spelling", "config.texts", "config.yes_no")
-"""How people write things."""
-OBSERVER = ("dependencies", "protocol.dependencies")
-SHARED_MEMORY = ("values.parcel", "processes.call_progress")
-MAY_IMPORT: dict[str, tuple[str, ...]] = {
-    "errors": (),
-    "ids": (),
-    "moved": (),
-    "labels": ("passwords",),
-    "passwords": (),
-    "rare_collection": (),
-    "system": (),
-    "version": (),
-    "jsonable": ("errors",),
-    "strict_json": ("jsonable", "protocol.structs"),
-    "protocol": BASE,
-    "event_log": (*BASE, "protocol"),
-    "config": (*BASE, "protocol", "keyspace.policies"),
-    "core": (*BASE, "protocol"),
-    "models": (*BASE, *WRITTEN, *SHARED_MEMORY, "protocol"),
-    "dependencies": (*BASE, "protocol", "models"),
-    "volumes": (*BASE, *WRITTEN, *OBSERVER, "models"),
-    "tasks": (*BASE, *WRITTEN, *SHARED_MEMORY, "models", "volumes"),
-    "executors": (*BASE, *WRITTEN, "models", "tasks", "volumes"),
-    "containers": (*BASE, "models", "tasks", "volumes"),
-    "notebooks": (*BASE, *WRITTEN, *OBSERVER, "models", "tasks", "containers"),
-    "store": (*BASE, "config.texts", "event_log", "protocol"),
-    "network": (*BASE, *WRITTEN, "protocol", "store"),
-    "values": (*BASE, "event_log", "protocol", "core", "store", "network", "processes.job_queue"),
-    "processes": (
-        *(*BASE, "event_log", "protocol", "core", "store", "network", "values", "models", "tasks"),
-        *("dependencies", "volumes.recorded_files"),
-    ),
-    "node": (
-        *(*BASE, "config.cron", "event_log", "strict_json"),
-        *("protocol", "core", "store", "network", "values", "processes"),
-    ),
-    "keyspace": (*BASE, "config.settings", "logger", "event_log", "protocol", "core", "store", "network", "node"),
-    "testing.sim": (*BASE, "protocol", "core", "models", "tasks", "store.base", "store.memory"),
-    # The last is the package itself, of which they take `task` and `workflow`.
-    "examples": ("models", "tasks", "flowserv", "volumes", ""),
-}
-"""What each part may import beside itself. A part that is not named here (client, cli, ...) is on top: it may import
-anything, and nothing that is named here may import it."""
+LAYERS = (
+    *("errors", "ids", "version", "moved", "rare_collection", "passwords", "labels", "protocol/"),
+    *("jsonable", "strict_json", "event_log", "logger", "config/", "core/"),
+    *("system/", "store/", "network/", "values/"),
+    *("interpreter/", "pickling/", "sources/", "fingerprints/", "models/", "packing/", "dependencies/"),
+    *("volumes/", "tasks/", "containers/", "notebooks/", "tasks/__init__", "executors/", "flowserv/"),
+    *("processes/", "processes/ipc/", "processes/supervisor/", "processes/runner/", "node/", "queue/"),
+    *("views/", "session/", "session/connection/", "session/calls/", "session/runs/", "flows/", "client/"),
+    *("workers", "workflows", "executor", "joblib_backend", "dask_get", "pytest_plugin"),
+    *("keyspace/", "services/", "web/", "testing/", "cli/", "__main__", "__init__", "examples/"),
+)
+"""All files and folders of the package. Each may import those before it, also for types, and none after it."""
 
-TELLS_OF_RUNS = "services/run_events.py"
-"""Follows runs as a client does, and publishes what happens."""
-
-KINDS_OF_TASK = "tasks/__init__.py"
-"""Names all of them, also those of parts above, which are imported when they are asked for."""
-
-PROGRAMS = "examples/programs/"
-"""These examples use the package as its users do, and may import anything."""
+SIMULATED = ("errors", "ids", "protocol/", "core/", "store/base.py", "store/memory.py", "testing/sim/")
+"""All that the simulator may import."""
 
 CORE_MODULES = (
     "bisect",
@@ -118,7 +80,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "rich": ("cli/",),
     "prometheus_client": ("web/metrics.py",),
     "opentelemetry": ("session/calls/tracing.py", "session/runs/tracing.py", "processes/runner/tracing.py"),
-    "IPython": ("session/runs/notebook.py",),
+    "IPython": ("views/notebook.py",),
     "uvicorn": ("cli/commands/web.py",),
 }
 """Where each may be imported; a path that ends in a slash stands for all files below it."""
@@ -126,17 +88,11 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
 ONLY_PICKLES = ("pickle.PickleBuffer", "pickle.Pickler")
 """What of `pickle` opens none."""
 UNPICKLERS = ("pickle", "cloudpickle", "dill", "marshal", "shelve")
-CANNOT_UNPICKLE = ("core", "protocol", "network", "store", "values", "processes", "node", "keyspace")
+CANNOT_UNPICKLE = ("core", "protocol", "system", "network", "store", "values", "processes", "node", "keyspace")
 """The parts that a node process runs; only the child that runs a task may unpickle."""
-CHILD_SIDE = tuple(
-    f"meshflow.processes.{name}"
-    for name in (
-        *("call_outcome", "callees", "child", "import_log", "inputs"),
-        *("cache_client", "lease", "node_line", "template", "traces"),
-    )
-)
+RUNNER = "processes/runner/"
 """What only that child runs, and the process it is forked from."""
-PAYLOAD = "meshflow.pickling.pickler"
+PICKLER = "meshflow.pickling.pickler"
 
 DRAWERS = ("base_utils", "common", "constants", "helpers", "misc", "utils")
 LIGHTFLOW_DRAWERS = ("models/utils.py",)
@@ -149,20 +105,63 @@ MAX_FUNCTION_LINES = 70
 # --- layers ---
 
 
+def layer_of(module: Module) -> int:
+    """The place in `LAYERS` of its file, or else of the innermost of its folders."""
+    path = Path(module.inside)
+    names = [str(path.with_suffix("")), *(f"{folder}/" for folder in path.parents)]
+    places = [LAYERS.index(name) for name in names if name in LAYERS]
+    assert places, f"{module.inside} is in no layer"
+    return places[0]
+
+
+def own_imports(module: Module) -> Iterator[tuple[ast.stmt, Module]]:
+    """The modules of the package that a module imports."""
+    return ((node, modules()[found]) for node, target, *_ in imports(module) if (found := module_of(target)))
+
+
 def test_every_part_imports_only_what_lies_below_it() -> None:
     def rule(module: Module) -> Iterator[str]:
-        part = next((part for part in MAY_IMPORT if is_within(module.name, f"meshflow.{part}")), None)
-        if part is None or module.inside.startswith(PROGRAMS) or module.inside == TELLS_OF_RUNS:
-            return
-        for node, target, is_lazy, _ in imports(module):
-            found = module_of(target)
-            if found is None or (module.inside == KINDS_OF_TASK and is_lazy):
-                continue
-            inside = found.partition(".")[2]  # empty for `meshflow` itself, whose names come from all layers
-            if not any(is_within(inside, each) for each in (part, *MAY_IMPORT[part])):
-                yield f"{module.at(node)}: {part} may not import {found}"
+        layer = layer_of(module)
+        for node, imported in own_imports(module):
+            if layer_of(imported) > layer:
+                yield f"{module.at(node)}: {LAYERS[layer]} may not import {imported.inside}"
 
     check(rule)
+
+
+def test_the_simulator_imports_only_the_core_and_the_store_in_memory() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node, imported in own_imports(module) if module.inside.startswith("testing/sim/") else ():
+            if not imported.inside.startswith(SIMULATED):
+                yield f"{module.at(node)}: the simulator may not import {imported.inside}"
+
+    check(rule)
+
+
+def test_the_core_imports_only_the_protocol_and_what_lies_below_it() -> None:
+    def rule(module: Module) -> Iterator[str]:
+        for node, imported in own_imports(module):
+            if imported.part != "core" and layer_of(imported) > LAYERS.index("protocol/"):
+                yield f"{module.at(node)}: core may not import {imported.inside}"
+
+    check(rule, part="core")
+
+
+def test_imports_by_text_are_known() -> None:
+    """The rules above cannot see them. Lightflow has `DataStore` and its document in one module, and the ids of classes
+    are digests of their pickles."""
+    found = {
+        (module.inside, node.args[0].value)
+        for module in modules().values()
+        for node in module.nodes
+        if isinstance(node, ast.Call) and last_name(node.func) == "import_module"
+        if isinstance(node.args[0], ast.Constant) and node.args[0].value.startswith("meshflow")
+    }
+    assert found == {
+        ("models/datastore.py", "meshflow.store.datastore"),
+        ("store/datastore.py", "meshflow.models.datastore"),
+        ("pickling/pickler.py", "meshflow.fingerprints.class_ids"),
+    }
 
 
 def test_no_module_leads_back_to_itself() -> None:
@@ -253,10 +252,10 @@ def test_the_core_keeps_no_sets() -> None:
 # --- pickles ---
 
 
-def test_only_the_payload_module_can_unpickle() -> None:
+def test_only_the_pickler_can_unpickle() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node, target, *_ in imports(module):
-            if target.partition(".")[0] in UNPICKLERS and module.name != PAYLOAD and target not in ONLY_PICKLES:
+            if target.partition(".")[0] in UNPICKLERS and module.name != PICKLER and target not in ONLY_PICKLES:
                 yield f"{module.at(node)}: {target.partition('.')[0]} may be imported in pickling/pickler.py only"
         for each in module.nodes:
             if isinstance(each, ast.Attribute) and each.attr in ("recv_pyobj", "send_pyobj"):
@@ -265,12 +264,14 @@ def test_only_the_payload_module_can_unpickle() -> None:
     check(rule)
 
 
-def test_nothing_that_a_node_runs_leads_to_the_payload_module() -> None:
+def test_nothing_that_a_node_runs_leads_to_the_pickler() -> None:
     """Neither by itself nor through what it imports; a package's `__init__` counts with what it imports at once."""
     came_from: dict[str, str] = {}
-    waiting = [name for name, module in modules().items() if module.part in CANNOT_UNPICKLE and name not in CHILD_SIDE]
-    for name in ("keeper_process", "run_events"):  # The process of a keeper is a client of the mesh, too.
-        waiting.remove(f"meshflow.keyspace.{name}")
+    waiting = [
+        name
+        for name, module in modules().items()
+        if module.part in CANNOT_UNPICKLE and not module.inside.startswith(RUNNER)
+    ]
     for name in waiting:  # grows while it is read
         parents = [name.rsplit(".", count)[0] for count in range(1, name.count(".") + 1)]
         module = modules()[name]
@@ -280,10 +281,10 @@ def test_nothing_that_a_node_runs_leads_to_the_payload_module() -> None:
             if found is not None and found not in waiting:
                 came_from[found] = name
                 waiting.append(found)
-    trail = [PAYLOAD]
+    trail = [PICKLER]
     while trail[-1] in came_from:
         trail.append(came_from[trail[-1]])
-    refuse(["a node would import " + " <- ".join(trail)] if PAYLOAD in waiting else [])
+    refuse(["a node would import " + " <- ".join(trail)] if PICKLER in waiting else [])
 
 
 # --- style ---

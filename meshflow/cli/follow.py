@@ -12,8 +12,9 @@ from typing import IO, TYPE_CHECKING, Any, TypeVar
 import click
 
 from meshflow.cli.base import hint
-from meshflow.cli.output import print_json, run_document
+from meshflow.cli.output import print_json
 from meshflow.cli.progress import JsonLines, Progress
+from meshflow.client.documents import run_document
 from meshflow.client.exit_codes import of_state
 from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import Explainer

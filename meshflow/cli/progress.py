@@ -12,13 +12,14 @@ from functools import cache
 from typing import IO, TYPE_CHECKING
 
 from meshflow.cli.base import echo
-from meshflow.cli.output import colored, event_document, line_document, one_line, print_json, seconds
+from meshflow.cli.output import colored, one_line, print_json, seconds
+from meshflow.client.documents import event_document, line_document
 from meshflow.core.reasons import Reason, sentences
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
-from meshflow.session.runs.summary import summary_of, time_left
+from meshflow.session.runs.summary import summary_of
 from meshflow.views.follower import News
-from meshflow.views.forecast import History
+from meshflow.views.forecast import History, time_left
 from meshflow.views.output import Line
 from meshflow.views.run import RunView
 

@@ -7,7 +7,8 @@
 
 Invariants:
 1. The connection to the mesh belongs to one thread, which performs one request after another. The loop of the client
-   (`session/connection/loop.py`) makes calls, waits for runs and follows them, so thousands of these are possible at the same time.
+   (`session/connection/loop.py`) makes calls, waits for runs and follows them, so thousands of these are possible at
+   the same time.
 2. A run continues if nobody waits for it; a call does not (`session/calls/async_calls.py`).
 """
 

@@ -11,8 +11,9 @@ from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, differences, state_
 from meshflow.dependencies.places import Code
 from meshflow.fingerprints.digest import digest_of
 from meshflow.models.task_data import returned_by
+from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import Element
-from meshflow.pickling.buffers import load, load_data
+from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
 
 if TYPE_CHECKING:

@@ -23,7 +23,7 @@ from typing import Any
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
-from meshflow.interpreter.environment import REMOVED
+from meshflow.interpreter.process_environment import REMOVED
 from meshflow.interpreter.variable_reads import as_read
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag

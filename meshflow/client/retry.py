@@ -27,6 +27,7 @@ from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
 from meshflow.dependencies.places import Code
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.models.datastore import decode
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow
@@ -44,7 +45,6 @@ from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Re
 from meshflow.session.runs.creation import creation, keep_code, telling_of
 from meshflow.session.runs.handle import RunHandle
 from meshflow.sources.script import current_folder, find_script
-from meshflow.sources.snapshot import is_installed
 from meshflow.store.base import perform_steps
 from meshflow.views.references import NotFound
 

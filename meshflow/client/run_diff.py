@@ -119,7 +119,7 @@ class _Run:
     def result(self, task: _Task) -> Any:
         """Raises all exceptions of unpickling, and NotFound if it was not kept."""
         from meshflow.models.task_data import value_of
-        from meshflow.pickling.buffers import load_data
+        from meshflow.packing.datasets import load_data
         from meshflow.volumes.made_files import without_files
 
         assert task.end is not None

@@ -5,8 +5,7 @@ import sys
 from contextlib import suppress
 from itertools import islice
 
-from meshflow.interpreter.loaded_modules import file_of
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import file_of, is_installed
 
 _HARMLESS = frozenset(
     (

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import takewhile
 from types import FrameType
 
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import LOADING_PARTS, is_installed
 
 _READERS, _WRITERS = re.compile("read|load|scan_|open_"), re.compile("write|save|dump|export|sink_|^to_")
 _STANDARD = (os.path.join(os.path.dirname(os.__file__), ""), "<frozen ")
@@ -84,4 +84,4 @@ def is_observed(frame: FrameType | None) -> bool:
 
 
 def _is_for_the_task(frame: FrameType) -> bool:
-    return module_of(frame).startswith("meshflow.models.") and frame.f_code.co_name in _FOR_THE_TASK
+    return module_of(frame).startswith(LOADING_PARTS) and frame.f_code.co_name in _FOR_THE_TASK

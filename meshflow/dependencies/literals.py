@@ -8,8 +8,7 @@ from pathlib import PurePath
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from meshflow.interpreter.loaded_modules import file_of
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import file_of, is_installed
 
 _MAX_OBJECTS = 20_000
 _LIKE_A_PATH = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")

@@ -43,8 +43,7 @@ from meshflow.pickling import random_streams, reducers
 from meshflow.protocol import dependencies
 from meshflow.protocol.dependencies import MEASURED, Dependency, Kind
 from meshflow.protocol.structs import Struct
-from meshflow.sources import distributions
-from meshflow.sources import importer as entering
+from meshflow.sources import distributions, importer
 from meshflow.system import linux
 
 _OF_KERNELS = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
@@ -273,7 +272,7 @@ class Observer:
             self._handle(lambda _: self._start([sys.executable, *(text for text, _ in cells)], folder, os.environ), ())
 
     def _known(self) -> Modules:
-        if self._modules is None or self._modules.entered is not entering.entered:
+        if self._modules is None or self._modules.entered is not importer.entered:
             self._modules = Modules()
         return self._modules
 
@@ -395,23 +394,23 @@ class Observer:
             if top not in sys.stdlib_module_names and top not in self._packages:
                 self._note_package(top, frames.importer(frame))
             return
-        importer = frames.importer(frame)
-        is_reference = frames.module_of(importer).startswith(_PICKLERS)
+        caller = frames.importer(frame)
+        is_reference = frames.module_of(caller).startswith(_PICKLERS)
         wanted = [".".join([top, *inner[:length]]) for length in range(len(inner) + 1)]
         wanted += [f"{name}.{each}" for each in names or ()]
         during = self._events[count:]
         for each in filter(known.is_own, wanted):
-            is_script = type(sys.modules.get(each)) is entering.ScriptModule
+            is_script = type(sys.modules.get(each)) is importer.ScriptModule
             if not is_script or not (is_reference or names in ([], ())):  # `pickle` looks for a function.
                 known.note_import(each, during, is_new=is_script or module_count != len(sys.modules))
                 self._events.append(Dependency(Kind.MODULE, each, "", REFERENCE if is_reference else ""))
-        if name not in sys.modules and not is_reference and not frames.is_library(importer):
+        if name not in sys.modules and not is_reference and not frames.is_library(caller):
             self._note_places(name)
         if self._is_watching and module_count != len(sys.modules) and not frames.is_importing(frame):
             known.watch_new()
 
-    def _note_package(self, name: str, importer: FrameType | None) -> None:
-        if not frames.is_library(importer) or frames.module_of(importer).startswith("cloudpickle"):
+    def _note_package(self, name: str, caller: FrameType | None) -> None:
+        if not frames.is_library(caller) or frames.module_of(caller).startswith("cloudpickle"):
             self._packages[name] = None
             if version := distributions.version_of(name):
                 self._new_packages.append(Dependency(Kind.PACKAGE, name, version))
@@ -519,7 +518,7 @@ class Observer:
         self._named(path)
         absolute, is_reading = os.path.abspath(os.fsdecode(path)), frames.is_reading(frame)
         kind = states.kind_of(states.status_of(absolute)) if name_of(absolute) else None
-        around = (os.getcwd(), gettempdir(), *(entering.entered.origin.roots if entering.entered else ()))
+        around = (os.getcwd(), gettempdir(), *(importer.entered.origin.roots if importer.entered else ()))
         if is_reading is False:
             self._current.name_output(absolute)
         if kind == dependencies.FOLDER and not any(f"{each}/".startswith(f"{absolute}/") for each in around):

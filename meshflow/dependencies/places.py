@@ -11,10 +11,11 @@ from functools import lru_cache
 from typing import NamedTuple, Self
 
 from meshflow.fingerprints.digest import digest_of
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.pickling import random_streams
 from meshflow.protocol.dependencies import DIGITS, Dependency, Kind, Record, encode
 from meshflow.sources import importer
-from meshflow.sources.snapshot import MOVED, Snapshot, is_installed
+from meshflow.sources.snapshot import MOVED, Snapshot
 from meshflow.sources.state import settings
 
 _SYSTEM = (

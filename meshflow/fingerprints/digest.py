@@ -3,7 +3,8 @@
 For a function of the user, this includes byte code, constants, defaults, closure, and the globals that it uses, with
 the functions, classes and modules among these. Installed packages are represented by their names. The file and line of
 the code are ignored, and so are names, docstrings and annotations of functions, unless some of the code reads them
-(`interpreter/byte_code.py`). What code imports, opens or starts when it runs is not described, but observed (`dependencies/`).
+(`interpreter/byte_code.py`). What code imports, opens or starts when it runs is not described, but observed
+(`dependencies/`).
 
 Each function, class, module and global is a *part* with its own description, and refers to others by numbers. So code
 that many tasks share is examined only once, and circular references are possible.

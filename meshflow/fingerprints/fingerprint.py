@@ -12,15 +12,15 @@ from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from types import ModuleType
+from typing import Protocol
 
 from meshflow.fingerprints.digest import Describer, digest_of
-from meshflow.interpreter import environment
+from meshflow.interpreter import process_environment
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.interpreter.user_code import source_of
-from meshflow.models.task import LISTS, BaseTask
 from meshflow.pickling.initializer import Initialized
-from meshflow.protocol.graph import OF_LISTS, Ingredients
+from meshflow.protocol.graph import LISTS, OF_LISTS, Ingredients
 
 _DIGITS = 24
 """There may be a hundred thousand fingerprints, and they are keys of the cache."""
@@ -47,6 +47,16 @@ Context = Mapping[str, object]
 """What holds for all tasks of a script, by names for users: variables, the folder, settings of libraries."""
 
 
+class Task(Protocol):
+    """What a fingerprint needs of a `BaseTask`."""
+
+    def made_of(self) -> dict[str, object]:
+        """All that affects the result, except the name, the options and the inputs."""
+
+    def named(self, content: Mapping[str, object]) -> dict[str, object]:
+        """These attributes, by names for users."""
+
+
 class Fingerprints:
     """Computes the fingerprints of tasks with a common context."""
 
@@ -55,7 +65,7 @@ class Fingerprints:
         self._context = {name: digest_of(value) for name, value in (context or {}).items()}
         self._salt = repr((PYTHON, sorted(self._context.items())))
         self._known: dict[tuple[object, ...], tuple[str, Ingredients]] = {}
-        self._tasks: list[BaseTask] = []
+        self._tasks: list[Task] = []
         """Those that were described, so that no other object gets the id of one of their attributes."""
 
     @property
@@ -63,7 +73,7 @@ class Fingerprints:
         """A text that is different for each context."""
         return self._salt
 
-    def of(self, task: BaseTask) -> tuple[str, Ingredients]:
+    def of(self, task: Task) -> tuple[str, Ingredients]:
         """The fingerprint of a task without its name, options and inputs, and its ingredients; empty if it cannot be
         computed. The lists of a mapped task have their own digest, after `OF_LISTS`."""
         content = vars(task)  # Tasks with the same objects have the same fingerprint.
@@ -76,17 +86,17 @@ class Fingerprints:
                 self._known[key] = "", {}
         return self._known[key]
 
-    def for_cache(self, task: BaseTask) -> str:
+    def for_cache(self, task: Task) -> str:
         """The fingerprint without the lists of a mapped task, of which each instance gets only its row."""
         return self.of(task)[0].partition(OF_LISTS)[0]
 
-    def _computed(self, task: BaseTask) -> tuple[str, Ingredients]:
+    def _computed(self, task: Task) -> tuple[str, Ingredients]:
         content = task.made_of()
         ingredients = self._ingredients(task, content) if len(self._known) < _MAX_EXPLAINED else {}
         lists = OF_LISTS + self._describer.digest(content.pop(LISTS))[:_DIGITS] if LISTS in content else ""
         return self._describer.digest((self._salt, type(task), list(content.items())))[:_DIGITS] + lists, ingredients
 
-    def _ingredients(self, task: BaseTask, content: Mapping[str, object]) -> Ingredients:
+    def _ingredients(self, task: Task, content: Mapping[str, object]) -> Ingredients:
         found = {name: digest.encode() for name, digest in self._context.items()}
         for name, value in task.named(content).items():
             found[name], parts = self._describer.outline(value)
@@ -107,7 +117,7 @@ def of_function(function: Callable[..., object], context: Context) -> str:
 def of_variables(variables: Mapping[str, str]) -> Context:
     """The context for the environment variables that a script or program has set. A package sets its own only at its
     first import, which the next submission of the same program does not see."""
-    packages = {os.fsdecode(name): os.fsdecode(text) for name, text in environment.of_packages.items()}
+    packages = {os.fsdecode(name): os.fsdecode(text) for name, text in process_environment.of_packages.items()}
     return {f"variable {name}": text for name, text in variables.items() if packages.get(name) != text}
 
 

@@ -1,1 +1,1 @@
-"""This Python process from within: its modules and their origins, import hooks, byte code, variables, library settings."""
+"""This Python process from within: its modules, import hooks, byte code, variables, library settings."""

@@ -11,8 +11,8 @@ from importlib.machinery import PathFinder
 from types import ModuleType
 
 from meshflow.interpreter.import_hooks import when_imported
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.interpreter.wrapping import wrap
-from meshflow.sources.snapshot import is_installed
 
 _unclaimed: set[str] = set()
 """The loggers that only `logger` has asked for."""

@@ -14,7 +14,7 @@ from functools import cache
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
-from meshflow.interpreter import early_loggers, environment, user_code
+from meshflow.interpreter import early_loggers, process_environment, user_code
 from meshflow.interpreter.wrapping import wrap
 
 Values = Mapping[str, Any]
@@ -49,7 +49,7 @@ class Row(NamedTuple):
     """Whether programs that run the code of others, such as pytest, set these for their own use."""
 
 
-is_import: Callable[[], bool] = environment.is_package_importing
+is_import: Callable[[], bool] = process_environment.is_package_importing
 """Whether a change that is made now belongs to the import of a module, which makes it in other processes too."""
 
 

@@ -5,10 +5,23 @@ Libraries put all kinds of objects there. Some import a package when any attribu
 variables that the object itself contains are read.
 """
 
+import os
 from collections.abc import Iterable
+from functools import lru_cache
 from importlib.machinery import ModuleSpec
+from pathlib import Path
 from types import ModuleType
 from typing import Any
+
+LOADING_PARTS = (
+    "meshflow.models.",
+    "meshflow.interpreter.",
+    "meshflow.pickling.",
+    "meshflow.sources.",
+    "meshflow.fingerprints.",
+    "meshflow.packing.",
+)
+"""The beginnings of the names of the modules that load and call the code of users."""
 
 _VARIABLES = vars(ModuleType)["__dict__"].__get__
 
@@ -46,3 +59,27 @@ def places_of(module: object) -> list[str]:
         return [each for each in folders if isinstance(each, str)] if isinstance(folders, Iterable) else []
     except KeyError:  # The package around it is no longer imported.
         return []
+
+
+INSTALLED = ("site-packages", "dist-packages")
+"""The folders into which installers put modules."""
+
+_STANDARD = os.path.join(os.path.dirname(os.__file__), "")
+
+_MESHFLOW = os.path.join(Path(__file__).parents[1], "")
+
+
+@lru_cache(maxsize=10_000)
+def is_installed(path: str) -> bool:
+    """Whether a file belongs to Python itself, or was installed."""
+    is_known = path.startswith((_STANDARD, _MESHFLOW, *_targets(os.environ.get("PYTHONPATH", ""))))
+    return is_known or any(f"/{folder}/" in path for folder in INSTALLED)
+
+
+@lru_cache(maxsize=8)
+def _targets(search_path: str) -> tuple[str, ...]:
+    """The folders of PYTHONPATH that `pip install --target` has filled."""
+    folders = [os.path.abspath(entry) for entry in search_path.split(os.pathsep) if os.path.isdir(entry)]
+    return tuple(
+        [os.path.join(each, "") for each in folders if any(name.endswith(".dist-info") for name in os.listdir(each))]
+    )

@@ -8,8 +8,7 @@ from functools import lru_cache
 from operator import is_
 from types import ModuleType
 
-from meshflow.interpreter.loaded_modules import file_of
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import file_of, is_installed
 
 script = ""
 """The file of the script that is being imported or packed; empty: the code is that of the running program."""

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any
 
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import is_installed
 
 _BETWEEN = ("os", "posixpath", "collections.abc", "_collections_abc", __name__)
 """The modules whose functions read variables for their callers, as `os.getenv` and `os.path.expandvars` do."""

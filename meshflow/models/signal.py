@@ -1,8 +1,8 @@
 """The requests that a running task can send to its run.
 
-A signal is one request and one answer. The task process sends it (`processes/runner/runner.py`); this module knows only its
-function `send`. Nothing polls: `join_dags` waits until the run answers, and with `stop_fileno` a waiting task can sleep
-until it is told to stop.
+A signal is one request and one answer. The task process sends it (`processes/runner/runner.py`); this module knows only
+its function `send`. Nothing polls: `join_dags` waits until the run answers, and with `stop_fileno` a waiting task can
+sleep until it is told to stop.
 
 A refusal is a response without success. Its payload contains `error`, the sentence for the user, and possibly `kind`,
 the name of the exception to raise. A response without success and without `error` is a normal answer.

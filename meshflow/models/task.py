@@ -54,9 +54,6 @@ _USUAL = astuple(JobOptions())
 """The job options of most tasks. Options that are equal to them, such as 0 for False, need no further check."""
 
 
-LISTS = "_lists"
-"""The key in `made_of` for the lists of a mapped task."""
-
 _NOT_MADE_OF = frozenset(
     ("_name", "_queue", "_job_options", "_force_run", "_propagate_skip", "workflow_name", "dag_name")
 )

@@ -20,6 +20,8 @@ RETURNED = "meshflow.returned"
 class TaskData:
     """One dataset: a dictionary, and the names of the tasks that have contributed to it."""
 
+    _is_plain_data = True
+
     def __init__(self, data: dict[Any, Any] | None = None, *, task_history: list[str] | None = None) -> None:
         self._data = data if data is not None else {}
         self._task_history = task_history if task_history is not None else []
@@ -97,6 +99,8 @@ class MultiTaskData:
 
     `data[key]` means the default dataset, `data("alias")` names one, and iterating yields all.
     """
+
+    _is_plain_data = True
 
     def __init__(self, *, dataset: TaskData | None = None, aliases: Sequence[str] | None = None) -> None:
         self._datasets = [] if dataset is None else [dataset]

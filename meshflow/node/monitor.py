@@ -27,8 +27,8 @@ from meshflow.protocol.structs import Struct, msgspec
 _START = """\
 import sys
 sys.path[:] = sys.argv[1:]
-from meshflow.services import monitor as aide_process
-aide_process.main()
+from meshflow.services import monitor
+monitor.main()
 """
 
 _MOST_WAITING = 1000

@@ -22,7 +22,8 @@ from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
 from meshflow.system.output_stream import KeptOutput
-from meshflow.system.process_group import StopWatch, abort_watch
+from meshflow.system.process_group import StopWatch
+from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName
 from meshflow.tasks.options import StepOptions

@@ -3,9 +3,9 @@
 A task is pickled without the functions and classes that it uses. These are pickled once for all tasks that use the same
 ones. Tasks and code are sent in *bundles*, `(Python version, code, {task name: task})`, each complete in itself and
 about 64 KiB large. The key None contains the *origin* of the code, which is the snapshot that it imports from
-(`sources/importer.py`). An empty name contains the environment variables that the script has set. If tasks differ from the
-previous one only in their names, there is a single pickle, and `task` is this pickle with the attribute for the name.
-So ten thousand tasks with the same callback need ten thousand names, two small pickles and a few payloads.
+(`sources/importer.py`). An empty name contains the environment variables that the script has set. If tasks differ from
+the previous one only in their names, there is a single pickle, and `task` is this pickle with the attribute for the
+name. So ten thousand tasks with the same callback need ten thousand names, two small pickles and a few payloads.
 
 Invariants:
 1. A bundle and the name of a task are enough to create the task again.
@@ -24,7 +24,7 @@ from itertools import repeat
 from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.interpreter import environment as circumstances
+from meshflow.interpreter import process_environment
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
 from meshflow.models.task_series import NAME, series
@@ -162,8 +162,8 @@ class Bundle:
             if self._python != PYTHON:
                 refuse_byte_code(self._code, self._python)
             if (self._environment or self._folder) and importer.provider is not None:
-                circumstances.put(self._environment)  # The process takes both back after the task.
-                if "TZ" in self._environment or circumstances.REMOVED in self._environment:
+                process_environment.put(self._environment)  # The process takes both back after the task.
+                if "TZ" in self._environment or process_environment.REMOVED in self._environment:
                     time.tzset()
                 self._enter_folder()
             entered = enter(self._origin)

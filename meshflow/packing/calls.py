@@ -21,14 +21,14 @@ from typing import Any
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import python_version
+from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.moved import stored_as
 from meshflow.packing.placeholders import has_futures
 from meshflow.pickling import buffers, pickler, random_streams
 from meshflow.pickling.buffers import Moving, Returned
 from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
-from meshflow.sources import importer
-from meshflow.sources import notebook as cells
+from meshflow.sources import importer, notebook
 from meshflow.sources.program import Brought, brought_by
 from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.memory_file import Parcel
@@ -61,7 +61,7 @@ FORK_S = 40e-6
 """No process can be started in less time, so after a shorter task or call there is no need to look for new processes:
 to fork the smallest program takes longer, and Python takes ten times as long."""
 
-_OWN_MODULES = ("meshflow.models.", "meshflow.client.adapters", "meshflow.joblib_backend", "meshflow.dask_get")
+_OWN_MODULES = (*LOADING_PARTS, "meshflow.client.adapters", "meshflow.joblib_backend", "meshflow.dask_get")
 """The frames of these modules are left out at the top of a traceback."""
 
 _FRAME_WITHOUT_CODE = re.compile(r'^([ |]*)File "(.*)", line (\d+), in .*\n(?!\1  )', re.MULTILINE)
@@ -253,8 +253,8 @@ class Callee:
     ) -> list[Result]:
         """Perform the calls one after the other, and return their results for `load_results`. This ends early, with at
         least one result, if the results are large, if the calls take long, or if the node requests it through `cells`,
-        which also show the progress (`session/calls/progress.py`). If there are `notes`, each result is written there before the
-        next call begins, for `shown_results`."""
+        which also show the progress (`session/calls/progress.py`). If there are `notes`, each result is written there
+        before the next call begins, for `shown_results`."""
         if self._folder:
             with suppress(OSError):
                 os.chdir(self._folder)
@@ -396,9 +396,9 @@ def _load_error(data: bytes, message: str, text: str) -> BaseException:
             made = None
         if isinstance(made, BaseException):
             error = made
-    cause = RemoteTraceback(cells.named(_FRAME_WITHOUT_CODE.sub(_with_code, text)))
+    cause = RemoteTraceback(notebook.named(_FRAME_WITHOUT_CODE.sub(_with_code, text)))
     BaseException.__setattr__(error, "__cause__", cause)  # The error may be a frozen dataclass.
-    BaseException.__setattr__(error, "__traceback__", cells.frames_of(text))
+    BaseException.__setattr__(error, "__traceback__", notebook.frames_of(text))
     return error
 
 

@@ -15,8 +15,7 @@ from typing import Any, NamedTuple
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
 from meshflow.fingerprints import class_ids
 from meshflow.fingerprints.fingerprint import Fingerprints, effects_of, of_variables
-from meshflow.interpreter import environment as circumstances
-from meshflow.interpreter import user_code
+from meshflow.interpreter import process_environment, user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.models.dag import Dag
@@ -158,7 +157,7 @@ def pack(
 def _code_of(workflow: Workflow, warm: bool) -> Code:
     script = workflow.script
     functions = [] if script is not None else workflow.functions
-    environment = circumstances.set_by_program() if script is None else script.environment
+    environment = process_environment.set_by_program() if script is None else script.environment
     if script is not None and script.working_folder:
         environment = {**environment, FOLDER: script.working_folder}
     snapshot, origin = program.snapshot(functions) if script is None else script.snapshot()
@@ -186,7 +185,7 @@ def pack_dag(
     """
     if function is not None:
         snapshot, origin = program.snapshot([function], pickler.named)
-        code = Code(snapshot, origin, circumstances.set_by_program(), settings=program.library_settings())
+        code = Code(snapshot, origin, process_environment.set_by_program(), settings=program.library_settings())
     code = code or Code(None, None, {})
     definition = _definition(name, dag, max_bytes, True, code, folder)
     _check_files(name, [dag], {})
@@ -245,9 +244,11 @@ def _context(code: Code) -> dict[str, object]:
 def _profile(workflow_name: str, references: profiling.References, code: Code, imported_in: bytes) -> bytes:
     variables = {os.fsencode(name): os.fsencode(text) for name, text in code.environment.items()}
     folder = variables.pop(FOLDER.encode(), b"")
-    removed = dict.fromkeys(filter(None, variables.pop(circumstances.REMOVED.encode(), b"").split(b"=")))
+    removed = dict.fromkeys(filter(None, variables.pop(process_environment.REMOVED.encode(), b"").split(b"=")))
     # A package sets its variables only at its first import, which the next submission of this program does not see.
-    own = removed | {name: text for name, text in variables.items() if circumstances.of_packages.get(name) != text}
+    own = removed | {
+        name: text for name, text in variables.items() if process_environment.of_packages.get(name) != text
+    }
     name = f"{code.script or program.name()} {workflow_name}"
     found = profiling.profile(references, name, own, snapshot=code.snapshot, script=code.script)
     warm = ""

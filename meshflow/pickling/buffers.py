@@ -6,7 +6,7 @@ host gets the file descriptor and maps the file, and its arrays are in this mapp
 contains its own structure, so it has the same bytes in a store and on another host.
 
 A value that a call returns unchanged is `Returned`: a separate pickle, and the file in which the data arrived. The same
-is done for arguments whose data is mostly in a file of other calls (`pickling/buffer_reuse.py`).
+is done for arguments whose data is mostly in a file of other calls (`buffer_reuse.py`).
 
 A huge result is `Moving`: its memory is freed while its file grows, unless something else still refers to it.
 
@@ -26,7 +26,6 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import msgpack
 
-from meshflow.models.task_data import MultiTaskData, put_together
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler
 from meshflow.pickling.buffer_reuse import Arrived, SentFiles, Span
@@ -173,7 +172,7 @@ def dump(value: object) -> bytes | Parcel:
     """
     if are_plain((value,)):
         return pickler.dump_simple(value)
-    return _packed(*pickler.dump_parts(value, LARGE_BYTES), files.fill)
+    return packed(*pickler.dump_parts(value, LARGE_BYTES), files.fill)
 
 
 def dump_apart(value: object, min_bytes: int) -> bytes | Parcel | Apart:
@@ -181,7 +180,7 @@ def dump_apart(value: object, min_bytes: int) -> bytes | Parcel | Apart:
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
     if sum(map(len, (*parts, *large))) > min_bytes:
         return Apart(b"".join(parts), *large)
-    return _packed(parts, large, files.fill)
+    return packed(parts, large, files.fill)
 
 
 def dump_shared(value: object, uses: list[int] | None = None) -> bytes | Parcel | Returned:
@@ -194,13 +193,13 @@ def dump_shared(value: object, uses: list[int] | None = None) -> bytes | Parcel 
     parts, large = pickler.dump_parts(value, LARGE_BYTES, uses)
     if (large or len(parts) > 1) and (shared := sent.share(parts, large)) is not None:
         return Returned(*shared)
-    return _packed(parts, large, _send)
+    return packed(parts, large, _send)
 
 
 def dump_kept(value: object) -> bytes | Parcel:
     """Pickle a value that will be sent with many calls, for `parts_of`. Raises the exceptions of `dump`."""
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
-    return _packed([b"".join(parts)], large, _send)
+    return packed([b"".join(parts)], large, _send)
 
 
 def parts_of(kept: bytes | Parcel) -> tuple[Large, list[Large]]:
@@ -230,19 +229,8 @@ def are_plain(values: Sequence[object]) -> bool:
     return True
 
 
-def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
-    """The result of a task as bytes, or as a parcel if it is large. `may_move`: the parcel may be `Moving`.
-
-    Raises:
-        PickleFailed: as `payload.dump_data`.
-    """
-    simple = pickler.dump_simple_data(data)
-    if simple is None:
-        return _packed(*pickler.dump_data_parts(data, LARGE_BYTES), _lent, data if may_move else None)
-    return simple if len(simple) <= LARGE_BYTES else _packed([simple], [], filed, data if may_move else None)
-
-
-def _lent(pieces: Sequence[Large]) -> Parcel:
+def pooled_file(pieces: Sequence[Large]) -> Parcel:
+    """A file with these pieces, from the pool if it has room."""
     return files.fill(pieces) if files.may_reuse(sum(map(len, pieces))) else filed(pieces)
 
 
@@ -262,12 +250,13 @@ def dump_result(value: object, arguments: object, may_move: bool = False) -> byt
             with suppress(OSError):  # No descriptors are left.
                 file = Parcel(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
                 return Returned(file, b"".join(parts), spans)
-    return _packed(parts, large, files.give, value if may_move else None)
+    return packed(parts, large, files.give, value if may_move else None)
 
 
-def _packed(
+def packed(
     parts: Sequence[bytes], large: Sequence[Large], fill: Callable[[Sequence[Large]], Parcel], movable: object = None
 ) -> bytes | Parcel:
+    """A pickle in parts as bytes, or in the file that `fill` makes if it is large. `movable`: see `Moving`."""
     if len(parts) == 1 and not large and len(parts[0]) <= LARGE_BYTES:
         return parts[0]
     if not large and sum(map(len, parts)) <= LARGE_BYTES:
@@ -313,11 +302,6 @@ def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> An
 def places_in(parcel: Parcel, large: Sequence[Large]) -> list[Span] | None:
     """The places of these objects in a parcel; None unless all were loaded from it, and are unchanged."""
     return _arrived[parcel].places(large) if parcel in _arrived else None
-
-
-def load_data(data: bytes | Parcel) -> MultiTaskData:
-    """The data that was passed to `dump_data`. Raises all exceptions of unpickling."""
-    return put_together(load(data))
 
 
 def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple[bytes, list[int]]:

@@ -8,8 +8,7 @@ import sys
 from types import FunctionType, ModuleType
 from typing import Any
 
-from meshflow.interpreter.loaded_modules import file_of
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import file_of, is_installed
 
 _SENT_AS_USUAL = (FunctionType, type, ModuleType, str, bytes, int, float, type(None))
 

@@ -2,8 +2,9 @@
 
 Nodes never unpickle this data; only the process that runs a task does.
 
-Definitions of a script are sent by value, and installed ones by name. This is cloudpickle's rule, because `sources/script.py`
-removes a loaded script and its neighbours from `sys.modules`. `packing/bundles.py` explains how tasks are pickled.
+Definitions of a script are sent by value, and installed ones by name. This is cloudpickle's rule, because
+`sources/script.py` removes a loaded script and its neighbours from `sys.modules`. `packing/bundles.py` explains how
+tasks are pickled.
 """
 
 import functools
@@ -28,7 +29,6 @@ import cloudpickle
 from meshflow.errors import PickleFailed
 from meshflow.interpreter import annotations, byte_code
 from meshflow.interpreter.loaded_modules import spec_of, variable
-from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData, put_together, taken_apart
 from meshflow.moved import stored_as
 from meshflow.pickling import (
     arrays,
@@ -55,9 +55,6 @@ Large = bytes | memoryview
 _FRAMES = (pickle.FRAME, pickle.PROTO + bytes([PROTOCOL]) + pickle.FRAME)
 """The output of a pickler begins with one of these, unless it is small, or a single object."""
 
-_HANDED_ON = "the result of the task"
-
-_SIMPLE = frozenset((str, int, float, bool, type(None)))
 
 named: set[str] = set()
 """The modules of functions and classes that were pickled by their names in this process."""
@@ -123,13 +120,13 @@ def dump_parts(value: object, large_bytes: int, uses: list[int] | None = None) -
         PickleFailed: as `dumps`.
     """
     if uses is None:
-        return _parts_of(value, value, large_bytes)
+        return parts_of(value, value, large_bytes)
     found = _Generators([], {})
-    pickled = _parts_of(value, value, large_bytes, found)
+    pickled = parts_of(value, value, large_bytes, found)
     if not found.met or not any((earlier := _uses.counted(found.met)).values()):
         return pickled
     uses += earlier.values()
-    return _parts_of(value, value, large_bytes, _Generators([], earlier))
+    return parts_of(value, value, large_bytes, _Generators([], earlier))
 
 
 class _Generators(NamedTuple):
@@ -147,9 +144,10 @@ def _what(value: object) -> str:
     return f"a value of type {type(value).__name__}"
 
 
-def _parts_of(
+def parts_of(
     value: object, whole: object, large_bytes: int, generators: _Generators | None = None
 ) -> tuple[list[bytes], list[Large]]:
+    """As `dump_parts`. An error names the type of `whole`, for which `value` stands."""
     parts: list[Any] = []
     try:
         _PlainPickler(_Writer(parts), protocol=PROTOCOL).dump(value)
@@ -245,55 +243,6 @@ def dump_simple(value: object) -> bytes:
     return pickle.dumps(value, PROTOCOL)
 
 
-def dump_data(data: MultiTaskData, *, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes:
-    """The result of a task as bytes.
-
-    Raises:
-        PickleFailed: as `dumps`; the message names the key of the value that causes it.
-    """
-    return b"".join(dump_data_parts(data, sys.maxsize, max_bytes=max_bytes)[0])
-
-
-def dump_data_parts(
-    data: MultiTaskData, large_bytes: int, *, max_bytes: int = sys.maxsize
-) -> tuple[list[bytes], list[Large]]:
-    """The result of a task in parts and separate buffers, as from `dump_parts`. Raises the exceptions of
-    `dump_data`."""
-    try:
-        parts, buffers = _parts_of(taken_apart(data), data, large_bytes)
-    except PickleFailed:
-        for dataset in data:
-            for key, value in dataset.data.items():
-                if reason := refusal_of(value):
-                    what = f"the value under {key!r} ({type(value).__name__})"
-                    if key == RETURNED:
-                        what = f"the result of the task ({type(value[0]).__name__})"
-                    raise PickleFailed(what, reason) from None
-        raise
-    if len(parts) > 1 or buffers or len(parts[0]) > max_bytes:
-        check_size(_HANDED_ON, sum(map(len, parts)) + sum(map(len, buffers)), max_bytes)
-    return parts, buffers
-
-
-def dump_simple_data(data: MultiTaskData) -> bytes | None:
-    """The result of a task as bytes, if it only contains numbers and texts, which every pickler writes in the same way;
-    otherwise None. This is faster than `dump_data`."""
-    taken = taken_apart(data)
-    if type(taken) is not tuple:
-        return None
-    datasets, aliases, _ = taken
-    for content, history in datasets:
-        for each in (*content, *content.values(), *history, *aliases):
-            if type(each) not in _SIMPLE:
-                return None
-    return pickle.dumps(taken, PROTOCOL)
-
-
-def load_data(pickled: bytes | memoryview) -> MultiTaskData:
-    """The data that was passed to `dump_data`. Raises all exceptions of unpickling."""
-    return put_together(loads(pickled))
-
-
 def is_by_reference(function: object) -> bool:
     """Whether a function is certainly pickled as its name and the name of its module. This is unknown for many
     functions, for which the result is False."""
@@ -324,7 +273,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
 
     cloudpickle would also do this, but not for modules that mention each other, nor for packages without `__init__.py`.
     In addition, code keeps the name of its file, which some versions leave out, because tracebacks show lines of the
-    file. `pickling/reducers.py` describes other things that cloudpickle does not do.
+    file. `reducers.py` describes other things that cloudpickle does not do.
     """
 
     dispatch_table: ClassVar[Any] = ChainMap(
@@ -429,11 +378,12 @@ class _PlainPickler(pickle.Pickler):
     cloudpickle, and refuses everything else.
 
     `pickle` calls `reducer_override` for every object whose type is not exactly one of these. So it cannot pickle an
-    object by reference that the receiver cannot import: a function, a class, or an object of a class.
+    object by reference that the receiver cannot import: a function, a class, or an object of a class. The exceptions
+    are the classes of MeshFlow that have the attribute `_is_plain_data`.
     """
 
     def reducer_override(self, obj: object) -> Any:
-        if obj is MultiTaskData or obj is TaskData or type(obj) is MultiTaskData or type(obj) is TaskData:
+        if "_is_plain_data" in vars(obj if type(obj) is type else type(obj)):
             return NotImplemented
         raise _NotPlain
 
@@ -442,8 +392,8 @@ _GLOBALS = frozenset(["globals"])
 
 
 class FunctionPickler(_Pickler):
-    """Pickles the code that tasks and calls run. Its random generators give each of them its own stream (`pickling/random_streams.py`),
-    and objects that exist once in a process stay so (`pickling/module_variables.py`)."""
+    """Pickles the code that tasks and calls run. Its random generators give each of them its own stream
+    (`random_streams.py`), and objects that exist once in a process stay so (`module_variables.py`)."""
 
     def __init__(self, file: io.BytesIO, protocol: int = PROTOCOL) -> None:
         super().__init__(file, protocol=protocol)
@@ -575,7 +525,7 @@ def shipped_class(module: str, name: str) -> Any:
 
 @functools.cache
 def guard_classes() -> None:
-    """From now on, unpickling does not change the classes that are in use (`pickling/class_states.py`)."""
+    """From now on, unpickling does not change the classes that are in use (`class_states.py`)."""
     cloudpickle.cloudpickle._class_setstate = class_states.guarded(cloudpickle.cloudpickle._class_setstate)
 
 

@@ -34,7 +34,7 @@ def _remembering(function: Callable[..., Any], parameters: Mapping[str, Any]) ->
 
 def lasting(key: str, made: Any) -> Any:
     """The function that a task gets in place of the one that was just unpickled: the first one of this process with
-    this key (`pickling/long_lived_objects.py`). A key begins with a name, of which only the latest version is kept."""
+    this key (`long_lived_objects.py`). A key begins with a name, of which only the latest version is kept."""
     name = key.rpartition(" ")[0]
     is_cached = type(made) is functools._lru_cache_wrapper
     if name not in _lasting or _lasting[name][0] != key:

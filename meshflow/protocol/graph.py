@@ -54,8 +54,8 @@ class TaskSpec(NamedTuple):
     files: tuple[str, ...] = ()
     """The names of its input files, exactly as declared; only used to find a node that has them."""
     made_of: str = ""
-    """Its fingerprint (`fingerprints/fingerprint.py`). A retry keeps the result of a task only if this is the same. Empty:
-    unknown."""
+    """Its fingerprint (`fingerprints/fingerprint.py`). A retry keeps the result of a task only if this is the same.
+    Empty: unknown."""
     store_keys: tuple[str, ...] | None = None
     """Only builds of format 1 and 2 set this."""
     has_files: bool = False
@@ -322,3 +322,7 @@ def find_cycle(count: int, edges: list[tuple[int, int]]) -> list[int]:
         steps[node] = len(steps)
         node = next(parent for parent in parents[node] if waiting[parent] > 0)
     return list(reversed([each for each, step in steps.items() if step >= steps[node]]))
+
+
+LISTS = "_lists"
+"""The key in `made_of` for the lists of a mapped task."""

@@ -1,4 +1,4 @@
-"""Converts native values (see `protocol/requests.py`) for msgspec, and back.
+"""Converts native values (see `requests.py`) for msgspec, and back.
 
     datetime    extension type 1: signed 64 bit big-endian milliseconds since 1970, UTC
     Pickled     extension type 2: the pickled bytes

@@ -1,7 +1,7 @@
 """From the plain form of events to their classes, and the stream of them: Lightflow's two functions."""
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from meshflow.models.exceptions import EventTypeUnknown, JobEventTypeUnsupported, WorkerEventTypeUnsupported
 from meshflow.queue.models import (
@@ -17,9 +17,6 @@ from meshflow.queue.models import (
     JobStoppedEvent,
     JobSucceededEvent,
 )
-
-if TYPE_CHECKING:
-    from meshflow.client.client import Client
 
 _MODELS: dict[str, type[JobEvent]] = {
     model.event: model
@@ -56,7 +53,14 @@ def create_event_model(event: Mapping[str, object]) -> JobEvent:
     raise EventTypeUnknown(f"unknown event type {kind!r}; job events start with 'task-lightflow-'")
 
 
-def event_stream(client: "Client", *, filter_by_prefix: str | None = None) -> Iterator[dict[str, object]]:
+class EventSource(Protocol):
+    """What `event_stream` needs of a `Client`."""
+
+    def events(self) -> Iterator[JobEvent]:
+        """The events of all runs, as they happen."""
+
+
+def event_stream(client: EventSource, *, filter_by_prefix: str | None = None) -> Iterator[dict[str, object]]:
     """The events of all runs from now on, in plain form. With a prefix, only events whose `type` starts with it."""
     for event in client.events():
         plain = event.to_event()

@@ -1,4 +1,4 @@
-"""In a task process: imports from the snapshot of its run (`sources/snapshot.py`).
+"""In a task process: imports from the snapshot of its run (`snapshot.py`).
 
 Each host unpacks the files once, into a folder with the name of the snapshot. Modules are imported from there under
 their usual names, before installed ones. Their code refers to the original files, and tracebacks show the lines that
@@ -32,11 +32,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.import_hooks import has_been_imported
-from meshflow.interpreter.loaded_modules import places_of, spec_of, variable
+from meshflow.interpreter.loaded_modules import INSTALLED, places_of, spec_of, variable
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
 from meshflow.sources.import_guard import looking, script_at
-from meshflow.sources.snapshot import INSTALLED, MOVED, set_aside, unpacked
+from meshflow.sources.snapshot import MOVED, set_aside, unpacked
 from meshflow.sources.state import module_values
 
 if TYPE_CHECKING:
@@ -68,7 +68,8 @@ class Origin(NamedTuple):
     file: str = ""
     """Its path in the snapshot."""
     changes: bytes = b""
-    """The values that the script had set in other modules: `{module: {name: value}}`, see `sources/state/module_values.py`."""
+    """The values that the script had set in other modules: `{module: {name: value}}`, see
+    `sources/state/module_values.py`."""
     left_out: tuple[str, ...] = ()
     """The paths of files that were too large."""
     installed: tuple[tuple[str, str], ...] = ()

@@ -12,10 +12,9 @@ from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import CodeType, ModuleType
 
 from meshflow.interpreter import user_code
-from meshflow.interpreter.loaded_modules import file_of
+from meshflow.interpreter.loaded_modules import file_of, is_installed
 from meshflow.interpreter.variable_reads import read_variables
 from meshflow.pickling.pickler import dumps
-from meshflow.sources.snapshot import is_installed
 from meshflow.sources.state.changed_values import Imported, assigned_within, unwatched
 
 

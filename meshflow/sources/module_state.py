@@ -14,8 +14,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import TypeGuard
 
 from meshflow.interpreter.import_hooks import when_imported
-from meshflow.interpreter.loaded_modules import file_of
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import file_of, is_installed
 
 current: "Patches | None" = None
 """The patches of the running task; None: its code changes nothing outside."""

@@ -23,12 +23,12 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
+from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
 from meshflow.pickling import user_modules
 from meshflow.pickling.long_lived_objects import LastingPickler
 from meshflow.pickling.pickler import PROTOCOL
 from meshflow.protocol.profile import Profile
-from meshflow.sources.snapshot import Snapshot, is_installed
+from meshflow.sources.snapshot import Snapshot
 
 _DIGEST_BYTES = 12
 

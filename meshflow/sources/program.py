@@ -2,7 +2,8 @@
 script.
 
 Definitions of the program itself (`__main__`) are sent by value. Modules that it imports are sent as files, unless they
-are installed. The environment variables that it has set are sent with its calls too (`interpreter/environment.py`).
+are installed. The environment variables that it has set are sent with its calls too
+(`interpreter/process_environment.py`).
 """
 
 import os
@@ -19,13 +20,13 @@ from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
-from meshflow.interpreter.environment import Circumstances, changed, environment
-from meshflow.interpreter.loaded_modules import file_of, spec_of
+from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of
+from meshflow.interpreter.process_environment import Circumstances, changed, environment
 from meshflow.pickling import pickler
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer, profiling
 from meshflow.sources.importer import Entered, Origin, enter
-from meshflow.sources.snapshot import Held, Snapshot, hold, imports_of, is_installed, taken
+from meshflow.sources.snapshot import Held, Snapshot, hold, imports_of, taken
 from meshflow.sources.state import module_values, settings, unsent
 from meshflow.sources.state.changed_values import OfProgram
 

@@ -28,13 +28,12 @@ from types import CodeType, ModuleType
 from meshflow.config.document import path_of
 from meshflow.config.texts import to_source
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
-from meshflow.interpreter import environment as circumstances
-from meshflow.interpreter import user_code
-from meshflow.interpreter.loaded_modules import places_of
+from meshflow.interpreter import process_environment, user_code
+from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, places_of
 from meshflow.sources.import_guard import printing, script_at
 from meshflow.sources.importer import Origin
 from meshflow.sources.local_modules import Neighbours
-from meshflow.sources.snapshot import INSTALLED, Snapshot, hidden, is_installed, set_aside, taken
+from meshflow.sources.snapshot import Snapshot, hidden, set_aside, taken
 from meshflow.sources.state import settings, unsent
 
 _MAX_FOLDERS_NAMED = 5
@@ -112,17 +111,17 @@ class Script:
         """The folder to which the script has changed, and in which its tasks start; empty: it has not changed the
         folder."""
         self.settings = settings.OfScript()
-        circumstances.watch_packages()
+        process_environment.watch_packages()
         importlib.invalidate_caches()
         with self.at_home():
-            before = circumstances.environment().copy()
-            with circumstances.noting() as named:
+            before = process_environment.environment().copy()
+            with process_environment.noting() as named:
                 self.module = self._imported()
-            now = circumstances.environment().items()
+            now = process_environment.environment().items()
             changed = [map(os.fsdecode, each) for each in sorted(now) if each[0] in named or each not in before.items()]
             self.environment = {name: text for name, text in changed if not name.startswith(_OWN)}
-            removed = map(os.fsdecode, before.keys() - circumstances.environment().keys())
-            self.environment |= circumstances.removing(name for name in removed if not name.startswith(_OWN))
+            removed = map(os.fsdecode, before.keys() - process_environment.environment().keys())
+            self.environment |= process_environment.removing(name for name in removed if not name.startswith(_OWN))
 
     def _source(self) -> bytes:
         return self.path.read_bytes()
@@ -171,7 +170,7 @@ class Script:
         with _importing, printing():
             # Otherwise, a script that reads its arguments would get those of the program that imports it.
             arguments, sys.argv = sys.argv, [str(self.path)]
-            path, environment = list(sys.path), circumstances.environment().copy()
+            path, environment = list(sys.path), process_environment.environment().copy()
             place = (*self.folders, "", *path)
             hidden = _take_neighbours(self.folders, _strangers.get(place, {}))
             hidden |= set_aside(str(self.path), self.folders)
@@ -184,7 +183,7 @@ class Script:
             here = current_folder()
             if self.working_folder:
                 os.chdir(self.working_folder)
-            circumstances.put(self.environment)
+            process_environment.put(self.environment)
             self.neighbours.known_path = frozenset(sys.path)
             outer, user_code.script = user_code.script, str(self.path)
             try:
@@ -198,7 +197,7 @@ class Script:
                     self.working_folder = now
                     os.chdir(here)
                 sys.path[:] = path
-                if circumstances.environment() != environment:
+                if process_environment.environment() != environment:
                     os.environb.clear()
                     os.environb.update(environment)
                 sys.meta_path.remove(self.neighbours)

@@ -2,7 +2,7 @@
 
 A snapshot is taken when a workflow is submitted, and its name is computed from its content. It contains the modules and
 packages of some folders, the *roots*; the folder of the script comes first. Packages include their data files. Other
-data files beside the script, installed packages, environments and caches are not included. `sources/importer.py` imports from
+data files beside the script, installed packages, environments and caches are not included. `importer.py` imports from
 the snapshot in task processes.
 
 Small folders are included completely, because nobody can know what a script imports by a computed name. From larger
@@ -11,7 +11,7 @@ program has no script, as the tests that pytest runs, and belongs to a large pac
 A constant text that is used as a module name, as in `import_module`, counts as an import.
 
 A package that is installed in editable mode is included under its name, wherever its folders are, and with its metadata
-(`sources/distributions.py`). A compiled module is included with the libraries that it finds beside it (`sources/shared_libraries.py`).
+(`distributions.py`). A compiled module is included with the libraries that it finds beside it (`shared_libraries.py`).
 
 Invariants:
 1. Equal names mean equal files under equal paths, wherever the roots are.
@@ -28,7 +28,7 @@ import zlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property, lru_cache
+from functools import cached_property
 from hashlib import blake2b
 from importlib.machinery import BuiltinImporter, FrozenImporter, ModuleSpec, all_suffixes
 from importlib.util import find_spec
@@ -39,7 +39,7 @@ from types import MappingProxyType, ModuleType
 from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
-from meshflow.interpreter.loaded_modules import file_of, spec_of, variable
+from meshflow.interpreter.loaded_modules import INSTALLED, file_of, is_installed, spec_of, variable
 from meshflow.protocol import wire
 from meshflow.sources import distributions, shared_libraries
 
@@ -73,8 +73,6 @@ _DIGEST_BYTES = 16
 _NAME_BYTES = 12
 """The name is the id of a record in the store."""
 
-INSTALLED = ("site-packages", "dist-packages")
-"""The folders into which installers put modules."""
 _LEFT_OUT = ("__pycache__", "node_modules", *INSTALLED)
 _ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
 """A folder with one of these entries is an environment of Python."""
@@ -100,8 +98,6 @@ _TEXT = re.compile(rb"""["']([A-Za-z_]\w*)""")
 """The beginning of a text that may be the name of a module."""
 _LIBRARY = re.compile(rb"""["'/](\w+)\.so\b""")
 """The name of a shared library in a text, as for `ctypes`."""
-_STANDARD = os.path.join(os.path.dirname(os.__file__), "")
-_MESHFLOW = os.path.join(Path(__file__).parents[1], "")
 _CHECKOUT = os.path.join(os.path.realpath(Path(__file__).parents[2]), "")
 
 
@@ -713,22 +709,6 @@ def _is_within(path: str, entry: str) -> bool:
 def _suffix_of(path: str) -> str:
     """The end of a module's file name: `.py`, or `.abi3.so`."""
     return "".join(os.path.basename(path).partition(".")[1:])
-
-
-@lru_cache(maxsize=10_000)
-def is_installed(path: str) -> bool:
-    """Whether a file belongs to Python itself, or was installed."""
-    is_known = path.startswith((_STANDARD, _MESHFLOW, *_targets(os.environ.get("PYTHONPATH", ""))))
-    return is_known or any(f"/{folder}/" in path for folder in INSTALLED)
-
-
-@lru_cache(maxsize=8)
-def _targets(search_path: str) -> tuple[str, ...]:
-    """The folders of PYTHONPATH that `pip install --target` has filled."""
-    folders = [os.path.abspath(entry) for entry in search_path.split(os.pathsep) if os.path.isdir(entry)]
-    return tuple(
-        [os.path.join(each, "") for each in folders if any(name.endswith(".dist-info") for name in os.listdir(each))]
-    )
 
 
 def _file(found: Found) -> _File | None:

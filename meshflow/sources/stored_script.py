@@ -13,9 +13,10 @@ from types import ModuleType
 
 from meshflow.config.texts import to_source
 from meshflow.interpreter import user_code
+from meshflow.interpreter.loaded_modules import INSTALLED
 from meshflow.sources import local_modules
 from meshflow.sources.script import Script
-from meshflow.sources.snapshot import INSTALLED, Snapshot
+from meshflow.sources.snapshot import Snapshot
 
 
 class StoredScript(Script):

@@ -31,8 +31,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import IO, NamedTuple, Protocol
 
-from meshflow.errors import RequestFailed, StopTask, WorkflowError
-from meshflow.models.signal import TaskSignal
+from meshflow.errors import StopTask, WorkflowError
 from meshflow.system import linux
 from meshflow.system.credentials import Identity
 
@@ -65,19 +64,6 @@ class StopWatch(NamedTuple):
     """A descriptor that becomes readable, and stays so, when the run is asked to stop."""
     is_urgent: Callable[[], bool] = lambda: True
     """Asked once at that time. False: the command may finish."""
-
-
-def abort_watch(task_signal: TaskSignal) -> StopWatch | None:
-    """Ends a command only if its run is aborted. After a stop, or the failure of another task, its work is saved."""
-
-    def is_aborted() -> bool:
-        try:
-            return task_signal.is_aborted
-        except RequestFailed:  # A node of an earlier build manages the run.
-            return False
-
-    fileno = task_signal.stop_fileno()
-    return None if fileno is None else StopWatch(fileno, is_aborted)
 
 
 class Sink(Protocol):

@@ -17,8 +17,8 @@ from meshflow.system import linux
 
 BEGUN, HALT, NOTED, SHOWN = range(4)
 """The cells for the started call and its packet, for the packet that must be stopped, and for the state of
-`Progress.notes` (`processes/ipc/pack_results.py`). The cells from `SHOWN` on contain the position in the notes at which each
-result of a packet ends (`packing/calls.py`)."""
+`Progress.notes` (`processes/ipc/pack_results.py`). The cells from `SHOWN` on contain the position in the notes at which
+each result of a packet ends (`packing/calls.py`)."""
 
 BITS = 32
 """The bits for the number of a call. The bits above contain the number of the packet."""

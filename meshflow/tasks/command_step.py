@@ -16,7 +16,8 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.system.output_stream import MAX_KEPT_BYTES, KeptOutput
-from meshflow.system.process_group import Sink, StopWatch, abort_watch
+from meshflow.system.process_group import Sink, StopWatch
+from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 from meshflow.tasks.pipes import guarded, guarded_arguments

@@ -2,7 +2,8 @@
 
 A follower receives the pushes of nodes (`receive`) and the answers of the store (`answered`). It returns the next
 requests to the store (`requests`), the time of its next check (`deadline`), and the events and printed lines (`take`).
-It has no socket, thread or clock: `session/connection/subscriptions.py` connects it to the mesh, and tests use it alone.
+It has no socket, thread or clock: `session/connection/subscriptions.py` connects it to the mesh, and tests use it
+alone.
 
 Invariants:
 1. Each log is applied in order of seq, and each batch once, whether it was pushed or read. If the names of the tasks

@@ -10,12 +10,16 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import nlargest
 from statistics import fmean, median
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.views.graph import stem
 from meshflow.views.run import RunView, TaskView
+
+if TYPE_CHECKING:
+    pass
+
 
 _LEAST_ENDED = 3
 _MOST_ENDED = 1000
@@ -112,3 +116,14 @@ def _by_earlier_runs(view: RunView, earlier: Sequence[RunRecord], now: float) ->
     alike = [each for each in took_s if usual_s / _SPREAD**0.5 <= each <= usual_s * _SPREAD**0.5]
     end_at = view.started_at + usual_s
     return end_at if 2 * len(alike) > len(took_s) and end_at > now else None
+
+
+def time_left(end_at: float | None, now: float) -> str:
+    """A likely end in words, no more exact than it is; empty for None."""
+    if end_at is None:
+        return ""
+    left_s = max(1.0, end_at - now)
+    unit, unit_s = next(
+        each for each in (("days", 86400), ("h", 3600), ("min", 60), ("s", 0.5)) if left_s >= 2 * each[1]
+    )
+    return f"about {round(left_s / max(1, unit_s))} {unit} left"

@@ -19,9 +19,9 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
-from meshflow.cli.commands.logs import stored_lines
-from meshflow.cli.output import Document, document
+from meshflow.client.documents import Document, document
 from meshflow.errors import MeshflowError, UsageError
+from meshflow.session.runs.logs import stored_lines
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
 from meshflow.web import output, queries

@@ -1,7 +1,7 @@
 """What a run has made, as parts for the page: the results of its tasks, its files, notebooks and document.
 
-This unpickles the data of users. So it runs in a command (`cli/commands/page_values.py`, `meshflow report`), never in the
-server of the page.
+This unpickles the data of users. So it runs in a command (`cli/commands/page_values.py`, `meshflow report`), never in
+the server of the page.
 
 Invariant: a value that cannot be read or shown is replaced by the reason, and does not hide the others.
 """
@@ -17,15 +17,15 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, BinaryIO
 from urllib.parse import urlencode
 
-from meshflow.cli.output import Document, document, listing
+from meshflow.client.documents import Document, document, listing
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
 from meshflow.labels import without_secrets
 from meshflow.models.datastore import decode
 from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_of
+from meshflow.packing.datasets import load_data
 from meshflow.passwords import hide_passwords, is_secret_name
-from meshflow.pickling.buffers import load_data
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key

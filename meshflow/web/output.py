@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from starlette.concurrency import iterate_in_threadpool, run_in_threadpool
 
-from meshflow.cli.output import Document, line_document, listing
+from meshflow.client.documents import Document, line_document, listing
 from meshflow.errors import MeshflowError
 from meshflow.strict_json import dumps
 from meshflow.views.output import Line

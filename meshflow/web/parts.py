@@ -17,7 +17,7 @@ from contextlib import nullcontext
 from itertools import islice
 from typing import Any
 
-from meshflow.cli.output import size
+from meshflow.client.documents import size
 from meshflow.config.texts import BadText, to_text
 from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, library_of, table_of

@@ -1,6 +1,6 @@
 """The errors of the API, as documents and with their HTTP status."""
 
-from meshflow.cli.output import Document, document
+from meshflow.client.documents import Document, document
 from meshflow.client.exit_codes import ExitCode, of_error
 from meshflow.errors import MeshflowError, StoreError
 from meshflow.passwords import hide_passwords

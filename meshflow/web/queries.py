@@ -10,8 +10,7 @@ from itertools import chain, islice, takewhile
 from operator import attrgetter
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.cli.commands.explain import reason_document
-from meshflow.cli.output import (
+from meshflow.client.documents import (
     Document,
     calls_document,
     document,
@@ -19,6 +18,7 @@ from meshflow.cli.output import (
     line_document,
     listing,
     node_document,
+    reason_document,
     run_document,
     shown_arguments,
     summary_document,
@@ -436,7 +436,7 @@ def logs(site: Site, asked: Asked) -> Document:
 
 def schedules(site: Site, asked: Asked) -> Document:
     """The schedules with their next times."""
-    from meshflow.cli.commands.schedule import plan_document
+    from meshflow.client.documents import plan_document
 
     items = []
     for plan in site.client.schedules.all():

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from contextlib import closing
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from meshflow.cli.output import Document, instant, listing, task_document
+from meshflow.client.documents import Document, instant, listing, task_document
 from meshflow.passwords import without_passwords
 from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import TaskFinder

@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING
 
-from meshflow.cli.output import Document, document, listing
+from meshflow.client.documents import Document, document, listing
 from meshflow.passwords import hide_in_code
 from meshflow.session.runs.provenance import provenance
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.cli.output import size
 from meshflow.client.client import Client
+from meshflow.client.documents import size
 from meshflow.flows import save_result, saved_results
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State

@@ -10,7 +10,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from meshflow import strict_json
-from meshflow.cli.output import cells, instant, print_json, print_view, table, view_document
+from meshflow.cli.output import cells, print_json, print_view, table
+from meshflow.client.documents import instant, view_document
 from meshflow.ids import RunId
 from meshflow.views.run import DagView, RunView, TaskView
 

@@ -9,7 +9,7 @@ from meshflow.errors import PickleFailed
 from meshflow.ids import RunId, dag_run_id
 from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.calls import dump_arguments, flat_results, pack_flat
-from meshflow.pickling.pickler import dump_data
+from meshflow.packing.datasets import dump_inline
 from meshflow.protocol.records import Batch, Entry, State, TaskEnded, Value
 from meshflow.protocol.requests import Answer, ReadLog, Request
 from meshflow.session.runs.durable import pack_calls, results_of
@@ -24,7 +24,7 @@ DAG = dag_run_id(RUN, "calls:1")
 def value(*numbers: float) -> Value:
     """What a task hands on that has taken the roots of these."""
     results = flat_results(math.sqrt, pack_flat([dump_arguments((number,)) for number in numbers]))
-    return Value(dump_data(MultiTaskData(dataset=TaskData({RETURNED: (results,)}))))
+    return Value(dump_inline(MultiTaskData(dataset=TaskData({RETURNED: (results,)}))))
 
 
 def view(state: State = State.COMPLETED, reason: str = "", **tasks: State) -> RunView:

@@ -5,7 +5,8 @@ from itertools import count
 
 from meshflow.client.client import Client
 from meshflow.protocol.requests import Append
-from meshflow.session.runs.notebook import Bar, Displays, Picture, RunLook, picture_of_client
+from meshflow.session.runs.notebook import RunLook, picture_of_client
+from meshflow.views.notebook import Bar, Displays, Picture
 from tests.client.fake_mesh import FakeClock, FakeMesh
 from tests.client.run_stories import RECORD, RUN, creation, dag_log, workflow_log
 

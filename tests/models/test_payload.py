@@ -17,6 +17,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing import bundles as bundling
+from meshflow.packing import datasets
 from meshflow.pickling import pickler
 from meshflow.sources.script import import_script
 from tests.models.conftest import WriteScript
@@ -264,7 +265,7 @@ def test_data_comes_back_with_aliases_default_and_history() -> None:
     data = MultiTaskData(dataset=TaskData({"x": {1, 2}}, task_history=["a"]), aliases=["a"])
     data.add_dataset("b", TaskData({"y": lambda: 7}))
     data.set_default_by_alias("b")
-    back = pickler.load_data(pickler.dump_data(data))
+    back = datasets.load_data(datasets.dump_inline(data))
     assert isinstance(back, MultiTaskData)
     assert (back("a")["x"], back("a").task_history, back["y"]()) == ({1, 2}, ["a"], 7)
 
@@ -274,7 +275,7 @@ PLAIN = {"numbers": [1, -(2**70), 0.5, True, None], "bytes": (b"b", bytearray(b"
 
 def test_a_large_array_may_stay_in_the_pickle() -> None:
     array = numpy.arange(100_000, dtype=numpy.int32)
-    back = pickler.load_data(pickler.dump_data(MultiTaskData(dataset=TaskData({"array": array}))))
+    back = datasets.load_data(datasets.dump_inline(MultiTaskData(dataset=TaskData({"array": array}))))
     assert (back["array"] == array).all()
 
 
@@ -282,7 +283,7 @@ def test_plain_data_comes_back_equal_and_cloudpickle_is_not_asked(monkeypatch: p
     monkeypatch.setattr(cloudpickle.Pickler, "dump", None)
     shared = [1]
     data = MultiTaskData(dataset=TaskData(PLAIN | {"one": shared, "two": shared}), aliases=["a"])
-    back = pickler.load_data(pickler.dump_data(data))
+    back = datasets.load_data(datasets.dump_inline(data))
     assert back.default_dataset.data == data.default_dataset.data
     assert back["one"] is back["two"]
 
@@ -341,14 +342,14 @@ def test_the_key_of_a_value_that_cannot_be_pickled_is_named() -> None:
     with pytest.raises(
         PickleFailed, match=r"the value under 'lock' \(lock\) cannot be pickled: TypeError: cannot pickle"
     ):
-        pickler.dump_data(data)
+        datasets.dump_inline(data)
 
 
 def test_data_that_is_too_large_as_a_whole_has_no_key_to_name() -> None:
     data = MultiTaskData(dataset=TaskData({"a": "x" * 100, "b": "x" * 100}))
     with pytest.raises(PickleFailed, match=r"the result of the task cannot be pickled: it takes .* limit of 100"):
-        pickler.dump_data(data, max_bytes=100)
-    assert pickler.load_data(pickler.dump_data(data)).default_dataset.data == data.default_dataset.data
+        datasets.dump_inline(data, max_bytes=100)
+    assert datasets.load_data(datasets.dump_inline(data)).default_dataset.data == data.default_dataset.data
 
 
 class Large:
@@ -364,7 +365,7 @@ class Large:
 def test_data_that_is_too_large_is_not_pickled_again_to_say_so() -> None:
     large = Large()
     with pytest.raises(PickleFailed, match="limit of 100"):
-        pickler.dump_data(MultiTaskData(dataset=TaskData({"a": large})), max_bytes=100)
+        datasets.dump_inline(MultiTaskData(dataset=TaskData({"a": large})), max_bytes=100)
     assert large.count == 1
 
 

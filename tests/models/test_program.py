@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from meshflow.interpreter import environment
+from meshflow.interpreter import process_environment
 from meshflow.pickling import pickler
 from meshflow.sources import program
 from meshflow.sources.program import ProgramCode, brought_by
@@ -80,7 +80,7 @@ def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
 
 def test_what_the_program_has_set_in_its_environment_goes_along(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also with functions that are installed, whenever it was set."""
-    monkeypatch.setattr(environment, "_first", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
+    monkeypatch.setattr(process_environment, "_first", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
     monkeypatch.setattr(os, "environ", os._Environ({b"PATH": b"/bin"}, *[lambda each: each] * 4))  # type: ignore[arg-type]
     monkeypatch.setattr(os, "environb", os.environ)
     code = ProgramCode(lambda _: None)

@@ -9,7 +9,7 @@ from types import ModuleType
 
 import pytest
 
-from meshflow.interpreter import environment
+from meshflow.interpreter import process_environment
 from meshflow.models.workflow import Workflow
 from meshflow.packing.bundles import load_task
 from meshflow.packing.submission import pack
@@ -50,7 +50,7 @@ def test_a_variable_that_the_script_has_removed(submit: Submit, monkeypatch: pyt
     load = submit("import os\ndel os.environ['PROXY']")
     assert "PROXY" in os.environ
     load()
-    assert not {"PROXY", environment.REMOVED} & {*os.environ}
+    assert not {"PROXY", process_environment.REMOVED} & {*os.environ}
 
 
 def test_a_module_reads_at_its_import_what_it_has_read_for_the_script(
@@ -86,6 +86,6 @@ def test_dotenv_looks_beside_the_code_that_calls_it(write_script: WriteScript, m
     monkeypatch.setattr(dotenv.main, "__import__", __import__, raising=False)
     monkeypatch.chdir(write_script("here/.env", "").parent)
     beside, file = write_script("flows/.env", ""), write_script("flows/flow.py", "")
-    environment.let_dotenv_look_beside(dotenv.main)
+    process_environment.let_dotenv_look_beside(dotenv.main)
     found = [eval(compile("find()", name, "eval"), {"find": dotenv.find_dotenv}) for name in (file, "<cell>")]
     assert found == [str(beside), os.path.abspath(".env")]

@@ -11,6 +11,7 @@ from meshflow import task
 from meshflow.models.action import Action
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.wiring import recording
+from meshflow.packing import datasets
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling import buffers, pickler, random_streams
 from meshflow.session.calls.calls import CallOptions, Prepared
@@ -97,7 +98,7 @@ def loaded(build: Callable[[Any], object], returned: object) -> Callable[[str], 
     def load(name: str) -> tuple[Any, MultiTaskData]:
         random_streams.begin(name)
         data, name = MultiTaskData(), name.partition("[")[0]
-        result = buffers.load_data(buffers.dump_data(Action.of(returned).data))
+        result = datasets.load_data(datasets.dump_data(Action.of(returned).data))
         data.add_dataset("source", result.default_dataset)
         return load_task(bundles[digests[[*wiring._tasks].index(name)]], name), data
 

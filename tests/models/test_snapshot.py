@@ -8,6 +8,7 @@ from types import ModuleType
 
 import pytest
 
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.sources import snapshot
 from meshflow.sources.snapshot import Snapshot, SnapshotOutdated, digests, taken, unpacked
 
@@ -161,4 +162,4 @@ def test_nothing_computed_is_asked_of_installed_modules(tmp_path: Path, monkeypa
 def test_a_folder_that_pip_has_filled_has_installed_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     filled, own = write(tmp_path, "lib/x.py", "lib/x-1.dist-info/RECORD"), write(tmp_path, "own/y.py")
     monkeypatch.setenv("PYTHONPATH", f"{own.parent}:{filled.parent}:/nowhere")
-    assert [snapshot.is_installed(str(each)) for each in (filled, own)] == [True, False]
+    assert [is_installed(str(each)) for each in (filled, own)] == [True, False]

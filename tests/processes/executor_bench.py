@@ -13,9 +13,8 @@ from typing import Any
 from meshflow.ids import RunId
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.packing import bundles
-from meshflow.pickling import pickler
-from meshflow.pickling.buffers import load_data
+from meshflow.packing import bundles, datasets
+from meshflow.packing.datasets import load_data
 from meshflow.processes.supervisor.pool import ExecutorSettings
 from meshflow.processes.supervisor.supervisor import TaskRunner
 from meshflow.protocol.attempts import Attempt
@@ -133,7 +132,7 @@ class ExecutorBench:
                 *(Input(name, slot, value_of(data)) for name, slot, data in inputs),
                 *(Input(name, None, Value(b"", name, len(file))) for name, file in (files or {}).items()),
             ),
-            initial=None if initial is None else Value(pickler.dump_data(initial)),
+            initial=None if initial is None else Value(datasets.dump_inline(initial)),
             timeout_s=timeout_s,
             profile=b"" if profile is None else profile.encoded(),
         )
@@ -253,7 +252,7 @@ class ExecutorBench:
 
 def value_of(data: Mapping[str, object]) -> Value:
     """What a task that returned `data` has handed on."""
-    pickled = pickler.dump_data(MultiTaskData(dataset=TaskData(dict(data))))
+    pickled = datasets.dump_inline(MultiTaskData(dataset=TaskData(dict(data))))
     return Value(pickled, size_bytes=len(pickled))
 
 

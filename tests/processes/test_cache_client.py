@@ -10,7 +10,7 @@ from meshflow.errors import StopTask
 from meshflow.ids import RunId
 from meshflow.models.action import Action
 from meshflow.models.task_data import MultiTaskData
-from meshflow.pickling import pickler
+from meshflow.packing import datasets
 from meshflow.processes.supervisor import launcher
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
@@ -87,7 +87,7 @@ def test_what_was_not_there_runs_and_is_kept_under_the_key_that_was_looked_for(b
 def test_what_is_there_is_taken_with_its_action_and_nothing_runs(bench: ExecutorBench) -> None:
     attempt = bench.start(cached(), inputs=INPUTS)
     call, _ = asked(bench, attempt)
-    value = pickler.dump_data(MultiTaskData())
+    value = datasets.dump_inline(MultiTaskData())
     of = Attempt(RunId("ab" * 12 + "/main:1"), 7, 1, 1)
     bench.executor.answer(
         attempt, call, wire.encode(Finished(of, State.COMPLETED, Value(value), ("other",), "", 1.0, 2.0))

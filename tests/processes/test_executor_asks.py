@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any
 
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.pickling import pickler
+from meshflow.packing import datasets
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ExtendField, GetField, Pickled, Refused, SetFields
@@ -38,7 +38,7 @@ def test_start_dag_sends_name_and_data_and_returns_the_name_of_the_run(bench: Ex
 
     assert (signal.action, signal.arguments) == ("start_dag", {"name": "sub"})
     assert signal.data is not None
-    assert pickler.load_data(signal.data)["x"] == 1
+    assert datasets.load_data(signal.data)["x"] == 1
     bench.executor.answer(attempt, signal.call, {"dag_name": "sub:1"})
     assert data_of(bench.end(attempt))["name"] == "sub:1"
 
@@ -383,4 +383,4 @@ def test_initial_data_of_a_sub_dag_survives_the_way_through_two_tasks(bench: Exe
     bench.executor.answer(attempt, signal.call, {"dag_name": "sub:1"})
     assert signal.data is not None
 
-    assert data_of(bench.run(read, initial=pickler.load_data(signal.data)))["seen"] == 7
+    assert data_of(bench.run(read, initial=datasets.load_data(signal.data)))["seen"] == 7

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.pickling.buffers import dump_data
+from meshflow.packing.datasets import dump_data
 from meshflow.protocol.records import State
 from meshflow.system import linux
 from meshflow.system.memory_file import Parcel, filed

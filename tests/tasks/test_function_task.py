@@ -18,7 +18,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, compose, value_of
 from meshflow.models.wiring import Handle, recording
 from meshflow.packing.bundles import load_task, pack_tasks
-from meshflow.pickling.pickler import dump_data, load_data
+from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.tasks.function_task import DecoratedTask, TaskFunction
 from tests.tasks.task_fakes import FakeDocument
 
@@ -59,7 +59,7 @@ def perform(store: FakeDocument, signal: TaskSignal, context: TaskContext) -> Pe
                         (spec.tasks[edge.parent].name, edge.slot, load_data(results[edge.parent])) for edge in above
                     ]
                     data = compose(inputs, task_name=described.name)
-                    results[index] = dump_data(made._run(data, store, signal, context).data)
+                    results[index] = dump_inline(made._run(data, store, signal, context).data)
         return {spec.tasks[index].name: value_of(load_data(result)) for index, result in results.items()}
 
     return performed
@@ -296,7 +296,7 @@ def test_an_action_without_a_value_is_refused(run: Callable[[BaseTask], Action])
 def test_a_returned_value_that_cannot_be_pickled_is_told_as_such() -> None:
     data: MultiTaskData = Action.of(threading.Lock()).data
     with pytest.raises(PickleFailed, match=r"^the result of the task \(lock\) cannot be pickled: "):
-        dump_data(data)
+        dump_inline(data)
 
 
 def test_a_decorated_function_looks_like_its_function() -> None:

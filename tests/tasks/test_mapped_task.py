@@ -12,7 +12,8 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, TaskData, add_item, compose, no_items, value_of
 from meshflow.models.wiring import recording
 from meshflow.packing.bundles import load_task, pack_tasks
-from meshflow.pickling.pickler import dump_data, load_data, loads
+from meshflow.packing.datasets import dump_inline, load_data
+from meshflow.pickling.pickler import loads
 from meshflow.tasks import function_task
 from meshflow.tasks.function_task import MappedTask
 from tests.tasks.task_fakes import FakeDocument
@@ -156,7 +157,7 @@ def test_an_instance_gets_its_row_and_what_is_the_same_for_all(
 
 
 def test_the_list_of_results_has_none_where_an_instance_was_stopped() -> None:
-    items = load_data(dump_data(no_items()))
+    items = load_data(dump_inline(no_items()))
     add_item(items, Action.of(5).data)
     add_item(items, MultiTaskData(dataset=TaskData({})))
     assert value_of(items) == [5, None]

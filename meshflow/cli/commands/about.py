@@ -5,7 +5,8 @@ import platform
 import click
 
 from meshflow.cli.base import command, output_option
-from meshflow.cli.output import document, print_json
+from meshflow.cli.output import print_json
+from meshflow.client.documents import document
 from meshflow.client.exit_codes import MEANINGS
 from meshflow.version import __version__
 

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import command, hint, output_option
-from meshflow.cli.output import document, listing, print_json, table
+from meshflow.cli.output import print_json, table
+from meshflow.client.documents import document, listing
 from meshflow.client.exit_codes import ExitCode
 from meshflow.testing.chaos.schedule import Fault, Victim, cells
 from meshflow.testing.chaos.schedule import rounds as drawn

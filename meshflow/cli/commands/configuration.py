@@ -7,7 +7,8 @@ from pathlib import Path
 import click
 
 from meshflow.cli.base import SETTINGS, Command, hint, is_terminal, load_config, mesh_options, output_option
-from meshflow.cli.output import document, print_json, table
+from meshflow.cli.output import print_json, table
+from meshflow.client.documents import document
 from meshflow.strict_json import dumps
 
 

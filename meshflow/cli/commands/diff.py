@@ -7,17 +7,8 @@ import click
 
 from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.output import (
-    Document,
-    colored,
-    document,
-    local_time,
-    one_line,
-    print_json,
-    run_document,
-    seconds,
-    table,
-)
+from meshflow.cli.output import colored, local_time, one_line, print_json, seconds, table
+from meshflow.client.documents import Document, document, run_document
 from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN, hide_passwords, without_passwords
 from meshflow.views.references import LAST, NotFound

@@ -6,7 +6,8 @@ import click
 
 from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.output import colored, event_document, listing, print_json, seconds
+from meshflow.cli.output import colored, print_json, seconds
+from meshflow.client.documents import event_document, listing
 from meshflow.queue.models import JobEvent
 
 

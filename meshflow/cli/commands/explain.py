@@ -6,7 +6,8 @@ import click
 
 from meshflow.cli.base import command, echo, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.output import Document, document, instant, print_json, seconds
+from meshflow.cli.output import print_json, seconds
+from meshflow.client.documents import document, reason_document
 from meshflow.core.reasons import Reason, failure_lines, of_store
 from meshflow.errors import StoreUnavailable
 from meshflow.session.connection.mesh import NoMesh
@@ -43,21 +44,6 @@ def explain(reference: str, output: str) -> None:
         print_json(document("explanation", shown, **reason_document(reason)))
     else:
         show_reason(reason, time.time())
-
-
-def reason_document(reason: Reason) -> Document:
-    """A reason in JSON."""
-    return {
-        "code": reason.code,
-        "subject": reason.subject,
-        "text": str(reason),
-        "since": instant(reason.since),
-        "until": instant(reason.until),
-        "fix": reason.fix or None,
-        "because": [reason_document(each) for each in reason.because],
-        "traceback": reason.traceback or None,
-        "last_output": list(reason.last_output),
-    }
 
 
 def show_reason(reason: Reason, now: float, indent: str = "", *, with_details: bool = True) -> None:

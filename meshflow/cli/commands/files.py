@@ -4,7 +4,8 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.output import document, listing, print_json, size, table
+from meshflow.cli.output import print_json, table
+from meshflow.client.documents import document, listing, size
 from meshflow.views.references import LAST
 
 

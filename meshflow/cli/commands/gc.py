@@ -5,7 +5,8 @@ import time
 import click
 
 from meshflow.cli.base import command, echo, hint, load_config, mesh_options, output_option
-from meshflow.cli.output import document, instant, listing, print_json, run_document, size
+from meshflow.cli.output import print_json
+from meshflow.client.documents import document, instant, listing, run_document, size
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.protocol.records import RunRecord, State
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, output_option
-from meshflow.cli.output import document, print_json
+from meshflow.cli.output import print_json
+from meshflow.client.documents import document
 
 if TYPE_CHECKING:
     from meshflow.client.key_rotation import KeyChange

@@ -7,7 +7,8 @@ import click
 from meshflow.cli.base import SETTINGS, Command, is_terminal, load_config, mesh_options, open_client
 from meshflow.cli.commands.submit import submit
 from meshflow.cli.commands.workflows import workflows
-from meshflow.cli.output import colored, local_time, plain
+from meshflow.cli.output import colored, local_time
+from meshflow.client.documents import plain
 
 if TYPE_CHECKING:
     from meshflow.queue.models import JobStats, WorkerStats

@@ -12,16 +12,19 @@ from meshflow.cli.base import command, echo, hint, mesh_options, open_client, ou
 from meshflow.cli.commands.explain import failure_lines
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import progress_of
-from meshflow.cli.output import colored, event_document, line_document, listing, print_json
+from meshflow.cli.output import colored, print_json
+from meshflow.client.documents import event_document, line_document, listing
 from meshflow.client.exit_codes import of_state
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.runs.explanation import last_words
+from meshflow.session.runs.logs import is_part_of, is_wanted, stored_lines
 from meshflow.views.output import Line
 from meshflow.views.references import LAST, check_task
 
 if TYPE_CHECKING:
     from meshflow.queue.models import JobEvent
     from meshflow.session.runs.handle import RunHandle
+
 
 _REDRAW_S = 0.2
 
@@ -78,27 +81,6 @@ def logs(
             ctx.exit(of_state(handle.state))
 
 
-def _is_within(name: str | None, dag: str, task: str) -> bool:
-    """Whether `name` is the dag run of a task, or the mapped task of which it is an instance."""
-    return name == dag or (task.endswith("]") and name in (mapped := task.rpartition("[")[0], f"{dag}/{mapped}"))
-
-
-def _is_wanted(line: Line, task: str | None, attempt: int | None) -> bool:
-    return line.is_of(None if _is_within(task, line.dag, line.task) else task, attempt)
-
-
-def stored_lines(run: "RunHandle", task: str | None, attempt: int | None) -> Iterator[Line]:
-    """The output so far. All output of the run is read only if `task` stands for several tasks."""
-    has_lines = False
-    for line in run.logs(task=task, attempt=attempt):
-        has_lines = True
-        yield line
-    if task is None or has_lines:
-        return
-    if any(_is_within(task, dag.name, each.name) for dag in run.view().dags.values() for each in dag.tasks):
-        yield from (line for line in run.logs(attempt=attempt) if _is_wanted(line, task, attempt))
-
-
 def _check(run: "RunHandle", task: str) -> None:
     if task not in run.view().dags:
         check_task(task, run.task_names(), run.id)
@@ -119,7 +101,7 @@ def _stamp(line: Line, nodes: Mapping[tuple[str, str, int], str]) -> str:
 def _failures(run: "RunHandle", task: str | None, attempt: int | None) -> "Iterator[tuple[RunHandle, JobEvent]]":
     """The failed attempts of a run and of its flows, each with its run."""
     for event in run.view().setbacks:
-        is_named = task in (None, event.name, f"{event.dag}/{event.name}") or _is_within(task, event.dag, event.name)
+        is_named = task in (None, event.name, f"{event.dag}/{event.name}") or is_part_of(task, event.dag, event.name)
         if is_named and event.word in ("failed", "aborted", "lost") and attempt in (None, event.attempt):
             yield run, event
     for name, flow in run.flows():
@@ -165,7 +147,7 @@ def _followed(
                 if not isinstance(news, Line):
                     if news.word == "started":
                         nodes[news.dag, news.name, news.attempt] = news.hostname
-                elif _is_wanted(news, task, attempt):
+                elif is_wanted(news, task, attempt):
                     shown.make_room(time.monotonic())
                     yield news
             if output == "json" or following.is_done:
@@ -173,7 +155,7 @@ def _followed(
             if bool(following.problem) != bool(problem):
                 problem = following.problem
                 shown.trouble(problem, time.monotonic())
-            shown.tick(time.monotonic(), [bar for bar in following.bars() if _is_wanted(bar, task, attempt)])
+            shown.tick(time.monotonic(), [bar for bar in following.bars() if is_wanted(bar, task, attempt)])
     finally:
         shown.clear()
     run.ended_as(following.view)

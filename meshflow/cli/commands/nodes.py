@@ -4,7 +4,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
-from meshflow.cli.output import listing, node_document, print_json, seconds, table
+from meshflow.cli.output import print_json, seconds, table
+from meshflow.client.documents import listing, node_document
 
 if TYPE_CHECKING:
     from meshflow.views.nodes import NodeReport

@@ -11,7 +11,7 @@ from typing import Any, BinaryIO
 import click
 
 from meshflow.cli.base import command, mesh_options, open_client
-from meshflow.cli.output import Document, run_document
+from meshflow.client.documents import Document, run_document
 from meshflow.errors import UsageError
 from meshflow.strict_json import dumps
 from meshflow.web.attachments import attachment

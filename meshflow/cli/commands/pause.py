@@ -4,7 +4,8 @@ import click
 
 from meshflow.cli.base import command, echo, mesh_options, named_runs, open_client, output_option
 from meshflow.cli.completion import runs
-from meshflow.cli.output import document, listing, print_json
+from meshflow.cli.output import print_json
+from meshflow.client.documents import document, listing
 
 _references = click.argument("references", nargs=-1, required=True, metavar="RUN...", shell_complete=runs)
 

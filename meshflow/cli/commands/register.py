@@ -9,7 +9,8 @@ import click
 
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import workflows
-from meshflow.cli.output import listing, print_json, registration_document
+from meshflow.cli.output import print_json
+from meshflow.client.documents import listing, registration_document
 
 
 @command("unregister")

@@ -9,7 +9,8 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs, tasks
-from meshflow.cli.output import Document, document, print_json, size, terminal_width
+from meshflow.cli.output import print_json, terminal_width
+from meshflow.client.documents import Document, document, size
 from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, jsonable, labels
 from meshflow.views.references import LAST, NotFound

@@ -9,7 +9,8 @@ import click
 from meshflow.cli.arguments import parse_pairs
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import workflows
-from meshflow.cli.output import listing, print_json, run_document, table
+from meshflow.cli.output import print_json, table
+from meshflow.client.documents import listing, run_document
 from meshflow.errors import UsageError
 from meshflow.passwords import hide_passwords
 from meshflow.session.runs.summary import Summaries

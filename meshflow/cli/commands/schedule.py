@@ -7,12 +7,17 @@ import click
 
 from meshflow.cli.arguments import find_submission, workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
-from meshflow.cli.commands.explain import reason_document, show_reason
-from meshflow.cli.output import Document, document, instant, listing, print_json, shown_arguments, table
+from meshflow.cli.commands.explain import show_reason
+from meshflow.cli.output import print_json, table
+from meshflow.client.documents import (
+    listing,
+    plan_document,
+)
 from meshflow.protocol.records import Missed
 
 if TYPE_CHECKING:
     from meshflow.client.schedules import Plan
+
 
 _SHOWN = "%Y-%m-%d %H:%M:%S %Z"
 
@@ -140,22 +145,3 @@ def resume(reference: str) -> None:
 
 def _next(plan: "Plan") -> str:
     return "paused" if plan.next_at is None else plan.next_at.strftime(_SHOWN)
-
-
-def plan_document(plan: "Plan") -> Document:
-    """A schedule as a JSON object."""
-    return document(
-        "schedule",
-        plan.id,
-        workflow=plan.workflow,
-        cron=plan.schedule.cron,
-        timezone=plan.schedule.timezone,
-        missed=plan.schedule.missed.value,
-        overlaps=plan.schedule.overlaps,
-        arguments=shown_arguments(plan.arguments),
-        is_paused=plan.is_paused,
-        next_at=instant(plan.next_at),
-        last_run=None if plan.last is None else plan.last.run,
-        last_state=None if plan.last is None else plan.last.state.value,
-        explanation=reason_document(plan.reason),
-    )

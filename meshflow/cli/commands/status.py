@@ -12,22 +12,16 @@ from meshflow.cli.base import command, echo, load_config, mesh_options, open_cli
 from meshflow.cli.commands.explain import show_reason
 from meshflow.cli.commands.nodes import node_table
 from meshflow.cli.completion import runs
-from meshflow.cli.output import (
+from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
+from meshflow.client.documents import (
     arguments_label,
     calls_document,
-    colored,
     document,
     listing,
-    local_time,
     node_document,
-    print_json,
-    print_view,
     run_document,
-    seconds,
     shown_arguments,
     summary_document,
-    table,
-    terminal_width,
 )
 from meshflow.core.reasons import of_store
 from meshflow.errors import StoreUnavailable
@@ -35,7 +29,8 @@ from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.explanation import explained, store_error_of, what_tasks_wait_for
-from meshflow.session.runs.summary import RunSummary, Summaries, summary_of_record, time_left
+from meshflow.session.runs.summary import RunSummary, Summaries, summary_of_record
+from meshflow.views.forecast import time_left
 from meshflow.views.nodes import call_counts
 from meshflow.views.run import DagView, RunView, TaskView
 

@@ -6,7 +6,8 @@ import click
 
 from meshflow.cli.base import command, echo, mesh_options, named_runs, open_client, output_option
 from meshflow.cli.completion import runs, runs_and_nodes
-from meshflow.cli.output import Document, document, listing, print_json
+from meshflow.cli.output import print_json
+from meshflow.client.documents import Document, document, listing
 from meshflow.protocol.records import Stop
 from meshflow.views.references import NotFound, find_node
 

@@ -15,11 +15,12 @@ from textual.binding import BindingType
 from textual.containers import Vertical
 from textual.widgets import DataTable, Footer, Static
 
-from meshflow.cli.output import STATE_COLORS, Document, cells, one_line
+from meshflow.cli.output import STATE_COLORS, cells, one_line
 from meshflow.cli.terminal import broken
+from meshflow.client.documents import Document
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
-from meshflow.session.runs.summary import time_left
+from meshflow.views.forecast import time_left
 
 _RUNS = ("RUN", "WORKFLOW", "ARGUMENTS", "STATE", "DONE", "NOW")
 _NODES = ("NODE", "STATE", "SLOTS", "QUEUES", "RUNNING")

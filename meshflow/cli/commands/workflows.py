@@ -8,18 +8,8 @@ import click
 
 from meshflow.cli.base import command, echo, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.completion import workflows as workflow_names
-from meshflow.cli.output import (
-    Document,
-    cells,
-    document,
-    listing,
-    local_time,
-    padded,
-    plain,
-    print_json,
-    registration_document,
-    table,
-)
+from meshflow.cli.output import cells, local_time, padded, print_json, table
+from meshflow.client.documents import Document, document, listing, plain, registration_document
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
 

@@ -1,8 +1,8 @@
 """Arguments that many calls share are sent to a node on another host only once, not with each call.
 
-The client puts them into one file (`pickling/buffer_reuse.py`). For a node, this file is part of the code of the function: nodes
-and their processes keep code, and ask for it again if they no longer have it. So calls that share a file have their own
-digest, and contain only the data that is not in the file.
+The client puts them into one file (`pickling/buffer_reuse.py`). For a node, this file is part of the code of the
+function: nodes and their processes keep code, and ask for it again if they no longer have it. So calls that share a
+file have their own digest, and contain only the data that is not in the file.
 """
 
 from collections.abc import Callable, Sequence

@@ -6,8 +6,8 @@ like ended runs, and are removed from the store in the same way (`cleaner.py`). 
 two periods are removed, without storing when each was used.
 
 Invariants:
-1. A result is found only by exactly the inputs that it was made from (`fingerprints/fingerprint.py`). A lost result costs
-   only time, so nothing waits for the cache, and nothing fails because of it.
+1. A result is found only by exactly the inputs that it was made from (`fingerprints/fingerprint.py`). A lost result
+   costs only time, so nothing waits for the cache, and nothing fails because of it.
 2. No list of runs shows a generation, because it is not a workflow run, not part of one, and never open.
 """
 

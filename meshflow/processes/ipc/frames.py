@@ -2,8 +2,8 @@
 
 Two sockets connect them, so that a task process needs no second thread to listen to its node:
 
-- the job queue (`system/packet_queue.py`) carries `RunTask` to the process, one in each packet. The process reads it only between
-  tasks. Large values go both ways as files in memory;
+- the job queue (`system/packet_queue.py`) carries `RunTask` to the process, one in each packet. The process reads it
+  only between tasks. Large values go both ways as files in memory;
 - the *talk* socket carries all messages of the process, and `Answered` and `StopAsked` to the process, which matter
   only to a running task.
 
@@ -92,7 +92,7 @@ class TasksCompleted(Struct):
     number: int
     """The number of the first task."""
     ends: bytes
-    """The ends, in the format of `processes/ipc/pack_results.py`."""
+    """The ends, in the format of `pack_results.py`."""
 
 
 class NotBegun(Struct):
@@ -129,7 +129,8 @@ class Imported(Struct):
     is_spoiled: bool
     """Whether it had changed its environment before."""
     stamps: tuple[tuple[str, int], ...] = ()
-    """In a warm run: the state of the files of new modules that are not part of its snapshot (`system/file_stamps.py`)."""
+    """In a warm run: the state of the files of new modules that are not part of its snapshot
+    (`system/file_stamps.py`)."""
 
 
 Frame = RunTask | Answered | StopAsked | TaskEnded | Signalled | StoreAsked | TasksCompleted | NotBegun | Imported

@@ -1,4 +1,5 @@
-"""The ends of the tasks in a pack, written to memory that a task process shares with its node (`system/shared_progress.py`).
+"""The ends of the tasks in a pack, written to memory that a task process shares with its node
+(`system/shared_progress.py`).
 
 A separate message for each end would take longer than the task. So the process writes down the ends and reports many
 together: after the last task of the pack, after `_WAIT_S`, and before every other message. If the node must know

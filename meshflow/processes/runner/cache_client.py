@@ -19,8 +19,8 @@ from meshflow.ids import dag_run_name, workflow_of
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
+from meshflow.packing.datasets import dump_data, load_data
 from meshflow.pickling import random_streams
-from meshflow.pickling.buffers import dump_data, load_data
 from meshflow.processes.runner.node_link import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
 from meshflow.protocol.dependencies import Dependency, Kind

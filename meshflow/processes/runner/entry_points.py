@@ -11,7 +11,7 @@ from functools import cache, wraps
 from importlib.machinery import PathFinder
 from typing import Any
 
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import is_installed
 
 _METADATA = (".dist-info", ".egg-info", ".egg")
 

@@ -15,8 +15,7 @@ import threading
 from contextlib import suppress
 from itertools import islice
 
-from meshflow.interpreter.loaded_modules import file_of
-from meshflow.sources import snapshot
+from meshflow.interpreter import loaded_modules
 from meshflow.system import process_tree
 
 ALONE = 93
@@ -49,8 +48,8 @@ def leave(module_count: int) -> None:
 
 def is_installed(module: str) -> bool:
     """Whether an imported module belongs to Python or to an installed package, and not to the user."""
-    file = file_of(sys.modules.get(module))
-    return snapshot.is_installed(file) if file else module in sys.builtin_module_names
+    file = loaded_modules.file_of(sys.modules.get(module))
+    return loaded_modules.is_installed(file) if file else module in sys.builtin_module_names
 
 
 def _has_open_files() -> bool:

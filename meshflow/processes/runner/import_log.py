@@ -9,12 +9,11 @@ from collections.abc import Sequence
 from importlib.abc import MetaPathFinder
 from types import ModuleType
 
-from meshflow.interpreter import environment
-from meshflow.interpreter.loaded_modules import spec_of
+from meshflow.interpreter import process_environment
+from meshflow.interpreter.loaded_modules import is_installed, spec_of
 from meshflow.processes.ipc.frames import Imported
 from meshflow.protocol.profile import profile_of
 from meshflow.sources import importer
-from meshflow.sources.snapshot import is_installed
 from meshflow.system.file_stamps import Stamp, stamp
 
 _OWN = (b"MESHFLOW_", b"TRACEPARENT")
@@ -29,19 +28,21 @@ class ImportLog(MetaPathFinder):
         """That of the running job."""
         self.imports: dict[str, bool] = {}
         """The modules that were looked for since the last `take`, and whether the environment was as expected."""
-        self._variables = dict(environment.environment())
+        self._variables = dict(process_environment.environment())
         self._stamped = {*sys.modules}
         self._folders = tuple(f"{entry}/" for entry in sys.path)
         sys.meta_path[:] = [self, *(each for each in sys.meta_path if not isinstance(each, ImportLog))]
 
     def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> None:
         """Called by `importlib`."""
-        if self.profile and not environment.is_package_importing():
+        if self.profile and not process_environment.is_package_importing():
             expected = {**self._variables, **profile_of(self.profile).variables}
-            now = environment.environment()
+            now = process_environment.environment()
             changed = [name for name in {*expected, *now} if expected.get(name) != now.get(name)]
             foreign = [name for name in changed if not name.startswith(_OWN)]
-            self.imports[fullname] = all(environment.of_packages.get(name, False) == now.get(name) for name in foreign)
+            self.imports[fullname] = all(
+                process_environment.of_packages.get(name, False) == now.get(name) for name in foreign
+            )
 
     def take(self) -> Imported | None:
         """The report of the imports since the last call; None: there is nothing to learn."""

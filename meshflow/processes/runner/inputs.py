@@ -5,8 +5,8 @@ from itertools import takewhile
 
 from meshflow.errors import PickleFailed
 from meshflow.models.task_data import MultiTaskData, add_item, compose, no_items, returned_by
+from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import dump_rows, row_of
-from meshflow.pickling.buffers import load_data
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import Value

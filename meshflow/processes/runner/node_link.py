@@ -26,7 +26,8 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import RunId
 from meshflow.models.signal import Request, Response
-from meshflow.pickling import manager_proxies, pickler
+from meshflow.packing import datasets
+from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import files
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
@@ -375,7 +376,7 @@ class TaskClient:
         data = arguments.pop("data", None)
         if request.action == "start_dag" and (record := observer.since_last()):
             arguments["dependencies"] = record
-        pickled = None if data is None else pickler.dump_data(data)
+        pickled = None if data is None else datasets.dump_inline(data)
         answered = self._link.ask(self._number, Signalled, request.action, wire.encode_value(arguments), pickled)
         if answered.error:
             refusal = {"error": answered.error, "kind": _REFUSAL_KINDS.get(request.action)}

@@ -24,8 +24,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from importlib.util import find_spec
 from typing import Any, NoReturn
 
-from meshflow.interpreter.loaded_modules import spec_of
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import is_installed, spec_of
 from meshflow.system import process_tree
 from meshflow.system.file_stamps import CHANGING, Stamp, stamp
 

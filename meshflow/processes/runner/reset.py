@@ -1,5 +1,5 @@
 """The environment that tasks of one process share and may change: working folder, environment variables, time zone,
-module path, umask, timer, handlers of SIGTERM and SIGINT, and output streams. `processes/runner/taint.py` handles changes that cannot
+module path, umask, timer, handlers of SIGTERM and SIGINT, and output streams. `taint.py` handles changes that cannot
 be undone.
 
 Invariants:

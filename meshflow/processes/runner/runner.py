@@ -9,8 +9,8 @@ Invariants:
    whole process.
 3. The node has read all output of a task before its end is reported, unless it is the last task. So output after this
    report belongs to the next task.
-4. The next task finds the same environment as the first one. Changes are undone if possible (`processes/runner/reset.py`);
-   otherwise there is no next task in this process (`processes/runner/taint.py`). Imported modules stay. Calls of one program see the
+4. The next task finds the same environment as the first one. Changes are undone if possible (`reset.py`);
+   otherwise there is no next task in this process (`taint.py`). Imported modules stay. Calls of one program see the
    changes of earlier calls, except those that are undone.
 """
 
@@ -34,15 +34,16 @@ from meshflow.core import spans
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.ids import dag_run_name, workflow_of
+from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import no_items
-from meshflow.packing import bundles
+from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
-from meshflow.pickling import buffers, class_states, pickler, random_streams
+from meshflow.pickling import buffers, class_states, random_streams
 from meshflow.processes.ipc.fork_requests import Birth
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
@@ -79,7 +80,7 @@ _FILES_S = 200e-6
 """After a shorter task that has completed, the search for open files would be a notable part of its cost. The next
 longer one finds what it has left."""
 
-_OWN_MODULES = ("meshflow.processes.", "meshflow.models.", "meshflow.tasks.", "meshflow.flows.")
+_OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
@@ -91,7 +92,7 @@ node_link: NodeLink | None = None
 """The connection to the node, in a process that runs tasks."""
 
 
-def main(birth: Birth, runner: "TaskRunner", rehearsal: bytes, pages: HotPages | None = None) -> None:
+def run_tasks(birth: Birth, runner: "TaskRunner", rehearsal: bytes, pages: HotPages | None = None) -> None:
     """Run tasks until the node closes the connection, with the `runner` of the template. If there is time, run its
     `rehearsal` first, and copy the `pages` that tasks will need."""
     global is_task_process, node_link
@@ -333,7 +334,7 @@ class TaskRunner:
         if not job.mapped and isinstance(task, MappedTask):
             rows, file, labels = rows_of(task, job, name, files)
             observer.end()
-            empty = pickler.dump_data(no_items())
+            empty = datasets.dump_inline(no_items())
             return Outcome(State.COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
         client, data, entry = TaskClient(self._link, number), input_of(job, name, files), None
         kept = cache_client.reused(client, job, task.row) if job.is_reusing and isinstance(task, MappedTask) else None
@@ -361,7 +362,7 @@ class TaskRunner:
             state, reason = State.STOPPED if isinstance(raised, StopTask) else State.ABORTED, _message(raised)
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
-        value = buffers.dump_data(action.data, may_move=True)
+        value = datasets.dump_data(action.data, may_move=True)
         if isinstance(value, buffers.Moving):
             del action, raised
             value.copy.finish()

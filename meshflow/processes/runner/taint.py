@@ -1,11 +1,11 @@
 """Finds changes of a task in its process that cannot be undone, so that the next task needs another process.
 
-`processes/runner/reset.py` undoes the changes that can be undone safely. Settings that modules make when they are imported are
+`reset.py` undoes the changes that can be undone safely. Settings that modules make when they are imported are
 not undone: a module is imported only once in a process, and the next task relies on it. Other changes, such as
 niceness, cannot be undone in the operating system.
 
-The settings of libraries (`sources/state/settings.py`) and the event loop are reset from here, but only for tasks. The calls
-of a program may rely on the changes of earlier calls, as in a process pool.
+The settings of libraries (`sources/state/settings.py`) and the event loop are reset from here, but only for tasks. The
+calls of a program may rely on the changes of earlier calls, as in a process pool.
 """
 
 import gc

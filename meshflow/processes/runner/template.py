@@ -5,8 +5,8 @@ to a page. Python does this even when it only reads an object, and this is the m
 work as possible is done here, before the fork. The node itself must not be forked, because it has threads, sockets and
 keys. The template has one thread, and only a socket to its node.
 
-A template can also fork another template, which imports more modules (`processes/supervisor/templates.py`). To its parent, this is a process
-like any other.
+A template can also fork another template, which imports more modules (`processes/supervisor/templates.py`). To its
+parent, this is a process like any other.
 
 Invariants:
 1. Processes of tasks never outlive the node. The template sees the end of its node as the end of this socket, kills all
@@ -42,14 +42,14 @@ from contextlib import ExitStack, suppress
 from typing import NamedTuple
 
 from meshflow.ids import RunId
-from meshflow.interpreter import environment as circumstances
+from meshflow.interpreter import process_environment
 from meshflow.packing import bundles
 from meshflow.processes.ipc.fork_requests import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
 from meshflow.processes.ipc.frames import RunTask, pack
 from meshflow.processes.runner import code_folder, entry_points, preload, shared_memory, taint
-from meshflow.processes.runner import runner as child
 from meshflow.processes.runner.exit import ALONE
 from meshflow.processes.runner.node_link import NodeLink
+from meshflow.processes.runner.runner import TaskRunner, run_tasks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
 from meshflow.protocol.structs import msgspec
@@ -90,7 +90,7 @@ def main(control_fileno: int) -> None:
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
     taint.watch()
     shared_memory.watch()
-    circumstances.watch_packages()
+    process_environment.watch_packages()
     node_name = _hear_of_node()
     if node_name is None:
         os._exit(0)
@@ -110,7 +110,7 @@ def main(control_fileno: int) -> None:
                 _import(new.imports, control)
                 pages = HotPages()
             case Birth() as birth:
-                return child.main(birth, runner, packet, pages)
+                return run_tasks(birth, runner, packet, pages)
 
 
 def _import(fileno: int, control: socket.socket) -> None:
@@ -366,7 +366,7 @@ def _receive(control: socket.socket) -> tuple[bytes, list[int]]:
     return data, list(filenos)
 
 
-def rehearse(node_name: str) -> tuple[child.TaskRunner, bytes]:
+def rehearse(node_name: str) -> tuple[TaskRunner, bytes]:
     """Run tasks that do nothing. Python adapts code and classes while it runs them. If this happens before the fork,
     the forked processes need not do it in copied pages. Returns the task runner, and the packet for
     `TaskRunner.rehearse`. A forked process without work uses the time to run this packet, and so copies the pages that
@@ -380,7 +380,7 @@ def rehearse(node_name: str) -> tuple[child.TaskRunner, bytes]:
         jobs, talk = map(opened.enter_context, socket.socketpair())
         progress = Progress()
         progress.sent()
-        runner = child.TaskRunner(node_name)
+        runner = TaskRunner(node_name)
         runner.join(NodeLink(jobs, talk, progress), progress)
         for _ in range(_REHEARSALS):
             runner.rehearse(packet)

@@ -1,6 +1,6 @@
 """The task processes of a node: their number, which of them are idle, and their ends.
 
-A task process is forked from a template that suits its first job (`processes/supervisor/templates.py`), and runs one task at a time. Some
+A task process is forked from a template that suits its first job (`templates.py`), and runs one task at a time. Some
 unused processes are kept ready. A used process is reused only for the same *tenant*. It ends after it was idle for some
 time, or earlier if others need its slot.
 

@@ -1,8 +1,8 @@
 """Divides batches of calls and packs of tasks when one of them takes long, so that the remaining ones run elsewhere.
 
 The node tells the process to start no more of them, and shortly afterwards reads which ones have started
-(`system/shared_progress.py`). Only the CPU time of the process counts (`system/usage.py`). Otherwise, short tasks would seem long on
-a busy host, and dividing the pack would cost more than its tasks.
+(`system/shared_progress.py`). Only the CPU time of the process counts (`system/usage.py`). Otherwise, short tasks would
+seem long on a busy host, and dividing the pack would cost more than its tasks.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Runs the tasks of a node in its task processes (`processes/supervisor/pool.py`, `processes/supervisor/allocation.py`), and reports their ends.
+"""Runs the tasks of a node in its task processes (`pool.py`, `allocation.py`), and reports their ends.
 
 The caller decides with `resize` how many tasks run at the same time, because a task that waits for others frees its
 slot.

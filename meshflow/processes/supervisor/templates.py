@@ -1,7 +1,8 @@
 """The templates of a node: which modules each has imported, which one serves a job, and when they end.
 
 The *root* has only MeshFlow. Every other template is forked from the one that has its first modules, and imports the
-rest (`processes/runner/preload.py`). A job needs the modules of its profile, and those that jobs of its kind have imported before.
+rest (`processes/runner/preload.py`). A job needs the modules of its profile, and those that jobs of its kind have
+imported before.
 
 Invariants:
 1. A job gets no module that it does not need, and none that was imported in another order or with other variables than

@@ -62,7 +62,7 @@ class CallFuture(Future[T], Generic[T]):
 
     def _ipython_display_(self) -> None:
         """In a notebook: the state of the call, which is updated in place until its end."""
-        from meshflow.session.runs.notebook import show_call
+        from meshflow.views.notebook import show_call
 
         show_call(self)
 

@@ -12,8 +12,8 @@ from typing import IO, Any
 from meshflow.packing.placeholders import taken_apart
 from meshflow.session.calls.calls import end_all
 from meshflow.session.calls.future import CallFuture
-from meshflow.session.runs.notebook import Bar, Picture, show
-from meshflow.session.runs.summary import time_left
+from meshflow.views.forecast import time_left
+from meshflow.views.notebook import Bar, Picture, show
 
 _REDRAW_S = 0.2
 _FIRST_LINE_S = 2.0

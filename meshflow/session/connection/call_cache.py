@@ -26,7 +26,7 @@ from meshflow.errors import MeshflowError
 from meshflow.fingerprints import fingerprint
 from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import RunId
-from meshflow.interpreter import environment
+from meshflow.interpreter import process_environment
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
@@ -63,7 +63,9 @@ def function_key(function: Callable[..., object]) -> str:
     """The fingerprint of a function that this program calls; empty if there is none."""
     with suppress(Exception):  # A user's __reduce__ may raise anything.
         made = {name: value for name, value in program.library_settings().items() if not settings.is_seed(name)}
-        return fingerprint.of_function(function, {**fingerprint.of_variables(environment.set_by_program()), **made})
+        return fingerprint.of_function(
+            function, {**fingerprint.of_variables(process_environment.set_by_program()), **made}
+        )
     return ""
 
 

@@ -4,7 +4,7 @@ It hosts several machines, as `node/loop.py` does for a node: `Caller` (calls), 
 `Waits` (ends of runs), `HostedListeners` (followers of runs) and `StoreAsks` (requests of these to the store). Threads
 of the program put their requests into its inbox. The loop communicates directly with each node, processes all available
 input, and completes futures. Callbacks of futures run in this thread. If a thread sends a single request itself, it
-uses its own connection (`session/connection/mesh.py`), because waking two more threads would take half as long again.
+uses its own connection (`mesh.py`), because waking two more threads would take half as long again.
 
 Invariants:
 1. Every future is completed, even if the client is closed at this moment, the program ends, or this thread fails. Only

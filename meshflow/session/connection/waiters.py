@@ -1,7 +1,7 @@
 """Waiting for the ends of runs, without any other news. The number of tasks in a run makes no difference.
 
-A waiter works like a follower (`views/follower.py`), but reads only the workflow run's own log. `Waits` manages any number of
-waiters in the event loop of a client.
+A waiter works like a follower (`views/follower.py`), but reads only the workflow run's own log. `Waits` manages any
+number of waiters in the event loop of a client.
 
 Invariants:
 1. The log is applied in order of seq, and each batch once, whether it was pushed or read.

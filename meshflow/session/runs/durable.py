@@ -5,8 +5,8 @@ from typing import Any, Unpack
 
 from meshflow.models.task_data import value_of
 from meshflow.packing.calls import load_results, unpack_flat
+from meshflow.packing.datasets import load_data
 from meshflow.packing.submission import Submission, pack_dag
-from meshflow.pickling.buffers import load_data
 from meshflow.protocol.records import State
 from meshflow.session.runs.results import Ask, Fetch, all_results, failure_of
 from meshflow.tasks.calls_task import DAG_NAME, calls_dag, calls_of

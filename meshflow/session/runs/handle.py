@@ -8,7 +8,7 @@ from collections import deque
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
@@ -31,14 +31,43 @@ from meshflow.views.output import Line, Printed
 from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
-    from meshflow.client.retry import PlannedRetry
     from meshflow.core.reasons import Reason
+    from meshflow.core.retry.retry import Again
     from meshflow.models.datastore import DataStoreDocument
     from meshflow.session.runs.results import RunFile
     from meshflow.session.runs.session import Session
 
 _FEW_TASKS = 256
 _END_OF_DAG = re.compile(r":\d+/")
+
+
+class RetryPlan(Protocol):
+    """What a retry would do. `str()` of it lists the tasks that would run again, and why."""
+
+    note: str
+    """Why the code of the old run is used although nobody asked for it; empty if it is not."""
+    is_same_code: bool
+    """Whether the retry uses the code of the old run."""
+    other_versions: Sequence[str]
+    """The differences in installed packages since the old run was submitted."""
+
+    @property
+    def again(self) -> tuple["Again", ...]:
+        """The tasks that will run, each with the reason."""
+
+    @property
+    def kept_count(self) -> int:
+        """The number of tasks that keep their results."""
+
+    @property
+    def doubts(self) -> tuple[str, ...]:
+        """Sentences about results that may differ from those of a new run."""
+
+    def start(self) -> "RunHandle":
+        """Create the new run."""
+
+    def document(self) -> dict[str, object]:
+        """The plan as a document for programs."""
 
 
 class RunHandle:
@@ -264,7 +293,7 @@ class RunHandle:
             Ambiguous: several dag runs have one; the text names them.
         """
         from meshflow.models.task_data import add_item, no_items, value_of
-        from meshflow.pickling.buffers import load_data
+        from meshflow.packing.datasets import load_data
 
         if task is None:
             self.wait()
@@ -375,7 +404,7 @@ class RunHandle:
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
-    ) -> "PlannedRetry":
+    ) -> RetryPlan:
         """The plan of a `retry`. `str()` of it lists the tasks that would run again, and why. Its method `start()`
         starts the new run.
 

@@ -1,4 +1,4 @@
-"""Reads the ends of tasks from the logs of many runs, with few requests."""
+"""Reads the ends of tasks from the logs of many runs with few requests, and selects the output of tasks."""
 
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING
@@ -6,9 +6,12 @@ from typing import TYPE_CHECKING
 from meshflow.ids import RunId
 from meshflow.protocol.records import PackEnded, RunEnded, TaskEnded
 from meshflow.protocol.requests import ReadLog
+from meshflow.views.output import Line
 
 if TYPE_CHECKING:
+    from meshflow.session.runs.handle import RunHandle
     from meshflow.session.runs.session import Session
+
 
 _TOGETHER = 64
 _TOGETHER_BYTES = 8 * 1024 * 1024
@@ -30,3 +33,25 @@ def task_ends(client: "Session", dag_runs: Iterable[RunId]) -> Iterator[tuple[Ru
             yield from ((run, entry) for entry in entries if isinstance(entry, TaskEnded | PackEnded))
             if batches and not (entries and isinstance(entries[-1], RunEnded)):
                 unread.append((run, batches[-1].seq + 1))
+
+
+def is_part_of(name: str | None, dag: str, task: str) -> bool:
+    """Whether `name` is the dag run of a task, or the mapped task of which it is an instance."""
+    return name == dag or (task.endswith("]") and name in (mapped := task.rpartition("[")[0], f"{dag}/{mapped}"))
+
+
+def is_wanted(line: Line, task: str | None, attempt: int | None) -> bool:
+    """Whether a line is of this task, mapped task or dag run, and of this attempt. None stands for all."""
+    return line.is_of(None if is_part_of(task, line.dag, line.task) else task, attempt)
+
+
+def stored_lines(run: "RunHandle", task: str | None, attempt: int | None) -> Iterator[Line]:
+    """The output so far. All output of the run is read only if `task` stands for several tasks."""
+    has_lines = False
+    for line in run.logs(task=task, attempt=attempt):
+        has_lines = True
+        yield line
+    if task is None or has_lines:
+        return
+    if any(is_part_of(task, dag.name, each.name) for dag in run.view().dags.values() for each in dag.tasks):
+        yield from (line for line in run.logs(attempt=attempt) if is_wanted(line, task, attempt))

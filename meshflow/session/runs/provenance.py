@@ -21,7 +21,7 @@ from meshflow.session.runs.logs import task_ends
 from meshflow.sources.snapshot import imported_at_start, unpacked
 
 if TYPE_CHECKING:
-    from meshflow.client.client import Client
+    from meshflow.session.runs.session import Session
     from meshflow.views.run import RunView
 
 _CODE = (".py", ".sh", ".bash", ".r", ".jl", ".m", ".pl", ".sql")
@@ -37,7 +37,7 @@ class Provenance(NamedTuple):
     """Of Python and of packages, by name. If the nodes had different ones, these are separated by commas."""
 
 
-def provenance(client: "Client", view: "RunView") -> Provenance:
+def provenance(client: "Session", view: "RunView") -> Provenance:
     """The provenance of a run. It has no files if the code came from a notebook, or is installed.
 
     Raises:
@@ -70,7 +70,7 @@ def _at_submission(spec: WorkflowSpec | None, files: Mapping[str, bytes]) -> lis
     return imported_at_start(files, max(scripts, key=len)) if scripts else []
 
 
-def _dependencies(client: "Client", view: "RunView") -> Iterator[Dependency]:
+def _dependencies(client: "Session", view: "RunView") -> Iterator[Dependency]:
     for _, end in task_ends(client, [dag.run for dag in view.dags.values()]):
         if isinstance(end, TaskEnded) and end.dependencies:
             yield from decode(end.dependencies).dependencies

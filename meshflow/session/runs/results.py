@@ -1,6 +1,6 @@
 """The result of a task: in the log of its dag run, or if it is large, among the blobs of the run.
 
-The files that the steps of a run have made on volumes.
+The result of a step names the files that it has made on volumes.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -22,31 +22,6 @@ from meshflow.views.run import RunView
 if TYPE_CHECKING:
     from meshflow.system.memory_file import Parcel
     from meshflow.volumes.file_ref import FileRef
-
-
-class RunFile(NamedTuple):
-    """A file, and the task that has made it."""
-
-    dag: str
-    """The name of the dag run, such as `main:1`."""
-    task: str
-    file: "FileRef"
-
-
-def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunFile]:
-    """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
-    files are not known any more."""
-    from meshflow.pickling.buffers import load_data
-    from meshflow.volumes.made_files import made_by
-
-    found: list[RunFile] = []
-    for name, dag in view.dags.items():
-        steps = [] if dag.spec is None else [task.name for task in dag.spec.tasks if task.has_files]
-        results = kept_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
-        found += [
-            RunFile(name, step, file) for step, data in results.items() for file in made_by(load_data(data), step)
-        ]
-    return found
 
 
 Ask = Callable[[Request], Answer]
@@ -265,3 +240,28 @@ def _ended(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, TaskEnd
 def _may_end(entry: Entry, tasks: Mapping[int, int]) -> bool:
     """Whether the entry may be the end of one of these tasks. Taking all packs apart would take long."""
     return not tasks.keys().isdisjoint(entry.tasks) if isinstance(entry, PackEnded) else isinstance(entry, TaskEnded)
+
+
+class RunFile(NamedTuple):
+    """A file, and the task that has made it."""
+
+    dag: str
+    """The name of the dag run, such as `main:1`."""
+    task: str
+    file: "FileRef"
+
+
+def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunFile]:
+    """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
+    files are not known any more."""
+    from meshflow.packing.datasets import load_data
+    from meshflow.volumes.made_files import made_by
+
+    found: list[RunFile] = []
+    for name, dag in view.dags.items():
+        steps = [] if dag.spec is None else [task.name for task in dag.spec.tasks if task.has_files]
+        results = kept_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
+        found += [
+            RunFile(name, step, file) for step, data in results.items() for file in made_by(load_data(data), step)
+        ]
+    return found

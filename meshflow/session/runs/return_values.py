@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import MeshflowError
 from meshflow.ids import flow_run_id
 from meshflow.models.task_data import MultiTaskData, returned_by, value_of
-from meshflow.pickling.buffers import load_data
+from meshflow.packing.datasets import load_data
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import LoadRun
 from meshflow.rare_collection import rarely_collected

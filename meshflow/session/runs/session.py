@@ -24,16 +24,16 @@ from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.pool import SharedMesh
 from meshflow.session.connection.subscriptions import FollowingAll
-from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.handle import RetryPlan, RunHandle
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.client.retry import PlannedRetry
     from meshflow.packing.submission import Submission
     from meshflow.session.connection.loop import ClientLoop
+
 
 _ID_DIGITS = 24
 _SUGGESTED_COUNT = 1000
@@ -170,7 +170,7 @@ class Session:
         self.mesh.hint(RunOpen(record.run))
         return RunHandle(self, record, submission.dags)
 
-    def plan_retry(self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any) -> "PlannedRetry":
+    def plan_retry(self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any) -> RetryPlan:
         """Raises:
         UsageError: a retry must load the workflow again, which only a `Client` can do.
         """

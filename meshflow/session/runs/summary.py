@@ -20,6 +20,7 @@ from meshflow.views.run import RunView
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
 
+
 _MOST_READ = 30
 """The number of runs in a list whose logs are read. The others are described by their records."""
 _MOST_EARLIER = 20
@@ -126,14 +127,3 @@ def history_of(session: "Session", view: RunView) -> History:
             took_s = _durations[model.run] = durations(session.run(model.run).view())
         return History(records, took_s)
     return History()
-
-
-def time_left(end_at: float | None, now: float) -> str:
-    """A likely end in words, no more exact than it is; empty for None."""
-    if end_at is None:
-        return ""
-    left_s = max(1.0, end_at - now)
-    unit, unit_s = next(
-        each for each in (("days", 86400), ("h", 3600), ("min", 60), ("s", 0.5)) if left_s >= 2 * each[1]
-    )
-    return f"about {round(left_s / max(1, unit_s))} {unit} left"

@@ -10,7 +10,7 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
 from meshflow.interpreter import user_code
-from meshflow.sources.snapshot import is_installed
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.sources.state.mutations import Contents, is_array
 
 _MAX_ARRAY_BYTES = 1024 * 1024

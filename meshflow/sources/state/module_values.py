@@ -1,6 +1,6 @@
 """The values that a script or program has in its own modules, on their way to task processes, and there.
 
-A task process imports the modules from their files, and then sets these values (`sources/state/changed_values.py` finds them). Plain
+A task process imports the modules from their files, and then sets these values (`changed_values.py` finds them). Plain
 ones are set at once, so that modules which are imported later see them. The others may refer to modules whose import
 has not ended, as a registry does to its functions, so they wait for the end of the outermost import.
 

@@ -1,5 +1,5 @@
-"""Takes the settings of libraries (`interpreter/library_settings.py`) and the global seeds from a script or program to its tasks
-and calls, and undoes those that a task has made.
+"""Takes the settings of libraries (`interpreter/library_settings.py`) and the global seeds from a script or program to
+its tasks and calls, and undoes those that a task has made.
 
 Settings have flat names, such as `matplotlib.rcParams savefig.dpi` or `seed numpy.random`. Only those that differ from
 the defaults are sent. A task process makes them when it has imported their library, and never imports one for this.
@@ -17,7 +17,7 @@ from functools import cache, partial
 from typing import Any
 
 from meshflow.errors import PickleFailed, WorkflowImportError
-from meshflow.interpreter import environment, library_settings
+from meshflow.interpreter import library_settings, process_environment
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.library_settings import TABLE, Row, Unsendable, Values
 from meshflow.interpreter.wrapping import wrap
@@ -237,7 +237,7 @@ def serve(is_by_task: Callable[[], bool]) -> None:
             wrap(module, path, before=partial(note, name, lambda: partial(random_streams.unseed, name)))
         _apply_seed(name)
 
-    once_imported("dotenv.main", environment.let_dotenv_look_beside)
+    once_imported("dotenv.main", process_environment.let_dotenv_look_beside)
     library_settings.is_import = lambda: not _is_writing and not is_by_task()
     watch()
     for row in TABLE:

@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import once_imported
+from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.interpreter.wrapping import wrap
-from meshflow.sources.snapshot import is_installed
 
 Variables = dict[bytes, bytes | None]
 """Environment variables; None: the variable was removed."""

@@ -1,0 +1,18 @@
+"""Lets a task end its command when its run is aborted."""
+
+from meshflow.errors import RequestFailed
+from meshflow.models.signal import TaskSignal
+from meshflow.system.process_group import StopWatch
+
+
+def abort_watch(task_signal: TaskSignal) -> StopWatch | None:
+    """Ends a command only if its run is aborted. After a stop, or the failure of another task, its work is saved."""
+
+    def is_aborted() -> bool:
+        try:
+            return task_signal.is_aborted
+        except RequestFailed:  # A node of an earlier build manages the run.
+            return False
+
+    fileno = task_signal.stop_fileno()
+    return None if fileno is None else StopWatch(fileno, is_aborted)

@@ -1,0 +1,153 @@
+"""Shows progress in a notebook, and updates them in place through the display ids of IPython.
+
+Invariants:
+1. One thread updates all displays, and ends when none is left. A display is left alone when its object has ended, its
+   client was closed, it is an hour old, or too many newer ones exist. In the last two cases it says so.
+2. Each display also has a plain text, for programs that show no HTML.
+3. Texts from users are escaped.
+"""
+
+import threading
+import time
+from collections.abc import Callable
+from html import escape
+from typing import TYPE_CHECKING, Any
+
+from meshflow.protocol.structs import Struct, replace
+
+if TYPE_CHECKING:
+    import asyncio
+    from concurrent.futures import Future
+
+
+_EVERY_S = 0.5
+
+_WORK_SHARE = 0.1
+"""The part of the time that updates may take. Cells must not become slow because a large run is shown."""
+
+_LIFE_S = 3600.0
+
+_MOST_LIVE = 20
+
+_LEFT = "no longer updated; show it again to see the present state"
+
+
+class Bar(Struct):
+    """The progress of one thing."""
+
+    label: str
+    done: int
+    total: int
+    noun: str = "tasks"
+
+    def __str__(self) -> str:
+        return f"{self.label}: {self.done:,}/{self.total:,} {self.noun} done"
+
+
+class Picture(Struct):
+    """The content of a display at one moment."""
+
+    title: str
+    """The `repr` of the object; empty: there is none."""
+    bars: tuple[Bar, ...] = ()
+    notes: tuple[str, ...] = ()
+    is_last: bool = False
+
+    def bundle(self) -> dict[str, str]:
+        """The picture as plain text and as HTML, by media type."""
+        counts = [str(bar) for bar in self.bars]
+        parts = [f"<code>{escape(self.title)}</code>"] if self.title else []
+        for bar, count in zip(self.bars, counts, strict=True):
+            progress = f'<progress value="{bar.done}" max="{max(1, bar.total)}"></progress>'
+            parts.append(f"<label>{progress} {escape(count)}</label>")
+        parts += map(escape, self.notes)
+        # Without these classes, notebooks read the text between two dollar signs as a formula.
+        html = f'<div class="tex2jax_ignore mathjax_ignore">{"<br>".join(parts)}</div>'
+        return {"text/plain": "\n".join(filter(None, [self.title, *counts, *self.notes])), "text/html": html}
+
+
+class _Display(Struct, frozen=False, eq=False):
+    look: Callable[[], Picture]
+    update: Callable[[Picture], None]
+    shown: Picture
+    until: float
+
+
+class Displays:
+    """The displays that are still updated. `now` is the monotonic clock. `start` runs a function in a new thread."""
+
+    def __init__(self, now: Callable[[], float], start: Callable[[Callable[[], None]], None]) -> None:
+        self._now, self._start = now, start
+        self._lock = threading.Lock()
+        self._live: list[_Display] = []
+        self._has_thread = False
+
+    def add(self, look: Callable[[], Picture], update: Callable[[Picture], None], shown: Picture) -> None:
+        """From now on, call `update` whenever `look` returns another picture than the one that is shown."""
+        with self._lock:
+            self._live.append(_Display(look, update, shown, self._now() + _LIFE_S))
+            if not self._has_thread:
+                self._start(self._serve)
+                self._has_thread = True
+
+    def _serve(self) -> None:
+        took_s = 0.0
+        while True:
+            time.sleep(max(_EVERY_S, took_s / _WORK_SHARE))
+            began = time.thread_time()
+            if not self.refresh():
+                return
+            took_s = time.thread_time() - began
+
+    def refresh(self) -> bool:
+        """Update each display once. False: none is left, and the thread must end."""
+        with self._lock:
+            live = list(self._live)
+        ended = [each for age, each in enumerate(reversed(live)) if not self._refresh(each, age >= _MOST_LIVE)]
+        with self._lock:
+            self._live = [each for each in self._live if each not in ended]
+            self._has_thread = bool(self._live)
+            return self._has_thread
+
+    def _refresh(self, display: _Display, is_surplus: bool) -> bool:
+        try:
+            picture = _left(display.shown) if is_surplus or self._now() >= display.until else display.look()
+            if picture != display.shown:
+                display.shown = picture
+                display.update(picture)
+        except Exception:  # The kernel is shutting down, for example. A traceback would land below an unrelated cell.
+            return False
+        return not picture.is_last
+
+
+def _left(picture: Picture) -> Picture:
+    return replace(picture, notes=(*picture.notes, _LEFT), is_last=True)
+
+
+def _start_thread(serve: Callable[[], None]) -> None:
+    threading.Thread(target=serve, name="meshflow-displays", daemon=True).start()
+
+
+_displays = Displays(time.monotonic, _start_thread)
+
+
+def show(look: Callable[[], Picture]) -> None:
+    """Show what `look` returns, and update it until its last picture."""
+    from IPython import display
+
+    picture = look()
+    publish: Any = display.display
+    handle = publish(picture.bundle(), raw=True, display_id=True)
+    if handle is not None and not picture.is_last:
+        _displays.add(look, lambda later: handle.update(later.bundle(), raw=True), picture)
+
+
+def show_call(future: "Future[Any] | asyncio.Future[Any]") -> None:
+    """Show the state of a call."""
+    show(lambda: picture_of_call(future))
+
+
+def picture_of_call(future: "Future[Any] | asyncio.Future[Any]") -> Picture:
+    """A call as it is now."""
+    is_done = future.done()  # This comes first, so that the last picture shows the end.
+    return Picture(repr(future), is_last=is_done)
