@@ -1,7 +1,7 @@
 """How long do tasks of 10 ms take beside tasks of 1 to 10 s, in a mesh that is 85 % busy?
 
 In simulation (`meshflow/testing/sim/steady.py`), against the omniscient scheduler of
-`meshflow/testing/sim/omniscient.py`, for which the same jobs become ready at the same times. Nine tasks in ten are
+`meshflow/testing/sim/steady.py`, for which the same jobs become ready at the same times. Nine tasks in ten are
 short; nodes have four slots; a message takes up to 2 ms. Several seeds, taken together.
 
     python -m benchmarks.short_tasks

@@ -22,7 +22,7 @@ _ROOMS = (
         "adapting:adapters async_client async_run_handle key_change:key_rotation local_mesh private_mesh schedules "
         "submitting:resolver",
     ),
-    ("", "config", "aliases cron default_settings document durations redaction settings"),
+    ("", "config", "aliases:document cron default_settings document durations redaction settings"),
     ("", "protocol", "columns wire"),
     ("", "services", "keeper_process run_events"),
     ("", "session.calls", "async_calls call_future:future call_maker:calls calls"),
@@ -69,23 +69,26 @@ _ROOMS = (
         "dag_shape:graph drawing:graph follow:follower node_report:nodes printed_output:output references "
         "run_view:run timeline troubles:nodes",
     ),
+    ("config", "config", "aliases:document"),
+    ("containers", "containers", "endings:running leftovers:running"),
     (
         "core",
         "core.caller",
-        "caller_settings calling:call_batches ended:outcomes leases leasing:lease_supply turns waiting_calls",
+        "caller_settings calling:call_batches ended:outcomes leases leasing:lease_supply turns:waiting_calls "
+        "waiting_calls",
     ),
     ("core", "core.dispatch", "deadlines placement queue"),
     (
         "core",
         "core.membership",
-        "beliefs gossip health membership_settings probing:probes rotation seeds suspicion view",
+        "beliefs gossip health:beliefs membership_settings probing:probes rotation seeds:membership suspicion view",
     ),
     (
         "core",
         "core.owner",
         "agenda claims dagowner definitions handing:batches handouts held_files:blob_tracker inquiry jobs "
         "large_inputs owned:owner owned_blobs:blob_tracker owner_settings ownership receipts relay "
-        "stopping:stop_notices tally workflowowner",
+        "stopping:stop_notices tally:dagowner workflowowner",
     ),
     ("core", "core.retry", "retrying:retry reuse"),
     ("core", "core.run", "dagrun lineage outcome packs provenance retries step:dagrun workflowrun"),
@@ -97,8 +100,8 @@ _ROOMS = (
     (
         "core",
         "core.worker",
-        "callers calls:lent_slots codes credit held:assignments kept:backlog outbox outboxes:outbox pace recent "
-        "searches shelved:inventory worker_settings",
+        "callers calls:lent_slots codes:worker credit held:assignments kept:backlog outbox outboxes:outbox pace "
+        "recent searches:worker shelved:inventory worker_settings",
     ),
     (
         "core",
@@ -106,16 +109,26 @@ _ROOMS = (
         "asks attempts blob_messages client_messages effects events graph key_messages keys keyspace_messages member "
         "messages records requests",
     ),
-    ("core.owner", "core.owner", "births:admission"),
+    ("core.caller", "core.caller", "turns:waiting_calls"),
+    ("core.membership", "core.membership", "health:beliefs seeds:membership"),
+    ("core.owner", "core.owner", "births:admission tally:dagowner"),
+    ("core.worker", "core.worker", "codes:worker searches:worker"),
+    ("flows", "flows", "failed_flow:flow_task mapped_files:mapped_parameter"),
     ("keyspace", "config", "policies:eviction"),
-    ("keyspace", "keyspace", "handing:undo inline:resp observing:monitor pausing:pause scripting:lua waiting:waiters"),
+    (
+        "keyspace",
+        "keyspace",
+        "handing:undo inline:resp monitor:engine observing:engine pausing:pause scans:database script_calls:engine "
+        "script_watch:keeper scripting:lua waiting:waiters",
+    ),
     ("keyspace", "keyspace.cluster", "places:slots"),
     ("keyspace", "keyspace.commands", "expiry:strings"),
     ("keyspace", "services", "keeper_process run_events"),
+    ("keyspace.cluster", "keyspace", "parts:snapshots"),
     (
         "keyspace.cluster",
         "keyspace.cluster",
-        "following:follower fronting:front leading:leader outgoing:outbox spans:slots",
+        "endings:member follower:holdings following:holdings fronting:front leading:leader outgoing:outbox spans:slots",
     ),
     ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
     ("models", "fingerprints", "description:digest"),
@@ -135,7 +148,8 @@ _ROOMS = (
         "cells:notebook entering:importer importing:import_guard neighbours:local_modules patches:module_state "
         "program script snapshot",
     ),
-    ("node", "node", "aide:monitor"),
+    ("network", "network", "pieces:transport zap:doors"),
+    ("node", "node", "aide:monitor service_manager:loop"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",
@@ -177,10 +191,11 @@ _ROOMS = (
     (
         "runtime.transport",
         "network",
-        "calls:store_calls connections crowd curve diagnosis doors ends line node:transport pieces problems routes "
-        "settings:limits sockets wakeups zap",
+        "calls:store_calls connections crowd curve diagnosis doors ends line node:transport pieces:transport "
+        "problems routes settings:limits sockets wakeups zap:doors",
     ),
     ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group"),
+    ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
     ("values", "system", "parcel:memory_file"),
     ("web", "web", "looks:queries made:artifacts news:changes"),
 )

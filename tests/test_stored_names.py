@@ -11,11 +11,11 @@ import sys
 import pytest
 
 from meshflow.config.config import EXAMPLES
+from meshflow.fingerprints.digest import digest_of
+from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models import Workflow
-from meshflow.models.description import digest_of
-from meshflow.models.fingerprint import Fingerprints
-from meshflow.models.submission import pack
+from meshflow.packing.submission import pack
 from meshflow.tasks import BashTask, PythonTask
 
 SCRIPT = """\

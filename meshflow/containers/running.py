@@ -3,6 +3,17 @@
 A container is not a child process of the program that requests it, so ending this program is not enough. The container
 is removed by its name in every case, also if the task or its node was killed. If both were killed at the same time,
 with all their processes, the next container task removes it; see `leftovers`.
+
+The meaning of a container runtime's exit code.
+
+The runtime and the command use the same numbers for their failures. So the record of the container is read too, if
+there is one.
+
+Removes containers that remain if a task and its node were killed at the same time.
+
+The name of a container identifies its user, its host since the last start, and its process, by number and start time.
+So the next container task on this host can determine which containers no longer have a process, and removes them.
+Containers of other hosts and users are not touched, because their processes are not visible.
 """
 
 import contextlib
@@ -11,17 +22,107 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from hashlib import blake2b
 from pathlib import Path
+from signal import strsignal
+from uuid import uuid4
 
-from meshflow.containers.endings import KILLED, parsed, reason
-from meshflow.containers.leftovers import PREFIX, abandoned, new_name
 from meshflow.containers.order import Order
 from meshflow.containers.runtimes import LACKS_CALL, Runtime, inspect_call, names_call, remove_call, run_call
 from meshflow.errors import WorkflowError
 from meshflow.system.process_group import Sink, StopWatch, TimeLimitReached, running
 from meshflow.system.reaper import afterwards
+
+PREFIX = "meshflow-"
+"""The beginning of the names of all containers of tasks."""
+
+_PROC = Path("/proc")
+
+
+def new_name() -> str:
+    """A new name for a container of this process."""
+    return f"{PREFIX}{_place()}-{os.getpid()}-{_birth(os.getpid())}-{uuid4().hex[:8]}"
+
+
+def abandoned(names: Iterable[str]) -> list[str]:
+    """The names whose process belonged to this user and host, and has ended."""
+    place, found = _place(), []
+    for name in names:
+        match name.removeprefix(PREFIX).split("-"):
+            case [there, pid, birth, _] if there == place and birth and birth != _birth(int(pid)):
+                found.append(name)
+    return found
+
+
+def _place() -> str:
+    """An identifier for this user and process namespace. Process ids of other namespaces have another meaning."""
+    try:
+        host = (_PROC / "sys/kernel/random/boot_id").read_text() + os.readlink(_PROC / "self/ns/pid")
+    except OSError:  # Without Linux, leftovers cannot be recognized.
+        host = uuid4().hex
+    return blake2b(f"{host} {os.geteuid()}".encode(), digest_size=6).hexdigest()
+
+
+def _birth(pid: int) -> str:
+    """The start time of a process, in ticks since the start of the host; empty if the process does not exist or has
+    ended."""
+    try:
+        state, *fields = (_PROC / str(pid) / "stat").read_text("ascii", "replace").rpartition(")")[2].split()
+    except OSError:
+        return ""
+    return "" if state in "ZX" else fields[18]
+
+
+RUNTIME_FAILED = 125
+"""The exit code of podman and docker for their own errors: a missing image, a wrong option, no daemon."""
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
+KILLED = 128 + 9
+"""The exit code of shells and runtimes after SIGKILL. The kernel sends this signal to processes that use too much
+memory."""
+APPTAINER_FAILED = 255
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """The information of a runtime about a container."""
+
+    is_out_of_memory: bool = False
+    has_run: bool = False
+    """Whether the command was started. In this case, the exit code is that of the command."""
+
+
+def parsed(printed: str) -> Record:
+    """The record from the output of `inspect_call`. It is empty if there is no such container."""
+    match printed.split():
+        case [is_out_of_memory, status]:
+            return Record(is_out_of_memory == "true", status in ("exited", "running", "stopped", "dead"))
+        case _:
+            return Record()
+
+
+def reason(code: int, runtime: Runtime, order: Order, record: Record) -> str:
+    """The reason for the exit code `code`, which is not 0, as a text that follows "the command"."""
+    if record.is_out_of_memory:
+        return f"was ended, or a part of it, at its memory limit of {order.memory_bytes} bytes"
+    if code < 0:
+        return f"was lost: {runtime} was ended by a signal ({strsignal(-code)})"
+    if code == RUNTIME_FAILED and runtime is not Runtime.APPTAINER and not record.has_run:
+        return f"was not run: {runtime} failed (exit code {code})"
+    if code == APPTAINER_FAILED and runtime is Runtime.APPTAINER:
+        return f"was not run, or ended with exit code {code}, by which {runtime} also tells its own failures"
+    if code == NOT_EXECUTABLE:
+        return f"could not be run in image {order.image!r}: {order.command[0]!r} cannot be executed (exit code {code})"
+    if code == NOT_FOUND:
+        return f"could not be run: a program was not found in image {order.image!r} (exit code {code})"
+    if code == KILLED and order.memory_bytes is not None:
+        return f"was killed (exit code {code}), as happens at the memory limit, here of {order.memory_bytes} bytes"
+    if 128 < code <= 128 + 64:
+        return f"was ended by a signal ({strsignal(code - 128) or code - 128}), exit code {code}"
+    return f"ended with exit code {code}"
+
 
 _log = logging.getLogger(__name__)
 

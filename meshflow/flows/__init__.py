@@ -19,7 +19,7 @@ when they start their own flows. So nothing is copied, and large values stay in 
 their data.
 
 *Failures.* If a flow fails, its task fails too, but only after all flows that do not depend on it have ended
-(`failed_flow.py`). Flows that depend on it never start. A retry runs the failed flow again, and those that depend on
+(`flow_task.py`). Flows that depend on it never start. A retry runs the failed flow again, and those that depend on
 it. Completed flows keep their results.
 
 *Stopping.* If the whole run is stopped or cancelled, its flows are too (`RunHandle`). The task that waits for a flow
@@ -28,7 +28,7 @@ also does this, because it may have started the flow at the same moment.
 *Saved data.* Flows can be registered (`registry.py`), and results can be saved (`saved_result.py`). The store of the
 mesh keeps both as ended runs that no list of runs shows.
 
-*Files.* A mapping of the type `file` passes on a reference to a file on a volume (`mapped_files.py`), never its
+*Files.* A mapping of the type `file` passes on a reference to a file on a volume (`mapped_parameter.py`), never its
 content.
 
 *Modules.* `plan.py` makes all decisions about names and order, without files or workflows. `shipped_flow.py` sends the

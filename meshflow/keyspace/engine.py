@@ -9,12 +9,17 @@ Invariants:
 2. Clients that wait for a key are served in the order of their arrival, after the command or transaction that has
    written the key.
 3. The changes of a transaction or script follow each other in the log, without anything in between.
+
+Commands for watching a keyspace: MONITOR and SLOWLOG.
+
+Commands that a script calls.
 """
 
 import threading
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from typing import NamedTuple
 
 from meshflow.keyspace import commands as _commands  # noqa: F401  # Each module there registers its own.
 from meshflow.keyspace.access import TRUSTED, User
@@ -23,11 +28,9 @@ from meshflow.keyspace.client import Client
 from meshflow.keyspace.database import Keyspace
 from meshflow.keyspace.engine_host import EngineHost
 from meshflow.keyspace.lua import Scripts
-from meshflow.keyspace.monitor import SlowLog, observed
 from meshflow.keyspace.pause import Pause, Paused
 from meshflow.keyspace.replies import OK, CommandError, Reply, Several, Wait
 from meshflow.keyspace.resp import write
-from meshflow.keyspace.script_calls import call_from_script
 from meshflow.keyspace.settings import Settings
 from meshflow.keyspace.table import COMMANDS, PLAIN, Command, find_command
 from meshflow.keyspace.undo import Undo
@@ -35,6 +38,84 @@ from meshflow.keyspace.upkeep import make_room
 from meshflow.keyspace.users import Refused, Users
 from meshflow.keyspace.waiters import WaitingClients
 from meshflow.protocol.keyspace_messages import Change
+
+_NOT_ALL_KEYS = "access at least one of the keys mentioned in the command arguments"
+
+
+def call_from_script(client: Client | None, request: list[bytes]) -> Reply:
+    """Run a command of the script that runs for `client`. A refusal is returned, not raised."""
+    assert client is not None, "a script calls only while it runs"
+    found = find_command(request)
+    if isinstance(found, CommandError):
+        return CommandError("ERR Unknown Redis command called from script")
+    if not found.least <= len(request) <= found.most:
+        return CommandError("ERR Wrong number of args calling Redis command from script")
+    if "noscript" in found.flags or "blocking" in found.flags:
+        return CommandError("ERR This Redis command is not allowed from script")
+    if client.only_reads and "write" in found.flags:
+        return CommandError("ERR Write commands are not allowed from read-only scripts.")
+    refusal = None if client.user is None or client.user.may_all else client.user.refusal(found, request)
+    if refusal is not None and client.user is not None:
+        now_ms = client.engine.space.now_ms
+        client.engine.users.note(Refused(client.user.name, refusal, "lua", client.described(), now_ms))
+        what = "run this command or subcommand" if refusal.reason == "command" else _NOT_ALL_KEYS
+        return CommandError(f"ERR The user executing the script can't {what}")
+    if client.engine.observers:
+        client.engine.show(f"{client.database.index} lua", request)
+    reply = client.engine.call(client, found, request)
+    return reply.otherwise if isinstance(reply, Wait) else reply
+
+
+_ESCAPES = {ord(char): f"\\{name}" for char, name in zip('\\"\n\r\t\a\b', '\\"nrtab', strict=True)}
+
+
+def observed(now_ms: int, place: str, request: list[bytes]) -> str:
+    """A request in the form of MONITOR. `place` is the number of the database and the address of the client."""
+    seconds, milliseconds = divmod(now_ms, 1000)
+    return f"{seconds}.{milliseconds:03}000 [{place}] {' '.join(map(_quoted, request))}"
+
+
+def _quoted(part: bytes) -> str:
+    shown = (_ESCAPES.get(code) or (chr(code) if 32 <= code < 127 else f"\\x{code:02x}") for code in part)
+    return f'"{"".join(shown)}"'
+
+
+class Slow(NamedTuple):
+    """A request that has taken long."""
+
+    number: int
+    at_ms: int
+    took_us: int
+    request: list[bytes]
+    address: str
+    client_name: bytes
+
+
+class SlowLog:
+    """The latest slow requests."""
+
+    def __init__(self) -> None:
+        self.entries: deque[Slow] = deque()
+        """The entries, the newest first."""
+        self._last_number = -1
+
+    def note(self, now_ms: int, took_us: int, request: list[bytes], address: str, name: bytes, *, most: int) -> None:
+        """Add a request, and keep at most `most` of them. Only the beginning of a long request is kept."""
+        self._last_number += 1
+        kept = [part if len(part) <= _PART_BYTES else _shortened(part) for part in request[:_PARTS]]
+        if len(request) > _PARTS:
+            kept[-1] = b"... (%d more arguments)" % (len(request) - _PARTS + 1)
+        self.entries.appendleft(Slow(self._last_number, now_ms, took_us, kept, address, name))
+        while len(self.entries) > most:
+            self.entries.pop()
+
+
+_PARTS, _PART_BYTES = 32, 128
+
+
+def _shortened(part: bytes) -> bytes:
+    return part[:_PART_BYTES] + b"... (%d more bytes)" % (len(part) - _PART_BYTES)
+
 
 _WHILE_SUBSCRIBED = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
 """The commands that a client of protocol 2 may send while it listens to channels. With others, it could not distinguish
@@ -134,7 +215,7 @@ class Engine:
         self.script_count = 0
         """The number of scripts that have started."""
         self.guard = threading.Lock()
-        """Held while a script calls a command, and when it ends; `script_watch.py` explains the reason."""
+        """Held while a script calls a command, and when it ends; `keeper.py` explains the reason."""
         self.refusal = ""
         """The reason why no keys can be reached from here now; empty: they can."""
         self.copy_count = 0

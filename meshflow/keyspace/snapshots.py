@@ -1,24 +1,47 @@
 """Saves the keys in the store, so that they survive a stop of all keepers.
 
 The leader forks a process that writes down all keys as they are at that moment, without any delay for clients. The
-changed parts go to the store, one blob for each (`keyspace/cluster/parts.py`). If no keeper has the keys any more, the
+changed parts go to the store, one blob for each (`snapshots.py`). If no keeper has the keys any more, the
 last saved ones are restored.
+
+Divides the keys into parts by hash slot, so that only changed parts are saved in the store.
+
+Invariant: the parts and their numbers never change, because the store contains parts from earlier versions.
 """
 
 import asyncio
 import os
 import tempfile
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from hashlib import blake2b
 from typing import BinaryIO
 
 from meshflow.event_log import log_problem
 from meshflow.ids import KEYSPACE
 from meshflow.keyspace.cluster.member import ClusterMember
-from meshflow.keyspace.cluster.parts import PARTS, parts_of
+from meshflow.keyspace.cluster.slots import SLOTS, slot_of
+from meshflow.keyspace.database import Keyspace
+from meshflow.keyspace.dumps import dump
 from meshflow.keyspace.engine import Engine
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused
 from meshflow.store.store_thread import Storage
+
+PARTS = 256
+
+
+def parts_of(space: Keyspace) -> Iterator[bytes]:
+    """All keys, in parts. The first part also contains the functions."""
+    parts = [Keyspace() for _ in range(PARTS)]
+    parts[0].libraries = space.libraries
+    for database in space.databases:
+        for key, value in database.values.items():
+            part = parts[slot_of(key) * PARTS // SLOTS].databases[database.index]
+            part.values[key] = value
+            if key in database.expires_at_ms:
+                part.expires_at_ms[key] = database.expires_at_ms[key]
+    for each in parts:
+        yield b"".join(dump(each))
+
 
 _GROUP_BYTES = 16 * 1024 * 1024
 """The size of the data that is saved together: either all of it or nothing."""

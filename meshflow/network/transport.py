@@ -9,12 +9,14 @@ It is made for an event loop that waits for `fileno()` and never blocks:
         if transport.has_more(): loop.call_soon(drain)
 
 `has_more` must be called before each wait: see `wakeups.py`.
+
+Divides messages that exceed the size limit into pieces, and joins these again.
 """
 
 import errno
 import math
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
 
 import zmq
@@ -26,7 +28,6 @@ from meshflow.network.connections import SWEEPS, Connections, Target
 from meshflow.network.doors import Door
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
-from meshflow.network.pieces import MOST_BYTES, Pieces, cut
 from meshflow.network.problems import (
     KeyRefused,
     MessageTooLarge,
@@ -44,6 +45,40 @@ from meshflow.protocol.messages import Gossip, Message, Probe, ProbeAck, ProbeNa
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import ProtocolMismatch, decode_message, encode_message
 from meshflow.store.remote import ANSWERS_TOO_LARGE
+
+_SHARE = 8
+"""The maximum size of a message, divided by the size of a piece. Small pieces let other messages pass between them."""
+
+MOST_BYTES = 2 * 1024 * 1024 * 1024
+"""The maximum size of a message that is sent in pieces."""
+
+
+def cut(data: bytes, number: int, max_bytes: int) -> Iterator[Piece]:
+    """Cut `data` into pieces. `number` distinguishes them from pieces of other messages to the same peer."""
+    size = max(max_bytes // _SHARE, 1)
+    for index, start in enumerate(range(0, len(data), size)):
+        yield Piece(number, index, start + size >= len(data), data[start : start + size])
+
+
+class Pieces:
+    """The received parts of such messages. Each peer sends one message at a time."""
+
+    def __init__(self) -> None:
+        self._parts: dict[NodeId, tuple[int, list[bytes]]] = {}
+
+    def take(self, sender: NodeId, piece: Piece) -> bytes | None:
+        """Add a piece. Returns the message after its last piece. Messages with missing pieces are dropped."""
+        number, parts = self._parts.pop(sender, (piece.number, []))
+        if piece.index == 0:
+            number, parts = piece.number, []
+        if number != piece.number or piece.index != len(parts) or sum(map(len, parts)) > MOST_BYTES:
+            return None
+        parts.append(piece.data)
+        if piece.is_last:
+            return b"".join(parts)
+        self._parts[sender] = number, parts
+        return None
+
 
 MembershipMessage = Probe | ProbeAck | ProbeRequest | ProbeNack | Gossip | Sync
 """The messages about living and dead members."""

@@ -4,11 +4,16 @@ starts here.
 In each turn it takes all available input, passes it to the core, flushes the core once, and performs the effects. The
 effects of input that arrives together are sent together. So batches form under load, and without load nothing waits for
 a batch.
+
+Tells systemd, or what else started a node as a service, that it is ready: sd_notify(3).
 """
 
 import asyncio
+import os
+import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
@@ -18,7 +23,6 @@ from meshflow.ids import is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.key_keeper import KeyKeeper
-from meshflow.node.service_manager import tell_ready
 from meshflow.node.timer import LATE_S, Alarm
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import ExecutorSettings
@@ -66,6 +70,16 @@ from meshflow.values.blobs import Blobs, Lacking
 from meshflow.values.large_rows import keep_rows, largest_of, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, why_too_large
 from meshflow.values.shelf import Shelf
+
+
+def tell_ready() -> None:
+    """Tell the service manager that the node is ready, if it has requested this (`Type=notify`). Programs of tasks must
+    not do so, but podman does for its containers."""
+    address = os.environ.pop("NOTIFY_SOCKET", "")
+    if address:
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.sendto(b"READY=1", f"\0{address[1:]}" if address[0] == "@" else address)
+
 
 _RECEIVE_LIMIT = 256
 """The maximum number of messages in one turn, so that timers and task processes are not delayed."""

@@ -38,7 +38,6 @@ from meshflow.pickling import (
     module_variables,
     random_streams,
     reducers,
-    subclasses,
     user_modules,
 )
 
@@ -323,7 +322,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, FunctionType):
             return library_variables.by_reference(obj, reduced)
         if isinstance(obj, type):
-            return subclasses.with_subclasses(obj, reducers.with_slots(obj, reduced))
+            return reducers.with_subclasses(obj, reducers.with_slots(obj, reduced))
         return reduced
 
 
@@ -541,7 +540,7 @@ def keep_classes() -> None:
     ) -> Any:
         if (known := inside._DYNAMIC_CLASS_TRACKER_BY_ID.get(tracker)) is not None:
             return known
-        with subclasses.unannounced(base for base in bases if isinstance(base, type)):
+        with reducers.unannounced(base for base in bases if isinstance(base, type)):
             return make(constructor, name, bases, content, tracker, extra)
 
     inside._make_skeleton_class = made

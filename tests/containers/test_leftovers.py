@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshflow.containers import ContainerTask
-from meshflow.containers.leftovers import abandoned, new_name
+from meshflow.containers.running import abandoned, new_name
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.system.process_tree import children_by_parent, descendants
 from tests.containers.conftest import Node

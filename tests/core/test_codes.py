@@ -1,6 +1,6 @@
 """Which code is at hand."""
 
-from meshflow.core.worker.codes import Codes
+from meshflow.core.worker.worker import Codes
 
 
 def test_code_is_found_if_all_of_it_is_at_hand() -> None:

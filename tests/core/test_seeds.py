@@ -2,7 +2,7 @@
 
 import math
 
-from meshflow.core.membership.seeds import MAX_SEEDS, Seeds
+from meshflow.core.membership.membership import MAX_SEEDS, Seeds
 
 
 def test_a_seed_is_due_at_once() -> None:

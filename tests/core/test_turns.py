@@ -3,7 +3,7 @@
 import time
 
 from meshflow.core.caller.call_batches import Function
-from meshflow.core.caller.turns import Turns
+from meshflow.core.caller.waiting_calls import Turns
 
 ONE, TWO, URGENT = Function("1", "one"), Function("2", "two"), Function("3", "urgent", priority=1)
 OTHER = Function("4", "other", queue="gpu")

@@ -5,8 +5,8 @@ from functools import partial
 
 from meshflow.keyspace.commands.scripts import run_for
 from meshflow.keyspace.engine import Engine
+from meshflow.keyspace.keeper import ScriptWatch
 from meshflow.keyspace.replies import Reply
-from meshflow.keyspace.script_watch import ScriptWatch
 
 PATIENCE_S = 30.0
 

@@ -4,7 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.ids import NodeId
-from meshflow.network.pieces import Pieces, cut
+from meshflow.network.transport import Pieces, cut
 
 ONE, OTHER = NodeId("1"), NodeId("2")
 

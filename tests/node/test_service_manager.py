@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.node.service_manager import tell_ready
+from meshflow.node.loop import tell_ready
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])

@@ -42,8 +42,7 @@ from meshflow.testing.sim.membership import (
     sleep,
     slow,
 )
-from meshflow.testing.sim.membership_mesh import Link, MembershipMesh
-from meshflow.testing.sim.message_bytes import message_bytes
+from meshflow.testing.sim.membership_mesh import Link, MembershipMesh, message_bytes
 from tests.sim.playing import LONG
 from tests.source_tree import ROOT
 

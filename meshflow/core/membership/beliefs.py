@@ -17,6 +17,13 @@ Invariants:
    own record. So clients, which send other messages, never become members.
 
 Source: SWIM, section 4.2; Lifeguard (arXiv 1707.00788); invariant 5 is ours.
+
+How much a node trusts its own judgement of other nodes.
+
+If a node misses answers, must refute suspicions, or has a late event loop, it is probably slow itself. It then gives
+other nodes more time: its probes take `score + 1` times as long. Each success reduces the score by one.
+
+Source: Lifeguard (arXiv 1707.00788), Local Health Multiplier and LHA-Probe.
 """
 
 import math
@@ -24,7 +31,6 @@ import random
 from collections.abc import Iterable, Sequence
 
 from meshflow.core.membership.gossip import GossipQueue, transmit_limit
-from meshflow.core.membership.health import LocalHealth
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.membership.rotation import Rotation
 from meshflow.core.membership.suspicion import CUT_OFF_QUORUM, MAX_CONFIRMATIONS, Suspicions
@@ -44,6 +50,28 @@ from meshflow.protocol.events import (
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Gossip, News, Verdict
 from meshflow.protocol.structs import replace
+
+
+class LocalHealth:
+    """A score from 0 (well) to `max_score` (do not trust me)."""
+
+    def __init__(self, max_score: int) -> None:
+        self._max_score = max_score
+        self.score = 0
+
+    @property
+    def multiplier(self) -> int:
+        """The factor for probe intervals and timeouts."""
+        return self.score + 1
+
+    def improve(self) -> None:
+        """A probe of this node was answered."""
+        self.score = max(0, self.score - 1)
+
+    def worsen(self) -> None:
+        """Something went wrong, and this node itself may be the cause."""
+        self.score = min(self._max_score, self.score + 1)
+
 
 _LATE_WORDS_S = 120.0
 """Data that was sent into a broken connection may still arrive during this time, because TCP repeats it after pauses

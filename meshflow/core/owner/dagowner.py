@@ -14,6 +14,8 @@ Invariants:
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 8. Tasks that free memory go before the other tasks of their priority (`order.py`).
 9. No node of an earlier build gets a job that it would misread (`DagRun.streams`).
+
+The progress of a dag run in its record: updated regularly, and at the end.
 """
 
 import math
@@ -31,14 +33,13 @@ from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.receipts import Receipts
 from meshflow.core.owner.stop_notices import told_to_stop
-from meshflow.core.owner.tally import Tally
 from meshflow.core.run import chains, order
 from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.core.run.packs import apart, completed, packs, started
 from meshflow.core.run.provenance import dag_provenance
 from meshflow.core.run.retries import ended_as, lost_as, retry_wait_s, returned_as
 from meshflow.core.worker.backlog import rows_bytes
-from meshflow.ids import NodeId, dag_run_name, workflow_of
+from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.dependencies import EARLIER_NODE, SINCE_BUILD
 from meshflow.protocol.effects import Effect, Emit, Send
@@ -71,7 +72,36 @@ from meshflow.protocol.records import (
     Value,
     ValuesLost,
 )
-from meshflow.protocol.requests import SetFields
+from meshflow.protocol.requests import SetFields, UpdateRun
+
+
+class Tally:
+    """The counts of one dag run in its record, which the owner of that epoch writes at most every `pause_s` seconds."""
+
+    def __init__(self, run: RunId, epoch: int, fold: DagRun, pause_s: float) -> None:
+        self._run = run
+        self._epoch = epoch
+        self._fold = fold
+        self._pause_s = pause_s
+        self._next_at = 0.0
+        self._told_count = -1
+
+    def due(self, now: float) -> list[UpdateRun]:
+        """The requests that must be written now. They count as written afterwards."""
+        if now < self.deadline():
+            return []
+        self._next_at, self._told_count = now + self._pause_s, self._fold.done_count
+        return [self.update()]
+
+    def update(self, state: State | None = None, reason: str | None = None, ended_at: float | None = None) -> UpdateRun:
+        """The request that updates the counts, together with the other fields. Fields that are None do not change."""
+        done, total = self._fold.counts.done, self._fold.counts.total
+        return UpdateRun(self._run, self._epoch, state=state, reason=reason, ended_at=ended_at, total=total, done=done)
+
+    def deadline(self) -> float:
+        """The next time at which `due` returns something."""
+        return math.inf if self._fold.done_count == self._told_count else self._next_at
+
 
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""

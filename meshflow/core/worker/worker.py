@@ -14,24 +14,27 @@ Invariants:
 6. Large results count as work (`pace.py`). So the node holds few jobs that make them, and their successors go first.
 
 `credit.py` decides how much credit each owner gets.
+
+Runs whose owner a node does not know but needs. It asks the store regularly.
+
+Pickled code from owners, kept by digest for later jobs. Code that was not used for longest is removed first.
 """
 
 import math
-from collections.abc import Sequence
+from collections import OrderedDict
+from collections.abc import Callable, Sequence
 
 from meshflow.core.worker.assignments import NOBODY, Assignment, Assignments
 from meshflow.core.worker.backlog import Backlog, Spool
 from meshflow.core.worker.callers import Callers
-from meshflow.core.worker.codes import Codes
 from meshflow.core.worker.credit import Credit
 from meshflow.core.worker.lent_slots import Calls
 from meshflow.core.worker.outbox import LITTLE, PATIENCE, Outbox, Outboxes
 from meshflow.core.worker.pace import Pace, kind_of, usual_s
 from meshflow.core.worker.recent import Recent
-from meshflow.core.worker.searches import Searches
 from meshflow.core.worker.worker_settings import WorkerSettings
-from meshflow.ids import NodeId, RunId, calls_of
-from meshflow.protocol.asks import Asks
+from meshflow.ids import NodeId, RunId, calls_of, is_calls
+from meshflow.protocol.asks import Asks, Locating
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, Kill, Recall, Resize, Send, Start, TellStopping
 from meshflow.protocol.messages import (
@@ -48,8 +51,82 @@ from meshflow.protocol.messages import (
     Work,
 )
 from meshflow.protocol.records import RunRecord, State, Value
-from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
+
+_MAX_COUNT = 256
+"""Owners send code again if it is missing. So a node that runs new code all the time need not fill `max_bytes` with
+it."""
+
+
+class Codes:
+    """Stores up to `max_bytes` of code, and `_MAX_COUNT` codes. The latest codes are always kept, even if they are
+    larger."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._codes: OrderedDict[str, bytes] = OrderedDict()
+        self._size_bytes = 0
+
+    def keep(self, codes: dict[str, bytes]) -> None:
+        """Add these codes."""
+        for digest, code in codes.items():
+            self._size_bytes += len(code) - len(self._codes.pop(digest, b""))
+            self._codes[digest] = code
+        while len(self._codes) > len(codes) and (self._size_bytes > self._max_bytes or len(self._codes) > _MAX_COUNT):
+            _, dropped = self._codes.popitem(last=False)
+            self._size_bytes -= len(dropped)
+
+    def find(self, digests: Sequence[str]) -> dict[str, bytes] | None:
+        """`{digest: code}` for all these digests; None if one is missing."""
+        found: dict[str, bytes] = {}
+        for digest in digests:
+            if digest not in self._codes:
+                return None
+            self._codes.move_to_end(digest)
+            found[digest] = self._codes[digest]
+        return found
+
+
+class Searches:
+    """Searches for the owners of runs. `pause_s`: seconds between two requests to the store for the same run."""
+
+    def __init__(self, asks: Asks, pause_s: float) -> None:
+        self._asks = asks
+        self._pause_s = pause_s
+        self._due_at: dict[RunId, float] = {}
+
+    def __len__(self) -> int:
+        return len(self._due_at)
+
+    def begin(self, run: RunId, at: float) -> None:
+        """Look for the owner from then on, unless a search is already running."""
+        self._due_at.setdefault(run, at)
+
+    def put_off(self, run: RunId, now: float) -> None:
+        """Continue the search after a pause, because the owner is about to send a message."""
+        self._due_at[run] = now + self._pause_s
+
+    def end(self, run: RunId) -> None:
+        """End the search, because the owner is known or there is none."""
+        self._due_at.pop(run, None)
+
+    def due(self, now: float, is_wanted: Callable[[RunId], bool]) -> list[Effect]:
+        """The requests to the store that are due now, for runs whose owner is still needed."""
+        effects: list[Effect] = []
+        for run in [run for run, at in self._due_at.items() if now >= at]:
+            if not is_wanted(run):
+                del self._due_at[run]
+                continue
+            self._due_at[run] = now + self._pause_s
+            if not is_calls(run) and not self._asks.is_asking(Locating(run)):
+                effects.append(self._asks.ask(Locating(run), LoadRun(run)))
+        return effects
+
+    def deadline(self) -> float:
+        """The next time at which `due` returns something."""
+        return min(self._due_at.values(), default=math.inf)
+
 
 _MAX_ENDED = 4096
 """The maximum number of attempts that are remembered. These are the attempts of some seconds at the highest rate that a

@@ -3,6 +3,8 @@ otherwise it may have a copy.
 
 The shell passes messages and the time to it, tells it which members are alive, and calls `flush` after each batch of
 input and at `deadline`. Messages to send are returned as effects. Messages to itself do not leave this module.
+
+Tells the leader which answers its clients have received and which clients are gone, so that no element is lost.
 """
 
 import random
@@ -11,7 +13,6 @@ from collections.abc import Callable, Collection, Iterable
 from meshflow.ids import NodeId
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.cluster.council import STRANGER_S, Council, Voter
-from meshflow.keyspace.cluster.endings import Endings
 from meshflow.keyspace.cluster.front import Front
 from meshflow.keyspace.cluster.holdings import Holdings
 from meshflow.keyspace.cluster.layouts import holders, is_spread
@@ -28,6 +29,7 @@ from meshflow.protocol.keyspace_messages import (
     AskLayout,
     Decided,
     Delivered,
+    Ending,
     Follow,
     Followed,
     Keeper,
@@ -37,6 +39,60 @@ from meshflow.protocol.keyspace_messages import (
     Settled,
     ShardData,
 )
+
+_REMEMBERED_S = 30.0
+"""For this time, new leaders are told of a client that has left. It is longer than the detection of a dead keeper
+takes."""
+
+
+class Endings:
+    """Reports to the leader which answers have reached the clients of the keeper `me`."""
+
+    def __init__(self, me: NodeId, holdings: Holdings, fronting: Front, outgoing: Outbox) -> None:
+        self._me = me
+        self._holdings = holdings
+        self._fronting = fronting
+        self._outgoing = outgoing
+        self._gone: dict[Ending, int] = {}
+        """The clients that have left recently, with the Unix time in milliseconds."""
+
+    def got_all(self, client: Client, now_ms: int) -> None:
+        """A client has received its answers."""
+        led = self._holdings.led
+        if led is not None and (self._me, client.number) not in led.leader.shard.handed:
+            client.engine.handed.pop(client, None)  # No other keeper knows of these values.
+        else:
+            self._tell(client, now_ms, has_got_all=True, is_gone=False)
+
+    def arrived(self, client: Client, now_ms: int) -> None:
+        """The answers to a client have reached its host."""
+        self._tell(client, now_ms, has_got_all=False, is_gone=False)
+
+    def left(self, client: Client, now_ms: int, *, has_got_all: bool) -> None:
+        """A client has disconnected."""
+        self._tell(client, now_ms, has_got_all=has_got_all, is_gone=True)
+        self._fronting.forget(client)
+
+    def install(self, layout: Layout, now_ms: int) -> None:
+        """Report the recent endings to the new leader, because the old one may have died before it received them."""
+        self._gone = {ending: at_ms for ending, at_ms in self._gone.items() if now_ms - at_ms < _REMEMBERED_S * 1000}
+        for ending in self._gone:
+            self._end(layout, ending)
+
+    def _tell(self, client: Client, now_ms: int, *, has_got_all: bool, is_gone: bool) -> None:
+        led, ending = self._holdings.led, Ending(client.number, 0, has_got_all, is_gone)
+        if led is not None:
+            led.hand(self._me, client.number, client)
+            led.end(self._me, ending, now_ms)
+        elif self._fronting.knows(client):
+            if is_gone:
+                self._gone[ending] = now_ms
+            self._end(self._fronting.layout, ending)
+
+    def _end(self, layout: Layout, ending: Ending) -> None:
+        for leader in holders(layout)[:1]:
+            self._outgoing.end(leader, ending)
+
 
 _AGAIN_S = 0.1
 """The pause between two checks whether followers have been silent for too long, and whether the keys have arrived where

@@ -21,7 +21,7 @@ def own_state(spec: TaskSpec, program: Program) -> State:
 
 def expected_states(definition: DagDefinition) -> list[State]:
     """The end of each task, if the run is not stopped and no node dies too often. Tasks after a failed one count as if
-    it had completed, although the run ends there. Instances are tasks of the dag (`mapped.py`)."""
+    it had completed, although the run ends there. Instances are tasks of the dag (`checks.py`)."""
     spec = definition.spec
     parents: list[list[int]] = [[] for _ in spec.tasks]
     for edge in spec.edges:

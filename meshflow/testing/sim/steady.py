@@ -7,8 +7,18 @@ messages of membership. And the regular requests of nodes to the store are left 
 Each owner manages one dag run. Each of its tasks has one parent, which only ends when the task should become ready. The
 parents run on separate nodes, the clocks, which have room for all of them. Messages to and from clocks are not counted.
 A job is ready when its owner learns of the end of the parent.
+
+The ideal scheduler for comparison: it knows everything at once, and needs no time.
+
+The whole mesh has one queue, first come, first served: a job uses the first free slot, as soon as the job is ready and
+the slot is free. Running jobs are not stopped, and the duration of a job is not known in advance. This is the queue
+G/G/c.
+
+Source: Kiefer and Wolfowitz, "On the theory of queues with many servers", 1955: a job waits until the earliest of the
+times at which the c servers have completed all previous jobs.
 """
 
+import heapq
 import math
 import random
 from collections.abc import Sequence
@@ -28,9 +38,21 @@ from meshflow.protocol.wire import StoredDefinitions, encode_message
 from meshflow.store.memory import MemoryStore
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.measures import idle_waits_s
-from meshflow.testing.sim.omniscient import starts
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.world import Listener, World
+
+
+def starts(ready_at: Sequence[float], durations_s: Sequence[float], slots: int) -> list[float]:
+    """The start time of each job, if `slots` are free at the beginning. Jobs are in the order in which they become
+    ready."""
+    free_at = [0.0] * slots
+    started = []
+    for ready, duration_s in zip(ready_at, durations_s, strict=True):
+        start = max(ready, free_at[0])
+        heapq.heapreplace(free_at, start + duration_s)
+        started.append(start)
+    return started
+
 
 FRAME_BYTES = 40
 """An estimate for the routing frames and the ZMTP framing of a message. TCP and IP are added once for many messages."""

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.keyspace.cluster.parts import parts_of
+from meshflow.keyspace.snapshots import parts_of
 from tests.keyspace.cluster.world import DETECTION_S, Client, Node, World
 
 
