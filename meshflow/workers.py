@@ -133,7 +133,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     from meshflow.network.limits import TransportSettings
     from meshflow.node.notifier import Notices
     from meshflow.node.serve import NodeOptions, RedisOptions
-    from meshflow.processes.supervisor.pool import ExecutorSettings
+    from meshflow.processes.supervisor.pool import SupervisorSettings
 
     node, mesh, kept = config.settings.node, config.settings.mesh, config.settings.retention
     limits, told = config.settings.limits, config.settings.notify
@@ -157,7 +157,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             max_queued_messages=limits.max_queued_messages,
             max_connections=limits.max_connections,
         ),
-        "executor": ExecutorSettings(
+        "executor": SupervisorSettings(
             max_value_bytes=limits.max_value_bytes,
             max_output_bytes=limits.max_output_bytes,
             preload=node.preload,

@@ -382,12 +382,12 @@ def test_limits_are_read_and_their_borders_are_told() -> None:
 
 def test_the_limits_of_a_node_are_those_of_its_settings() -> None:
     from meshflow.network.limits import TransportSettings
-    from meshflow.processes.supervisor.pool import ExecutorSettings
+    from meshflow.processes.supervisor.pool import SupervisorSettings
     from meshflow.workers import node_options
 
     options = node_options(Config())
     assert options.transport == TransportSettings()
-    assert options.executor == ExecutorSettings()
+    assert options.executor == SupervisorSettings()
     config = loaded("limits: {max_connections: 17, max_queued_messages: 1001, max_output_bytes: 5, max_shelf_bytes: 7}")
     options = node_options(config)
     assert (options.transport.max_connections, options.transport.max_queued_messages) == (17, 1001)

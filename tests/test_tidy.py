@@ -26,7 +26,7 @@ LAYERS = (
 )
 """All files and folders of the package. Each may import those before it, also for types, and none after it."""
 
-SIMULATED = ("errors", "ids", "protocol/", "core/", "store/base.py", "store/memory.py", "testing/sim/")
+SIMULATED = ("errors", "ids", "version", "protocol/", "core/", "store/base.py", "store/memory.py", "testing/sim/")
 """All that the simulator may import."""
 
 CORE_MODULES = (
@@ -76,7 +76,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "nbclient": ("notebooks/kernel_session.py",),
     "nbformat": ("notebooks/kernel_session.py",),
     "starlette": ("web/",),
-    "textual": ("cli/top_screen",),
+    "textual": ("cli/commands/top_screen.py",),
     "rich": ("cli/",),
     "prometheus_client": ("web/metrics.py",),
     "opentelemetry": ("session/calls/tracing.py", "session/runs/tracing.py", "processes/runner/tracing.py"),

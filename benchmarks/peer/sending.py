@@ -12,7 +12,7 @@ import time
 import cryptography.hazmat.primitives.ciphers.aead  # noqa: F401  Now, for a node imports it once and not each time.
 import zmq
 
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values import transfer
 
 PLAIN, OURS, CURVE = "plain TCP", "MeshFlow", "pyzmq with CURVE"
@@ -47,7 +47,7 @@ def send(way: str, size_bytes: int, address: str) -> None:
                 sent += os.sendfile(peer.fileno(), parcel.fileno, sent, size_bytes - sent)
 
 
-def fetch(way: str, size_bytes: int, where: str, address: str) -> Parcel:
+def fetch(way: str, size_bytes: int, where: str, address: str) -> MemoryFile:
     """Get the value into a file in memory."""
     into = filed([])
     port, _, key = where.partition(":")

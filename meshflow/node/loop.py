@@ -25,8 +25,8 @@ from meshflow.network.transport import Transport
 from meshflow.node.key_keeper import KeyKeeper
 from meshflow.node.timer import LATE_S, Alarm
 from meshflow.processes.supervisor.cache_service import ResultCache
-from meshflow.processes.supervisor.pool import ExecutorSettings
-from meshflow.processes.supervisor.supervisor import TaskRunner
+from meshflow.processes.supervisor.pool import SupervisorSettings
+from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.effects import (
@@ -65,7 +65,7 @@ from meshflow.protocol.requests import (
 )
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, Storage
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.values.blobs import Blobs, Lacking
 from meshflow.values.large_rows import keep_rows, largest_of, with_file
 from meshflow.values.large_values import INLINE_BYTES, LargeValues, why_too_large
@@ -109,7 +109,7 @@ class NodeLoop:
         node: Node,
         transport: Transport,
         storage: Callable[[Callable[[str], None]], Storage],
-        executor_settings: ExecutorSettings,
+        executor_settings: SupervisorSettings,
         loop: asyncio.AbstractEventLoop,
         keys: KeyRing,
         shelf: Shelf,
@@ -131,7 +131,7 @@ class NodeLoop:
         self._storage = storage(self._store_state)
         self._large = LargeValues(self._storage, node.kept, loop)
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
-        self._executor = TaskRunner(executor_settings, node.membership.me.name, loop, self)
+        self._executor = Supervisor(executor_settings, node.membership.me.name, loop, self)
         self._cache = ResultCache(self._storage, self._executor)
         self._alarm = Alarm(loop, self._alarm_rang)
         self._is_turn_due, self._is_closing, self._look_at = False, False, 0.0
@@ -330,7 +330,7 @@ class NodeLoop:
             log_problem(f"the store does not answer; tasks continue, and their results wait for it: {problem}")
         self.node.store_error = problem
 
-    # --- tasks: what the executor tells (ExecutorEvents) ---
+    # --- tasks: what the executor tells (SupervisorEvents) ---
 
     def _start(self, job: Job, codes: dict[str, bytes]) -> None:
         """Fetch the large inputs of a job, then run it."""
@@ -338,7 +338,7 @@ class NodeLoop:
             self._executor.start(job, codes)
             return
 
-        def came(found: Mapping[str, Parcel] | Lacking) -> None:
+        def came(found: Mapping[str, MemoryFile] | Lacking) -> None:
             if job.attempt not in self._fetching:
                 return
             del self._fetching[job.attempt]
@@ -387,7 +387,7 @@ class NodeLoop:
         self.node.reported(completed, self._now())
         self._wake()
 
-    def finished(self, finished: Finished, result: Parcel | None = None, *, persist: bool = False) -> None:
+    def finished(self, finished: Finished, result: MemoryFile | None = None, *, persist: bool = False) -> None:
         """An attempt has ended. Its large result and rows are saved before the end is reported."""
         if self._is_closing and finished.state is State.FAILED:
             return  # The task was killed because this node stops. As after `kill -9`, it runs again on another node.

@@ -41,7 +41,7 @@ from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
-from meshflow.processes.supervisor.pool import ExecutorSettings
+from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
 from meshflow.protocol.member import Member
 from meshflow.protocol.requests import ListNodes, RegisterNode
@@ -120,7 +120,7 @@ class NodeOptions(Struct):
     sys_path: tuple[str, ...] = ()
     """The folders with modules for tasks."""
     transport: TransportSettings = field(default_factory=TransportSettings)
-    executor: ExecutorSettings = field(default_factory=ExecutorSettings)
+    executor: SupervisorSettings = field(default_factory=SupervisorSettings)
     max_shelf_bytes: int = 0
     """The memory limit for large values; 0: `shelf.affordable_bytes`."""
     preset: str = ""

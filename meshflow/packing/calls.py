@@ -31,7 +31,7 @@ from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.sources import importer, notebook
 from meshflow.sources.program import Brought, brought_by
 from meshflow.sources.state import call_settings, module_values, settings
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
 
 _DIGEST_BYTES = 16
@@ -40,11 +40,11 @@ _ANY_BYTES = "latin-1"
 """An encoding that can decode any bytes."""
 _Error = list[bytes | str]
 """A pickled error, its message, and its traceback."""
-Result = bytes | Parcel | Returned | _Error
+Result = bytes | MemoryFile | Returned | _Error
 """The pickled result of a call, or its error."""
-Data = bytes | Parcel | Returned
+Data = bytes | MemoryFile | Returned
 """The arguments of a call, pickled."""
-_RETURNED = (bytes, Parcel, Returned, buffers.Apart)
+_RETURNED = (bytes, MemoryFile, Returned, buffers.Apart)
 """The types of a result that is not an error."""
 _RAISED = (Exception, SystemExit, KeyboardInterrupt)
 """The exceptions of the user's code that are ignored if there is nobody to tell. Exceptions that end the process are
@@ -320,7 +320,7 @@ def flat_results(function: Callable[..., object], packed: bytes) -> bytes | list
     results: list[Any] = [*(_result(function, data) for data in first), _result(function, last, _dump_last)]
     if sum(map(len, results)) <= MAX_WHOLE_BYTES:
         return pack_flat(results)
-    return [buffers.Apart.of(each) if isinstance(each, Parcel) else each for each in results]
+    return [buffers.Apart.of(each) if isinstance(each, MemoryFile) else each for each in results]
 
 
 def _dump_last(value: object, data: Data, may_move: bool) -> Any:

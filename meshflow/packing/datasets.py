@@ -6,7 +6,7 @@ from meshflow.errors import PickleFailed
 from meshflow.models.task_data import RETURNED, MultiTaskData, put_together, taken_apart
 from meshflow.pickling.buffers import LARGE_BYTES, load, packed, pooled_file
 from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, Large, check_size, dump_simple, parts_of, refusal_of
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 
 _HANDED_ON = "the result of the task"
 
@@ -57,7 +57,7 @@ def _dump_simple(data: MultiTaskData) -> bytes | None:
     return dump_simple(taken)
 
 
-def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
+def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | MemoryFile:
     """The result of a task as bytes, or as a parcel if it is large. `may_move`: the parcel may be `Moving`.
 
     Raises:
@@ -69,6 +69,6 @@ def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | Parcel:
     return simple if len(simple) <= LARGE_BYTES else packed([simple], [], filed, data if may_move else None)
 
 
-def load_data(data: bytes | Parcel) -> MultiTaskData:
+def load_data(data: bytes | MemoryFile) -> MultiTaskData:
     """The data that was passed to `dump_data`. Raises all exceptions of unpickling."""
     return put_together(load(data))

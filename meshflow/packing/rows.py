@@ -15,7 +15,7 @@ from meshflow.pickling import buffers, pickler
 from meshflow.pickling.pickler import Large
 from meshflow.protocol.keys import Part, part_key
 from meshflow.protocol.records import Value
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 
 _INLINE_BYTES = 4 * 1024 * 1024
 
@@ -29,8 +29,8 @@ class Element:
 
 
 def dump_rows(
-    rows: Iterable[tuple[Any, ...]], key: str, sources: Mapping[Parcel, Value]
-) -> tuple[tuple[Value, ...], Parcel | None]:
+    rows: Iterable[tuple[Any, ...]], key: str, sources: Mapping[MemoryFile, Value]
+) -> tuple[tuple[Value, ...], MemoryFile | None]:
     """The rows, and the file that must be kept under `key`, if any of them is in it. Those have no holder yet.
     `sources` are the results from which the rows were loaded.
 
@@ -59,7 +59,9 @@ def dump_rows(
     return tuple(values), file if len(file) else None
 
 
-def _within(sources: Sequence[tuple[Parcel, Value]], parts: Sequence[bytes], large: Sequence[Large]) -> Value | None:
+def _within(
+    sources: Sequence[tuple[MemoryFile, Value]], parts: Sequence[bytes], large: Sequence[Large]
+) -> Value | None:
     """The row with this pickle and these objects as a part of a result; None: they are not close together in one."""
     for parcel, value in sources:
         if spans := buffers.places_in(parcel, large):
@@ -71,7 +73,7 @@ def _within(sources: Sequence[tuple[Parcel, Value]], parts: Sequence[bytes], lar
     return None
 
 
-def row_of(value: Value, files: Mapping[str, Parcel]) -> bytes | Parcel | buffers.Returned:
+def row_of(value: Value, files: Mapping[str, MemoryFile]) -> bytes | MemoryFile | buffers.Returned:
     """A row in the form for `parcels.load`. `files` contains its blob."""
     if not value.blob:
         return value.inline

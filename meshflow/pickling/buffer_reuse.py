@@ -32,7 +32,7 @@ from meshflow.pickling import pickler
 from meshflow.pickling.arrays import Reduced
 from meshflow.pickling.pickler import Large
 from meshflow.system.buffers import start_of
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 _ENTRY_BYTES = 8
 _PRESENT, _SWAPPED, _OF_FILE = 0x80, 0x40, 0x20
@@ -126,19 +126,19 @@ class SentFiles:
 
     def __init__(self, min_bytes: int) -> None:
         self._min_bytes = min_bytes
-        self._files: WeakValueDictionary[_Key, Parcel] = WeakValueDictionary()
-        self._offsets: WeakKeyDictionary[Parcel, dict[_Key, int]] = WeakKeyDictionary()
-        self._mapped: WeakKeyDictionary[Parcel, mmap.mmap] = WeakKeyDictionary()
-        self._alone: WeakKeyDictionary[Parcel, dict[_Key, None]] = WeakKeyDictionary()
+        self._files: WeakValueDictionary[_Key, MemoryFile] = WeakValueDictionary()
+        self._offsets: WeakKeyDictionary[MemoryFile, dict[_Key, int]] = WeakKeyDictionary()
+        self._mapped: WeakKeyDictionary[MemoryFile, mmap.mmap] = WeakKeyDictionary()
+        self._alone: WeakKeyDictionary[MemoryFile, dict[_Key, None]] = WeakKeyDictionary()
         """For each file, the objects that were sent with only one call, in addition to the shared objects in the
         file."""
-        self._results: WeakKeyDictionary[mmap.mmap, Parcel] = WeakKeyDictionary()
+        self._results: WeakKeyDictionary[mmap.mmap, MemoryFile] = WeakKeyDictionary()
 
-    def add_result(self, file: Parcel, mapped: mmap.mmap) -> None:
+    def add_result(self, file: MemoryFile, mapped: mmap.mmap) -> None:
         """Note that the program uses a private mapping of a file that nobody changes."""
         self._results[mapped] = file
 
-    def add(self, file: Parcel, pieces: Sequence[Large]) -> None:
+    def add(self, file: MemoryFile, pieces: Sequence[Large]) -> None:
         """Note that a file with these pieces, one after the other, was sent."""
         offsets, end = {}, 0
         for piece in pieces:
@@ -149,7 +149,7 @@ class SentFiles:
         for key in offsets:
             self._files[key] = file
 
-    def map(self, file: Parcel) -> mmap.mmap:
+    def map(self, file: MemoryFile) -> mmap.mmap:
         """The file in the memory of this process. It stays mapped as long as the file exists.
 
         Raises:
@@ -161,11 +161,11 @@ class SentFiles:
             mapped = self._mapped[file] = mmap.mmap(file.fileno, len(file), mmap.MAP_PRIVATE, protection)
         return mapped
 
-    def share(self, parts: Sequence[bytes], large: Sequence[Large]) -> tuple[Parcel, bytes, list[Span]] | None:
+    def share(self, parts: Sequence[bytes], large: Sequence[Large]) -> tuple[MemoryFile, bytes, list[Span]] | None:
         """For a pickle in parts and its separate buffers: a file that contains most of the large ones, a new pickle,
         and the places in the file of the buffers that the new pickle needs. None: the original form is better."""
         pieces = [piece for piece in (*parts, *large) if len(piece) >= self._min_bytes]
-        held: dict[Parcel, dict[int, int]] = {}
+        held: dict[MemoryFile, dict[int, int]] = {}
         with suppress(OSError, RuntimeError):  # It cannot be mapped, or another thread sends something at this moment.
             for piece in pieces:
                 for file, offset in self._places(piece):
@@ -184,7 +184,7 @@ class SentFiles:
         before |= alone
         return file, *_without(parts, large, held[file])
 
-    def _places(self, piece: Large) -> Iterator[tuple[Parcel, int]]:
+    def _places(self, piece: Large) -> Iterator[tuple[MemoryFile, int]]:
         """The places of a piece: in the file from which it was mapped, and in the one with which it was last sent."""
         near = None
         at = None if isinstance(piece, bytes) else address_of(piece)

@@ -1,9 +1,9 @@
 """Encodes values without copying large data more than once: into one file in memory, which the receiver maps.
 
 A value is pickled with protocol 5, which keeps large data (arrays, `bytes`) outside of the pickle. A value of more than
-`LARGE_BYTES` becomes a `Parcel`: a file in memory with the pickle, followed by the large data. Another process on the
-host gets the file descriptor and maps the file, and its arrays are in this mapping. So there is only one copy. A parcel
-contains its own structure, so it has the same bytes in a store and on another host.
+`LARGE_BYTES` becomes a `MemoryFile`: a file in memory with the pickle, followed by the large data. Another process on
+the host gets the file descriptor and maps the file, and its arrays are in this mapping. So there is only one copy. A
+parcel contains its own structure, so it has the same bytes in a store and on another host.
 
 A value that a call returns unchanged is `Returned`: a separate pickle, and the file in which the data arrived. The same
 is done for arguments whose data is mostly in a file of other calls (`buffer_reuse.py`).
@@ -31,7 +31,7 @@ from meshflow.pickling import pickler
 from meshflow.pickling.buffer_reuse import Arrived, SentFiles, Span
 from meshflow.pickling.file_pool import MemoryFiles, reopen
 from meshflow.pickling.pickler import Large
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.system.move import Move
 
 LARGE_BYTES = 64 * 1024
@@ -68,11 +68,11 @@ sent = SentFiles(LARGE_BYTES)
 _mappings: "WeakSet[mmap.mmap]" = WeakSet()
 """The mappings that objects still use."""
 
-_arrived: "WeakKeyDictionary[Parcel, Arrived]" = WeakKeyDictionary()
+_arrived: "WeakKeyDictionary[MemoryFile, Arrived]" = WeakKeyDictionary()
 """The objects that were created from each parcel, as long as the parcel exists."""
 
 
-class Moving(Parcel):
+class Moving(MemoryFile):
     """A parcel that is complete after `copy.finish()`. Before that call, its maker drops all references to the value.
 
     Raises:
@@ -88,7 +88,7 @@ class Moving(Parcel):
 class Returned:
     """A pickle without its large parts, and the places of these parts in a file."""
 
-    def __init__(self, file: Parcel, pickled: bytes, spans: Iterable[Sequence[Any]]) -> None:
+    def __init__(self, file: MemoryFile, pickled: bytes, spans: Iterable[Sequence[Any]]) -> None:
         self.file = file
         self.pickled = pickled
         self.spans = [Span(*span) for span in spans]
@@ -102,7 +102,7 @@ class Returned:
         content = _content(self.file, mmap.MAP_PRIVATE)
         return b"".join(pieces_of([self.pickled], _parts(content, self.spans)))
 
-    def shared(self) -> tuple[Parcel, bytes] | None:
+    def shared(self) -> tuple[MemoryFile, bytes] | None:
         """The file, and the second argument for `beside`. None: less than half of the file is needed."""
         if 2 * sum(span.size for span in self.spans) < len(self.file):
             return None
@@ -118,7 +118,7 @@ class Apart:
         self.large = large
 
     @classmethod
-    def of(cls, parcel: Parcel) -> "Apart":
+    def of(cls, parcel: MemoryFile) -> "Apart":
         """The value in a parcel."""
         content = view_of(parcel)
         pickled, spans = _table(content)
@@ -158,13 +158,13 @@ def rest_of(pickled: bytes, spans: Sequence[Span]) -> bytes:
     return rest
 
 
-def beside(file: Parcel, rest: bytes) -> Returned:
+def beside(file: MemoryFile, rest: bytes) -> Returned:
     """A value on another host. It consists of a file that it shares with other values there, and the data that is not
     in the file."""
     return Returned(file, *msgpack.unpackb(rest))
 
 
-def dump(value: object) -> bytes | Parcel:
+def dump(value: object) -> bytes | MemoryFile:
     """The value as bytes, or as a parcel if it is large.
 
     Raises:
@@ -175,7 +175,7 @@ def dump(value: object) -> bytes | Parcel:
     return packed(*pickler.dump_parts(value, LARGE_BYTES), files.fill)
 
 
-def dump_apart(value: object, min_bytes: int) -> bytes | Parcel | Apart:
+def dump_apart(value: object, min_bytes: int) -> bytes | MemoryFile | Apart:
     """As `dump`, but a value of more than `min_bytes` is not copied, and so must not change any more."""
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
     if sum(map(len, (*parts, *large))) > min_bytes:
@@ -183,7 +183,7 @@ def dump_apart(value: object, min_bytes: int) -> bytes | Parcel | Apart:
     return packed(parts, large, files.fill)
 
 
-def dump_shared(value: object, uses: list[int] | None = None) -> bytes | Parcel | Returned:
+def dump_shared(value: object, uses: list[int] | None = None) -> bytes | MemoryFile | Returned:
     """The arguments of a call as bytes or as a parcel. Large objects share a file with other calls that have the same
     objects. `uses` is for `payload.dump_parts`.
 
@@ -196,26 +196,26 @@ def dump_shared(value: object, uses: list[int] | None = None) -> bytes | Parcel 
     return packed(parts, large, _send)
 
 
-def dump_kept(value: object) -> bytes | Parcel:
+def dump_kept(value: object) -> bytes | MemoryFile:
     """Pickle a value that will be sent with many calls, for `parts_of`. Raises the exceptions of `dump`."""
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
     return packed([b"".join(parts)], large, _send)
 
 
-def parts_of(kept: bytes | Parcel) -> tuple[Large, list[Large]]:
+def parts_of(kept: bytes | MemoryFile) -> tuple[Large, list[Large]]:
     """The pickle of such a value, and the objects that were left out of it, directly from its file.
 
     Raises:
         OSError: there is no memory or descriptor for it.
     """
-    content = memoryview(sent.map(kept) if isinstance(kept, Parcel) else kept)
+    content = memoryview(sent.map(kept) if isinstance(kept, MemoryFile) else kept)
     if content[:1] != _FIRST:
         return bytes(content), []
     pickled, spans = _table(content)
     return pickled, _parts(content, spans)
 
 
-def _send(pieces: Sequence[Large]) -> Parcel:
+def _send(pieces: Sequence[Large]) -> MemoryFile:
     file = files.fill(pieces)
     sent.add(file, pieces)
     return file
@@ -229,12 +229,12 @@ def are_plain(values: Sequence[object]) -> bool:
     return True
 
 
-def pooled_file(pieces: Sequence[Large]) -> Parcel:
+def pooled_file(pieces: Sequence[Large]) -> MemoryFile:
     """A file with these pieces, from the pool if it has room."""
     return files.fill(pieces) if files.may_reuse(sum(map(len, pieces))) else filed(pieces)
 
 
-def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | Parcel | Returned:
+def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | MemoryFile | Returned:
     """The result of a call with these `arguments`, in one of these forms. The receiver may change it in its file.
     `may_move`: as for `dump_data`.
 
@@ -244,18 +244,21 @@ def dump_result(value: object, arguments: object, may_move: bool = False) -> byt
     if are_plain((value,)):
         return pickler.dump_simple(value)
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
-    if large and isinstance(arguments, Parcel) and arguments in _arrived:
+    if large and isinstance(arguments, MemoryFile) and arguments in _arrived:
         spans = _arrived[arguments].spans(large)
         if spans is not None:
             with suppress(OSError):  # No descriptors are left.
-                file = Parcel(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
+                file = MemoryFile(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
                 return Returned(file, b"".join(parts), spans)
     return packed(parts, large, files.give, value if may_move else None)
 
 
 def packed(
-    parts: Sequence[bytes], large: Sequence[Large], fill: Callable[[Sequence[Large]], Parcel], movable: object = None
-) -> bytes | Parcel:
+    parts: Sequence[bytes],
+    large: Sequence[Large],
+    fill: Callable[[Sequence[Large]], MemoryFile],
+    movable: object = None,
+) -> bytes | MemoryFile:
     """A pickle in parts as bytes, or in the file that `fill` makes if it is large. `movable`: see `Moving`."""
     if len(parts) == 1 and not large and len(parts[0]) <= LARGE_BYTES:
         return parts[0]
@@ -264,13 +267,13 @@ def packed(
     pieces = pieces_of(parts, large)
     if movable is not None and sum(map(len, pieces)) >= HUGE_BYTES:
         return Moving(pieces, movable)
-    if Parcel.open_count < _MAX_OPEN:
+    if MemoryFile.open_count < _MAX_OPEN:
         with suppress(OSError):  # No descriptors are left.
             return fill(pieces)
     return b"".join(pieces)
 
 
-def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> Any:
+def load(data: bytes | MemoryFile | Returned | Apart, *, is_own: bool = False) -> Any:
     """The value that was passed to `dump`. `is_own`: nobody else gets it, so arrays may be changed in the file of a
     result. Otherwise, and in a huge result, they are copied when they are changed. Raises all exceptions of
     unpickling."""
@@ -280,7 +283,7 @@ def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> An
         return pickler.loads(data.pickled, data.large)
     if isinstance(data, Returned):
         return pickler.loads(data.pickled, _parts(_content(data.file, mmap.MAP_PRIVATE), data.spans))
-    if isinstance(data, Parcel):
+    if isinstance(data, MemoryFile):
         is_huge = len(data) >= HUGE_BYTES
         is_own = is_own and not is_huge and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
         content = _content(data, mmap.MAP_SHARED if is_own else mmap.MAP_PRIVATE)
@@ -299,7 +302,7 @@ def load(data: bytes | Parcel | Returned | Apart, *, is_own: bool = False) -> An
     return pickler.loads(pickled, [each if isinstance(each, bytes) else memoryview(bytearray(each)) for each in large])
 
 
-def places_in(parcel: Parcel, large: Sequence[Large]) -> list[Span] | None:
+def places_in(parcel: MemoryFile, large: Sequence[Large]) -> list[Span] | None:
     """The places of these objects in a parcel; None unless all were loaded from it, and are unchanged."""
     return _arrived[parcel].places(large) if parcel in _arrived else None
 
@@ -312,15 +315,15 @@ def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple
     for value in values:
         if type(value) is bytes:
             packed.append(value)
-        elif isinstance(value, Parcel | Returned) and len(filenos) < max_files:
-            if isinstance(value, Parcel):
+        elif isinstance(value, MemoryFile | Returned) and len(filenos) < max_files:
+            if isinstance(value, MemoryFile):
                 packed.append((len(filenos), len(value)))
                 filenos.append(value.fileno)
             else:
                 packed.append((len(filenos), len(value.file), value.pickled, value.spans))
                 filenos.append(value.file.fileno)
         else:
-            packed.append(value.flatten() if isinstance(value, Parcel | Returned) else value)
+            packed.append(value.flatten() if isinstance(value, MemoryFile | Returned) else value)
     frame: bytes = msgpack.packb((*fields, packed))
     return frame, filenos
 
@@ -333,17 +336,17 @@ def unpack(frame: bytes, filenos: Sequence[int] = ()) -> tuple[list[Any], list[A
     ]
 
 
-def _unpacked(filenos: Sequence[int], number: int, size_bytes: int, *returned: Any) -> Parcel | Returned:
-    parcel = Parcel(filenos[number], size_bytes)
+def _unpacked(filenos: Sequence[int], number: int, size_bytes: int, *returned: Any) -> MemoryFile | Returned:
+    parcel = MemoryFile(filenos[number], size_bytes)
     return Returned(parcel, *returned) if returned else parcel
 
 
-def view_of(parcel: Parcel) -> memoryview:
+def view_of(parcel: MemoryFile) -> memoryview:
     """The bytes of a parcel, without a copy if possible."""
     return _content(parcel, mmap.MAP_PRIVATE)
 
 
-def _content(parcel: Parcel, flags: int) -> memoryview:
+def _content(parcel: MemoryFile, flags: int) -> memoryview:
     if len(_mappings) < _MAX_OPEN or len(parcel) >= HUGE_BYTES:
         with suppress(OSError):  # No descriptors are left.
             protection = mmap.PROT_READ | mmap.PROT_WRITE

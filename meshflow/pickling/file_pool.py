@@ -19,7 +19,7 @@ from contextlib import suppress
 
 from meshflow.pickling.pickler import Large
 from meshflow.system import linux
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 
 MIN_BYTES = 256 * 1024
 """Below this size, new memory costs less than the reuse of an old file."""
@@ -28,7 +28,7 @@ _MAX_BYTES = 64 * 1024 * 1024
 _MAX_COUNT = 8
 
 
-class _File(Parcel):
+class _File(MemoryFile):
     """A file that stays mapped after it was filled again. To copy data into the mapping takes a third of the time of
     writing it."""
 
@@ -60,7 +60,7 @@ class MemoryFiles:
         """Whether files of this size are kept long enough to be filled again, if a node has them in between."""
         return MIN_BYTES <= size_bytes <= self._max_bytes // 2
 
-    def fill(self, pieces: Sequence[Large]) -> Parcel:
+    def fill(self, pieces: Sequence[Large]) -> MemoryFile:
         """A file with these pieces, one after the other. The receiver cannot write to it.
 
         Raises:
@@ -68,12 +68,12 @@ class MemoryFiles:
         """
         return self._fill(pieces, os.O_RDONLY)
 
-    def give(self, pieces: Sequence[Large]) -> Parcel:
+    def give(self, pieces: Sequence[Large]) -> MemoryFile:
         """The same as `fill`, but the file belongs to the receiver, who may write to it. Raises the exceptions of
         `fill`."""
         return self._fill(pieces, os.O_RDWR)
 
-    def _fill(self, pieces: Sequence[Large], access: int) -> Parcel:
+    def _fill(self, pieces: Sequence[Large], access: int) -> MemoryFile:
         size = sum(map(len, pieces))
         if size < MIN_BYTES:
             return filed(pieces)
@@ -83,7 +83,7 @@ class MemoryFiles:
             kept.part(0, 0).append(*pieces)
         else:
             kept.refill(pieces)
-        theirs = Parcel(reopen(kept.fileno, access), size)
+        theirs = MemoryFile(reopen(kept.fileno, access), size)
         self._kept.append(kept)
         while self._has_too_many():
             self._drop()

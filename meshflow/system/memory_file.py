@@ -18,18 +18,18 @@ _NAME_BYTES = 16
 _FLAGS = linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING
 
 
-class Parcel:
+class MemoryFile:
     """A large value in a file, beginning at `offset`. The descriptor belongs to this parcel. If it is a part of another
     parcel, that one owns the descriptor, and keeps it open as long as any part exists."""
 
     open_count = 0
 
-    def __init__(self, fileno: int, size_bytes: int, offset: int = 0, whole: "Parcel | None" = None) -> None:
+    def __init__(self, fileno: int, size_bytes: int, offset: int = 0, whole: "MemoryFile | None" = None) -> None:
         self.fileno = fileno
         self.offset = offset
         self._size_bytes = size_bytes
         self._whole = whole
-        Parcel.open_count += whole is None
+        MemoryFile.open_count += whole is None
 
     def __len__(self) -> int:
         return self._size_bytes
@@ -69,9 +69,9 @@ class Parcel:
         """Some of the content. Raises OSError as `flatten` does."""
         return self.part(self.offset + start, size_bytes).flatten()
 
-    def part(self, offset: int, size_bytes: int) -> "Parcel":
+    def part(self, offset: int, size_bytes: int) -> "MemoryFile":
         """The part of the file at this position."""
-        return Parcel(self.fileno, size_bytes, offset, self)
+        return MemoryFile(self.fileno, size_bytes, offset, self)
 
     def read_into(self, room: memoryview, start: int = 0) -> None:
         """Fill `room` with the content of the parcel from `start`. Raises OSError as `flatten` does."""
@@ -104,7 +104,7 @@ class Parcel:
         """Close the file. A process that has received its descriptor can still use it."""
         fileno, self.fileno = self.fileno, -1
         if fileno >= 0 and self._whole is None:
-            Parcel.open_count -= 1
+            MemoryFile.open_count -= 1
             os.close(fileno)
 
     def __del__(self) -> None:
@@ -112,16 +112,16 @@ class Parcel:
             self.close()
 
 
-def _cut_off(there_bytes: int, parcel: Parcel) -> OSError:
+def _cut_off(there_bytes: int, parcel: MemoryFile) -> OSError:
     return OSError(errno.EIO, f"{there_bytes} of {len(parcel)} bytes are there")
 
 
-def filed(pieces: Iterable[bytes | memoryview]) -> Parcel:
+def filed(pieces: Iterable[bytes | memoryview]) -> MemoryFile:
     """The pieces in a new file in memory, one after the other.
 
     Raises:
         OSError: there is no descriptor or memory for it.
     """
-    parcel = Parcel(linux.memfd_create("meshflow-value", _FLAGS), 0)
+    parcel = MemoryFile(linux.memfd_create("meshflow-value", _FLAGS), 0)
     parcel.append(*pieces)
     return parcel

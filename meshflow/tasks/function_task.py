@@ -30,7 +30,7 @@ from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import Returned, load
 from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, dumps
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.options import TaskOptions
 
 T = TypeVar("T")
@@ -265,7 +265,7 @@ class MappedTask(DecoratedTask):
         return lean
 
     def become(
-        self, instance: str, row: bytes | Parcel | Returned, elements: Mapping[str | None, Any] | None = None
+        self, instance: str, row: bytes | MemoryFile | Returned, elements: Mapping[str | None, Any] | None = None
     ) -> None:
         """Turn this copy into the instance with that name. `elements` are the results of the instances that it follows,
         by the names of their mapped tasks.

@@ -30,7 +30,7 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
 from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import Storage
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values.exchange import Exchange
 from meshflow.values.far_store import FarStore
 from meshflow.values.large_values import LargeValues, Then, is_in_parts
@@ -50,7 +50,7 @@ class Lacking(Struct):
     """The reason why an existing blob cannot be read; empty: all missing blobs are gone."""
 
 
-Found = Parcel | Refused | None
+Found = MemoryFile | Refused | None
 """A blob, or the reason why it cannot be read; None: it no longer exists."""
 
 
@@ -88,17 +88,17 @@ class Blobs:
         """The blobs that are being saved in parts, and who waits for each. Owners repeat their requests meanwhile."""
         self._running_count = self._running_bytes = 0
 
-    def get(self, job: Job, then: Callable[[Mapping[str, Parcel] | Lacking], None]) -> None:
+    def get(self, job: Job, then: Callable[[Mapping[str, MemoryFile] | Lacking], None]) -> None:
         """Get all large values of a job, and call `then` with them. If all are here, this happens at once."""
         wanted = {value.blob: value for value in _large(job)}
-        files: dict[str, Parcel] = {}
+        files: dict[str, MemoryFile] = {}
         gone: list[str] = []
         problem = ""
 
         def came(key: str, found: Found) -> None:
             nonlocal problem
             del wanted[key]
-            if isinstance(found, Parcel):
+            if isinstance(found, MemoryFile):
                 files[key] = found
             elif found is None:
                 gone.append(key)
@@ -115,12 +115,12 @@ class Blobs:
                 self._fetch_input(job.attempt.run, value, partial(came, key))
 
     def keep(
-        self, attempt: Attempt, result: Parcel | bytes, then: Callable[[Value | Refused], None], *, persist: bool
+        self, attempt: Attempt, result: MemoryFile | bytes, then: Callable[[Value | Refused], None], *, persist: bool
     ) -> None:
         """Keep the result of an attempt. `then` gets its key, or the reason why it could not be kept."""
         run, key = attempt.run, value_key(attempt, persist=persist)
         try:
-            parcel = result if isinstance(result, Parcel) else filed([result])
+            parcel = result if isinstance(result, MemoryFile) else filed([result])
             if persist or self._shelf.is_full:
                 self._keep_copy(run, key, parcel)
                 self._store(run, key, then)
@@ -149,13 +149,13 @@ class Blobs:
         """Remove blobs that are no longer needed; empty: all blobs of the run."""
         self._shelf.drop(run, keys)
 
-    def _keep_copy(self, run: RunId, key: str, parcel: Parcel) -> None:
+    def _keep_copy(self, run: RunId, key: str, parcel: MemoryFile) -> None:
         self._shelf.put(run, key, parcel, is_copy=True)
         self._node.inventory.fetched(run, self._loop.time())
 
     # --- what the exchange needs (Surroundings) ---
 
-    def find(self, key: str) -> Parcel | None:
+    def find(self, key: str) -> MemoryFile | None:
         """The blob with this key, which may be a part of another one; None: it is not here."""
         found = self._shelf.find(key)
         if found is not None or (part := part_of(key)) is None:
@@ -165,16 +165,16 @@ class Blobs:
             return None
         return whole.part(whole.offset + part.offset, part.size_bytes)
 
-    def new_file(self, size_bytes: int) -> Parcel:
+    def new_file(self, size_bytes: int) -> MemoryFile:
         """An empty file for a blob of this size: in memory if there is room. Called in a thread."""
         return filed([]) if self._shelf.has_room_for(size_bytes) else self._shelf.open_file()
 
-    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[Parcel | None], None]) -> None:
+    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """Fetch a blob for another node, if this node has the store but not the blob: from its holder, or from the
         store."""
         if self._node.membership.me.has_store:
             value = Value(b"", key, _AT_ONCE_BYTES, holder)  # The request does not contain the size.
-            self._fetch(run, value, lambda found: then(found if isinstance(found, Parcel) else None))
+            self._fetch(run, value, lambda found: then(found if isinstance(found, MemoryFile) else None))
         else:
             then(None)
 
@@ -228,7 +228,7 @@ class Blobs:
                 then(found)
 
         def whole_came(found: Found) -> None:
-            then(self.find(value.blob) if isinstance(found, Parcel) else found)
+            then(self.find(value.blob) if isinstance(found, MemoryFile) else found)
 
         self._fetch(run, value, came)
 
@@ -255,7 +255,7 @@ class Blobs:
             else:
                 self._ask_store(fetch)
 
-    def _came_from_holder(self, fetch: _Fetch, found: Parcel | None) -> None:
+    def _came_from_holder(self, fetch: _Fetch, found: MemoryFile | None) -> None:
         if found is None:
             self._ask_store(fetch)
         else:
@@ -290,10 +290,10 @@ class Blobs:
         self._running_bytes -= fetch.value.size_bytes
         key = fetch.value.blob
         del self._fetches[key]
-        if isinstance(found, Parcel):
+        if isinstance(found, MemoryFile):
             self._keep_copy(fetch.run, key, found)
         for then in fetch.then:
-            then(self._shelf.find(key) if isinstance(found, Parcel) else found)
+            then(self._shelf.find(key) if isinstance(found, MemoryFile) else found)
         self._go_on()
 
 

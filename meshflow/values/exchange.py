@@ -21,23 +21,23 @@ from meshflow.event_log import log_problem
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.structs import Struct
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.values import handover, transfer
 from meshflow.values.ticket_port import AT_ONCE, TicketPort
 
 _AGAIN_S = 1.0
 """The pause, in seconds, before a holder that has not answered is asked again."""
 
-Then = Callable[[Parcel | None], None]
+Then = Callable[[MemoryFile | None], None]
 
 
 class Surroundings(Protocol):
     """The functions of the node that an exchange uses."""
 
-    def find(self, key: str) -> Parcel | None:
+    def find(self, key: str) -> MemoryFile | None:
         """The blob with this key; None: it is not here."""
 
-    def new_file(self, size_bytes: int) -> Parcel:
+    def new_file(self, size_bytes: int) -> MemoryFile:
         """An empty file for a blob of this size. Called in a thread. Raises OSError or MeshflowError."""
 
     def bring(self, run: RunId, key: str, holder: NodeId, then: Then) -> None:
@@ -142,7 +142,7 @@ class Exchange:
             self._around.tell(asked.holder, ask)
         asked.again = self._loop.call_later(_AGAIN_S, self._ask, number)
 
-    def _came(self, number: int, found: Parcel | None) -> None:
+    def _came(self, number: int, found: MemoryFile | None) -> None:
         asked = self._asked.pop(number, None)
         if asked is not None:
             asked.end()
@@ -172,7 +172,7 @@ class Exchange:
         fetching = self._loop.run_in_executor(self._fetchers, self._receive, asked.way, host, answer)
         fetching.add_done_callback(partial(self._received, answer.number))
 
-    def _receive(self, way: transfer.Way, host: str, answer: BlobAt) -> Parcel | None:
+    def _receive(self, way: transfer.Way, host: str, answer: BlobAt) -> MemoryFile | None:
         try:
             parcel = self._around.new_file(answer.size_bytes)
             way.receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, parcel)
@@ -180,7 +180,7 @@ class Exchange:
             return None
         return parcel
 
-    def _received(self, number: int, done: "asyncio.Future[Parcel | None]") -> None:
+    def _received(self, number: int, done: "asyncio.Future[MemoryFile | None]") -> None:
         parcel = None if done.cancelled() else done.result()
         asked = self._asked.get(number)
         if parcel is None and asked is not None:
@@ -211,14 +211,14 @@ class Exchange:
         then offers the blob to this node, the two would wait for each other."""
         return any(asked.is_for_store and asked.key == key for asked in self._asked.values())
 
-    def _brought(self, sender: NodeId, ask: AskBlob, parcel: Parcel | None) -> None:
+    def _brought(self, sender: NodeId, ask: AskBlob, parcel: MemoryFile | None) -> None:
         del self._busy[sender, ask.number]
         if parcel is None:
             self._around.tell(sender, BlobAt(ask.number))
         else:
             self._give(sender, ask, parcel)
 
-    def _give(self, sender: NodeId, ask: AskBlob, parcel: Parcel) -> None:
+    def _give(self, sender: NodeId, ask: AskBlob, parcel: MemoryFile) -> None:
         if ask.is_for_store:
             self._put_into_store(sender, ask)
         elif not handover.give(sender, ask.number, parcel):
@@ -232,7 +232,7 @@ class Exchange:
         self._busy[sender, ask.number] = None
         self._around.put_into_store(ask.run, ask.key, stored)
 
-    def _offer(self, sender: NodeId, ask: AskBlob, parcel: Parcel) -> None:
+    def _offer(self, sender: NodeId, ask: AskBlob, parcel: MemoryFile) -> None:
         """Let a node on another host fetch the blob."""
         try:
             port, ticket, key = self._port.offer(parcel)

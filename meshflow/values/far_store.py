@@ -13,13 +13,13 @@ from meshflow.core.node import Node
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Refused
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.values.exchange import Exchange
 
 _AGAIN_S = 1.0
 """The pause, in seconds, before the next search for a node with the store."""
 
-T = TypeVar("T", Parcel | None, bool)
+T = TypeVar("T", MemoryFile | None, bool)
 
 
 class FarStore:
@@ -35,7 +35,7 @@ class FarStore:
         """Whether a value of this size must be transferred in this way."""
         return size_bytes > self._max_bytes and not self._node.membership.me.has_store
 
-    def put(self, run: RunId, key: str, parcel: Parcel, then: Callable[[Value | Refused], object]) -> None:
+    def put(self, run: RunId, key: str, parcel: MemoryFile, then: Callable[[Value | Refused], object]) -> None:
         """Save a value from the shelf of this node in the store. The shelf keeps it in the meantime."""
 
         def stored(is_stored: bool) -> None:
@@ -46,7 +46,7 @@ class FarStore:
 
         self._ask(partial(self._exchange.give, run, key), stored)
 
-    def get(self, run: RunId, key: str, then: Callable[[Parcel | None], None]) -> None:
+    def get(self, run: RunId, key: str, then: Callable[[MemoryFile | None], None]) -> None:
         """Get a value from the store. None: it is not there."""
         self._ask(partial(self._exchange.fetch, run, key), then)
 

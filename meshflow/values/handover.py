@@ -9,7 +9,7 @@ from contextlib import ExitStack, suppress
 
 from meshflow.ids import NodeId
 from meshflow.system import packet_queue
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.system.packet_queue import is_own
 
 _BACKLOG = 256
@@ -42,18 +42,18 @@ def accept(door: socket.socket) -> socket.socket | None:
     return None
 
 
-def take(peer: socket.socket) -> tuple[int, Parcel] | None:
+def take(peer: socket.socket) -> tuple[int, MemoryFile] | None:
     """The number of the request and the value that has arrived. The connection is closed."""
     with peer:
         try:
             number, place, filenos = packet_queue.take_packet(peer) or (0, b"", [])
-            files = [Parcel(fileno, 0) for fileno in filenos]
+            files = [MemoryFile(fileno, 0) for fileno in filenos]
             return number, files[0].part(*_PLACE.unpack(place))
         except (OSError, struct.error, IndexError):  # The sender was not a holder, or no descriptor is left.
             return None
 
 
-def give(to: NodeId, number: int, parcel: Parcel) -> bool:
+def give(to: NodeId, number: int, parcel: MemoryFile) -> bool:
     """Send a value in answer to the request with this number. False: the receiver is not on this host."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as peer:
         try:

@@ -25,7 +25,7 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
 from meshflow.protocol.structs import Struct
 from meshflow.store.store_thread import Storage
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 INLINE_BYTES = 64 * 1024
 """Values up to this size are sent with the job and stored in the log. Larger ones are stored as blobs."""
@@ -66,14 +66,14 @@ class LargeValues:
         else:
             self._waiting.append(_Waiting(run, key, self._kept.put_value(data), len(data), then))
 
-    def put_parts(self, run: RunId, key: str, parcel: Parcel, then: Then) -> None:
+    def put_parts(self, run: RunId, key: str, parcel: MemoryFile, then: Then) -> None:
         """Save a value in parts. `then` is that of `put`."""
         steps = parts.write(workflow_of(run), key, parts.Head(key, len(parcel)), parcel.read)
         value = Value(b"", key, len(parcel))
         self._perform(steps, lambda refused: then(refused or value))
 
     def get_parts(
-        self, run: RunId, head: parts.Head, into: Parcel, then: Callable[[Parcel | Refused | None], object]
+        self, run: RunId, head: parts.Head, into: MemoryFile, then: Callable[[MemoryFile | Refused | None], object]
     ) -> None:
         """Read a value in parts into an empty file. `then` gets the file; None if the value is not complete."""
         steps = parts.read(workflow_of(run), head, into.append)

@@ -25,7 +25,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct, field
 from meshflow.system.control_groups import limit_bytes
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 _MAX_FILES = 512
 """The maximum number of values with their own files, because each file needs a descriptor. On disk, many values share
@@ -40,12 +40,12 @@ _PIECE_BYTES = 1024 * 1024
 
 class _Blob(Struct, frozen=False, eq=False):
     run: RunId
-    parcel: Parcel
+    parcel: MemoryFile
     is_copy: bool
     """Whether the value also exists elsewhere."""
     is_in_memory: bool
     is_moving: bool = False
-    lent: WeakSet[Parcel] = field(default_factory=WeakSet)
+    lent: WeakSet[MemoryFile] = field(default_factory=WeakSet)
     """The parcels of this value that are still in use. While there are any, moving the value would release no
     memory."""
 
@@ -69,13 +69,13 @@ class Shelf:
         self._own_files: dict[str, _Blob] = {}
         """The values with their own files: all values in memory, and all copies. The last used one is at the end."""
         self._moving_bytes = self._moving_count = 0
-        self._open: Parcel | None = None
+        self._open: MemoryFile | None = None
         """The file for further values. Only the thread that moves values uses it."""
         self._disk_problem = ""
         self._is_closed = False
         self._waiting: list[Callable[[], None]] = []
 
-    def put(self, run: RunId, key: str, parcel: Parcel, *, is_copy: bool = False) -> None:
+    def put(self, run: RunId, key: str, parcel: MemoryFile, *, is_copy: bool = False) -> None:
         """Keep a value of this dag run."""
         self._remove(key)
         blob = self._blobs[key] = self._own_files[key] = _Blob(run, parcel, is_copy, parcel.is_in_memory)
@@ -84,7 +84,7 @@ class Shelf:
         if not is_copy:  # There was room for a copy when it was fetched, and it is needed now.
             self.make_room(0)
 
-    def find(self, key: str) -> Parcel | None:
+    def find(self, key: str) -> MemoryFile | None:
         """The value with this key; None: it is not here."""
         blob = self._blobs.get(key)
         if blob is None:
@@ -153,12 +153,12 @@ class Shelf:
         staying_bytes = self.memory_bytes - self._moving_bytes + size_bytes
         return staying_bytes > self._max_memory_bytes or len(self._own_files) - self._moving_count > _MAX_FILES
 
-    def _moved(self, key: str, blob: _Blob, done: "asyncio.Future[Parcel | str]") -> None:
+    def _moved(self, key: str, blob: _Blob, done: "asyncio.Future[MemoryFile | str]") -> None:
         self._moving_bytes -= len(blob.parcel)
         self._moving_count -= 1
         blob.is_moving = False
         moved = done.result()
-        if isinstance(moved, Parcel):
+        if isinstance(moved, MemoryFile):
             self._disk_problem = ""
             if self._blobs.get(key) is blob:
                 del self._own_files[key]
@@ -174,7 +174,7 @@ class Shelf:
 
     # --- in a thread ---
 
-    def _move(self, parcel: Parcel) -> Parcel | str:
+    def _move(self, parcel: MemoryFile) -> MemoryFile | str:
         """Move a value to disk. Returns its new place, or the reason why this is not possible."""
         try:
             file = self._open = self._open or self.open_file()
@@ -198,11 +198,11 @@ class Shelf:
             self._open = None
         return file.part(at, len(parcel))
 
-    def open_file(self) -> Parcel:
+    def open_file(self) -> MemoryFile:
         """An empty file on disk.
 
         Raises:
             OSError, MeshflowError: no file can be created now.
         """
         with tempfile.TemporaryFile(dir=self._folder(), buffering=0) as file:
-            return Parcel(os.dup(file.fileno()), 0)
+            return MemoryFile(os.dup(file.fileno()), 0)

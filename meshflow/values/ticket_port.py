@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from meshflow.protocol.structs import Struct
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
 
 AT_ONCE = 8
@@ -44,13 +44,13 @@ class TicketPort:
         self._host = host
         self._loop = loop
         self._server: socket.socket | None = None
-        self._tickets: dict[bytes, tuple[Parcel, bytes]] = {}
+        self._tickets: dict[bytes, tuple[MemoryFile, bytes]] = {}
         self._guests: dict[int, _Guest] = {}
         self._admitted_count = 0
         self._senders = ThreadPoolExecutor(AT_ONCE, "meshflow-send")
         self._sending: dict[Way, None] = {}
 
-    def offer(self, parcel: Parcel) -> tuple[int, bytes, bytes]:
+    def offer(self, parcel: MemoryFile) -> tuple[int, bytes, bytes]:
         """Offer a value to the connection that sends a ticket. Returns the port, the ticket, and the key of the
         encryption.
 
@@ -90,7 +90,7 @@ class TicketPort:
         for guest in list(self._guests.values()):
             self._let_go(guest)
 
-    def _take(self, ticket: bytes) -> tuple[Parcel, bytes] | None:
+    def _take(self, ticket: bytes) -> tuple[MemoryFile, bytes] | None:
         """The value for the ticket, which is invalid afterwards."""
         found = self._tickets.pop(ticket, None)
         if not self._tickets:

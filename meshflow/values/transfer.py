@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 TICKET_BYTES = 16
 """The size of the ticket. The receiver sends it first, to identify the transfer."""
@@ -50,7 +50,7 @@ class Way:
             with suppress(OSError):  # The socket is closed, or is not connected yet.
                 self._peer.shutdown(socket.SHUT_RDWR)
 
-    def send(self, parcel: Parcel, key: bytes) -> None:
+    def send(self, parcel: MemoryFile, key: bytes) -> None:
         """Send a value to a connection that has sent its ticket, and close the connection.
 
         Raises:
@@ -68,7 +68,7 @@ class Way:
                 count = cipher.encrypt_into(nonce, piece[:size], None, sealed[: size + _TAG_BYTES])
                 peer.sendall(sealed[:count])
 
-    def receive(self, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: Parcel) -> None:
+    def receive(self, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile) -> None:
         """Fetch a value of that size into an empty parcel.
 
         Raises:

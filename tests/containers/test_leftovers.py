@@ -27,14 +27,14 @@ NODE = f"""
 LOOP = {LOOP!r}
 import os, sys
 from meshflow.containers import ContainerTask
-from tests.processes.executor_bench import ExecutorBench
+from tests.processes.supervisor_bench import SupervisorBench
 
 image, runtime, workspace = sys.argv[1:]
 task = ContainerTask(
     "task", image, LOOP,
     workspace=workspace, runtime=runtime, network=False, callback_init=lambda *_: print(os.getpid()),
 )
-bench = ExecutorBench()
+bench = SupervisorBench()
 print(*bench.until_printed(bench.start(task)), flush=True)
 bench.until(lambda: False)
 """

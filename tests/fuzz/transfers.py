@@ -15,7 +15,7 @@ from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol import wire
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values import handover
 from meshflow.values.exchange import Exchange
 from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
@@ -53,13 +53,13 @@ class _Party:
 
     # --- what an exchange needs (Surroundings) ---
 
-    def find(self, key: str) -> Parcel | None:
+    def find(self, key: str) -> MemoryFile | None:
         return self._value if key == "a" else None
 
-    def new_file(self, size_bytes: int) -> Parcel:
+    def new_file(self, size_bytes: int) -> MemoryFile:
         return filed([])
 
-    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[Parcel | None], None]) -> None:
+    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         then(None)
 
     def put_into_store(self, run: RunId, key: str, then: Callable[[bool], None]) -> None:

@@ -20,7 +20,7 @@ from meshflow.ids import NodeId
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.loop import NodeLoop
-from meshflow.processes.supervisor.pool import ExecutorSettings
+from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.store.store_thread import Storage
 from meshflow.values.shelf import Shelf
 from tests.core.builders import ME, member
@@ -140,7 +140,7 @@ async def running(node: Stub) -> NodeLoop:
         cast(Node, node),
         cast(Transport, wire),
         lambda on_state: cast(Storage, wire),
-        ExecutorSettings(),
+        SupervisorSettings(),
         asyncio.get_running_loop(),
         cast(KeyRing, SimpleNamespace(keys=(), look=bool)),
         cast(Shelf, None),

@@ -5,26 +5,26 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from meshflow.processes.supervisor.pool import ExecutorSettings
-from tests.processes.executor_bench import ExecutorBench
+from meshflow.processes.supervisor.pool import SupervisorSettings
+from tests.processes.supervisor_bench import SupervisorBench
 
 
 @pytest.fixture(scope="module")
-def bench() -> Iterator[ExecutorBench]:
+def bench() -> Iterator[SupervisorBench]:
     """An executor for all tests of a file, which none of them may wear out."""
-    with closing(ExecutorBench()) as shared:
+    with closing(SupervisorBench()) as shared:
         yield shared
 
 
 @pytest.fixture
-def make_bench() -> Iterator[Callable[..., ExecutorBench]]:
+def make_bench() -> Iterator[Callable[..., SupervisorBench]]:
     """Makes executors with the given settings that the test may treat as it likes."""
     with ExitStack() as opened:
-        yield lambda **settings: opened.enter_context(closing(ExecutorBench(ExecutorSettings(**settings))))
+        yield lambda **settings: opened.enter_context(closing(SupervisorBench(SupervisorSettings(**settings))))
 
 
 @pytest.fixture
-def single(make_bench: Callable[..., ExecutorBench]) -> ExecutorBench:
+def single(make_bench: Callable[..., SupervisorBench]) -> SupervisorBench:
     """An executor that runs one task at a time."""
     bench = make_bench()
     bench.executor.resize(1)

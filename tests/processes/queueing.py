@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from meshflow.protocol.attempts import Attempt
-from tests.processes.executor_bench import PATIENCE_S, ExecutorBench, Signal, data_of
+from tests.processes.supervisor_bench import PATIENCE_S, Signal, SupervisorBench, data_of
 
 # Tasks are called with data, store, signal and context.
 Given = Any
@@ -39,24 +39,24 @@ def tell() -> Callable[..., None]:
     return say
 
 
-def held(bench: ExecutorBench) -> Signal:
+def held(bench: SupervisorBench) -> Signal:
     """Start a task that runs until `let_go`, and wait until it runs."""
     attempt = bench.start(hold)
     bench.until(lambda: any(each.attempt == attempt for each in bench.signals))
     return next(each for each in bench.signals if each.attempt == attempt)
 
 
-def let_go(bench: ExecutorBench, holder: Signal) -> None:
+def let_go(bench: SupervisorBench, holder: Signal) -> None:
     """Let a task that is held come to its end."""
     bench.executor.answer(holder.attempt, holder.call, None)
 
 
-def pids_of(bench: ExecutorBench, attempts: Sequence[Attempt]) -> list[int]:
+def pids_of(bench: SupervisorBench, attempts: Sequence[Attempt]) -> list[int]:
     """In which processes these have run."""
     return [data_of(bench.end(attempt))["pid"] for attempt in attempts]
 
 
-def turn(bench: ExecutorBench) -> None:
+def turn(bench: SupervisorBench) -> None:
     """Let the loop do what there is to do now."""
     bench.loop.run_until_complete(asyncio.sleep(0))
 

@@ -11,7 +11,7 @@ import pytest
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values import exchange as module
 from meshflow.values import handover, transfer
 from meshflow.values.exchange import Exchange
@@ -28,20 +28,20 @@ class Node:
         self.id = NodeId(f"{name}-{os.getpid()}")
         self.nodes = nodes
         nodes[self.id] = self
-        self.blobs: dict[str, Parcel] = {}
+        self.blobs: dict[str, MemoryFile] = {}
         self.stored: list[str] = []
         self.told: list[AskBlob | BlobAt] = []
         self.exchange = Exchange(self.id, "127.0.0.1", asyncio.get_running_loop(), self)
 
-    def find(self, key: str) -> Parcel | None:
+    def find(self, key: str) -> MemoryFile | None:
         """What an exchange needs, as all that follows."""
         return self.blobs.get(key)
 
-    def new_file(self, size_bytes: int) -> Parcel:
+    def new_file(self, size_bytes: int) -> MemoryFile:
         """In memory."""
         return filed([])
 
-    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[Parcel | None], None]) -> None:
+    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """From its holder only."""
         if holder:
             self.exchange.fetch(
@@ -66,7 +66,7 @@ class Node:
 
     async def fetched_from(self, holder: "Node", key: str) -> bytes | None:
         """What comes when this node needs a blob."""
-        came: asyncio.Future[Parcel | None] = asyncio.get_running_loop().create_future()
+        came: asyncio.Future[MemoryFile | None] = asyncio.get_running_loop().create_future()
         self.exchange.fetch(RUN, key, holder.id, came.set_result)
         found = await asyncio.wait_for(came, PATIENCE_S)
         return None if found is None else found.flatten()
@@ -117,7 +117,7 @@ def test_from_another_host_it_is_fetched_with_a_ticket() -> None:
 def test_what_cannot_be_fetched_is_looked_for_in_the_store(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
     async def story(holder: Node, other: Node) -> None:
         def fail(
-            way: transfer.Way, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: Parcel
+            way: transfer.Way, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile
         ) -> None:
             if trouble == "the holder dies":
                 del other.nodes[holder.id]
@@ -134,7 +134,7 @@ def test_what_cannot_be_fetched_is_looked_for_in_the_store(monkeypatch: pytest.M
 @pytest.fixture
 def _stuck(monkeypatch: pytest.MonkeyPatch, _far_apart: None) -> None:
     """What a value is read from comes to an end that nobody sees."""
-    monkeypatch.setattr(Parcel, "read_into", lambda parcel, room, start: time.sleep(0.001))
+    monkeypatch.setattr(MemoryFile, "read_into", lambda parcel, room, start: time.sleep(0.001))
     monkeypatch.setattr(transfer, "_pieces", lambda size_bytes: itertools.repeat((0, 1, bytes(12))))
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values import shelf as module
 from meshflow.values.shelf import Shelf
 
@@ -18,7 +18,7 @@ RUN, OTHER = RunId("run/a"), RunId("run/b")
 SIZE = 100_000
 
 
-def value(number: int) -> Parcel:
+def value(number: int) -> MemoryFile:
     """A value that is known by its number."""
     return filed([bytes([number]) * SIZE])
 
@@ -128,11 +128,11 @@ def test_where_the_disk_takes_nothing_all_stays_and_nobody_waits_for_ever() -> N
 def test_a_node_that_ends_does_not_wait_until_a_value_is_on_disk(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[int] = []
 
-    def read_into(parcel: Parcel, room: memoryview, start: int = 0) -> None:
+    def read_into(parcel: MemoryFile, room: memoryview, start: int = 0) -> None:
         read.append(start)
         bench.shelf.close()
 
-    monkeypatch.setattr(Parcel, "read_into", read_into)
+    monkeypatch.setattr(MemoryFile, "read_into", read_into)
     monkeypatch.setattr(module, "_PIECE_BYTES", SIZE // 10)
     for number in range(3):
         bench.shelf.put(RUN, f"{number}", value(number))

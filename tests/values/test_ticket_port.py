@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values import ticket_port as module
 from meshflow.values import transfer
 from meshflow.values.ticket_port import TicketPort
@@ -39,7 +39,7 @@ async def fetched(number: int, ticket: bytes, key: bytes) -> bytes:
     return into.flatten()
 
 
-def value() -> Parcel:
+def value() -> MemoryFile:
     """One that is a part of a file."""
     return filed([b"before", DATA]).part(6, len(DATA))
 

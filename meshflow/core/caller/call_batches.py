@@ -70,7 +70,7 @@ class Function(Struct):
 
 
 class LargeArguments(Protocol):
-    """Pickled arguments that are large; `meshflow.system.memory_file.Parcel` is one."""
+    """Pickled arguments that are large; `meshflow.system.memory_file.MemoryFile` is one."""
 
     def __len__(self) -> int:
         """The total number of bytes."""
@@ -83,7 +83,7 @@ class LargeArguments(Protocol):
 
 
 class SharedFile(Protocol):
-    """A file that contains most of the arguments of several calls; `Parcel` is one."""
+    """A file that contains most of the arguments of several calls; `MemoryFile` is one."""
 
     @property
     def name(self) -> str:

@@ -23,7 +23,7 @@ from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 READ_BYTES = 64 * 1024
 """The maximum size of one read from a socket. For larger reads, Python would allocate new memory from the kernel each
@@ -172,7 +172,7 @@ def unpack_job(packet: bytes) -> RunTask:
     return frame
 
 
-def placed(files: Mapping[str, Parcel]) -> tuple[dict[str, tuple[int, int]], list[int]]:
+def placed(files: Mapping[str, MemoryFile]) -> tuple[dict[str, tuple[int, int]], list[int]]:
     """The place of each value, in the form of `RunTask`, and the descriptors. Several values may be in one file."""
     filenos = list(dict.fromkeys(parcel.fileno for parcel in files.values()))
     which = {fileno: place for place, fileno in enumerate(filenos)}

@@ -30,7 +30,7 @@ from meshflow.protocol.records import State, TaskEnded, Usage, Value
 from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.tasks.step import Step
 
 CACHED = "cached"
@@ -45,14 +45,14 @@ class Outcome(Struct):
 
     state: State
     reason: str
-    value: bytes | Parcel
+    value: bytes | MemoryFile
     limit: tuple[str, ...] | None
     rows: tuple[Value, ...] | None = None
     """The input of each instance of a mapped task. None: this is not a mapped task."""
     files: Mapping[str, int] | None = None
     """The sizes of this task's files on this host, by their declared names. None: it has no files."""
     usage: Usage | None = None
-    rows_file: Parcel | None = None
+    rows_file: MemoryFile | None = None
     """The file of which large rows are parts."""
     earlier: bytes = b""
     """For a batch of calls whose `value` is only the last result: the results before it."""
@@ -116,10 +116,10 @@ class CacheEntry:
         bare = replace(bare, dependencies=outcome.dependencies)
         with suppress(MeshflowError, OSError):
             if len(value) + len(outcome.dependencies) <= MAX_RESULT_BYTES - MARGIN_BYTES:
-                whole = Value(value.flatten() if isinstance(value, Parcel) else value)
+                whole = Value(value.flatten() if isinstance(value, MemoryFile) else value)
                 self._client.keep(self._key, wire.encode(replace(bare, value=whole)))
             else:
-                parcel = value if isinstance(value, Parcel) else filed([value])
+                parcel = value if isinstance(value, MemoryFile) else filed([value])
                 head = parts.Head(parts_name(self._key, os.urandom(8)), len(parcel), wire.encode(bare))
                 perform_steps(self._client.cache, parts.write(CACHE, self._key, head, parcel.read))
 
@@ -146,7 +146,7 @@ def _put_back(recorded: Iterable[Dependency]) -> bool:
     return put_back(saved)
 
 
-def _read(client: TaskClient, head: parts.Head) -> Parcel | None:
+def _read(client: TaskClient, head: parts.Head) -> MemoryFile | None:
     parcel = filed([])
     return parcel if perform_steps(client.cache, parts.read(CACHE, head, parcel.append)) else None
 

@@ -27,7 +27,7 @@ from meshflow.processes.runner.cache_client import Outcome
 from meshflow.protocol.messages import Job
 from meshflow.protocol.records import State
 from meshflow.system import packet_queue
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.system.packet_queue import MAX_FILES, is_own
 from meshflow.system.shared_progress import Progress
 
@@ -42,10 +42,10 @@ def outcome_of_calls(results: Sequence[Result], job: Job) -> Outcome:
         OSError: there is no memory or descriptor for the file.
     """
     *earlier, last = results
-    if not job.is_fetched or not isinstance(last, Parcel | Returned) or len(last) <= _MAX_SENT_BYTES:
+    if not job.is_fetched or not isinstance(last, MemoryFile | Returned) or len(last) <= _MAX_SENT_BYTES:
         return Outcome(State.COMPLETED, "", pack_flat(results), None)
     if not isinstance(last, Moving):  # The node needs a file that this process does not use again.
-        last = filed([view_of(last) if isinstance(last, Parcel) else last.flatten()])
+        last = filed([view_of(last) if isinstance(last, MemoryFile) else last.flatten()])
     return Outcome(State.COMPLETED, "", last, None, earlier=pack_flat(earlier))
 
 
@@ -60,7 +60,7 @@ class _Sharing:
     def __init__(self, callee: "Callee | _Sharing", content: memoryview) -> None:
         self._callee = callee
         self._content = content
-        self._file: Parcel | None = None
+        self._file: MemoryFile | None = None
 
     def run(
         self,

@@ -10,19 +10,19 @@ from meshflow.packing.rows import dump_rows, row_of
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import Value
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.function_task import MappedTask
 
 _STORED_BYTES = 16 * 1024 * 1024
 """The rows of a list up to this size are saved with the run. Those of a larger one stay on the node."""
 
 
-def content_of(value: Value, files: dict[str, Parcel]) -> bytes | Parcel:
+def content_of(value: Value, files: dict[str, MemoryFile]) -> bytes | MemoryFile:
     """The bytes of a value. `files` contains the values that are not inline."""
     return files[value.blob] if value.blob else value.inline
 
 
-def input_of(job: Job, name: str, files: dict[str, Parcel]) -> MultiTaskData:
+def input_of(job: Job, name: str, files: dict[str, MemoryFile]) -> MultiTaskData:
     """The input of the task `name` of a job, from the results of earlier tasks."""
     if job.initial is not None:
         return load_data(content_of(job.initial, files))
@@ -41,15 +41,15 @@ def _elements(job: Job) -> list[Input]:
     return list(takewhile(lambda each: each.is_item, job.inputs[1:]))
 
 
-def give_row(task: MappedTask, job: Job, name: str, files: dict[str, Parcel]) -> None:
+def give_row(task: MappedTask, job: Job, name: str, files: dict[str, MemoryFile]) -> None:
     """Turn a mapped task into the instance of a job."""
     elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in _elements(job)}
     task.become(name, row_of(job.inputs[0].value, files), elements)
 
 
 def rows_of(
-    task: MappedTask, job: Job, name: str, files: dict[str, Parcel]
-) -> tuple[tuple[Value, ...], Parcel | None, str]:
+    task: MappedTask, job: Job, name: str, files: dict[str, MemoryFile]
+) -> tuple[tuple[Value, ...], MemoryFile | None, str]:
     """Split the lists of a mapped task. Returns its rows, the file that contains large ones, and their labels.
 
     Raises the exceptions of `MappedTask.rows` and `dump_rows`.

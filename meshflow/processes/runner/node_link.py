@@ -55,7 +55,7 @@ from meshflow.protocol.requests import Request as StoreRequest
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.sources import importer
 from meshflow.system import packet_queue
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import Progress
 
 _MAX_FRAME_BYTES = 2**32 - 1
@@ -106,7 +106,7 @@ class NodeLink:
         self._stops: dict[int, None] = {}
         """The numbers of tasks that must stop, but have not started."""
 
-    def tasks(self) -> Iterator[tuple[RunTask, dict[str, Parcel]]]:
+    def tasks(self) -> Iterator[tuple[RunTask, dict[str, MemoryFile]]]:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
         importer.provider = importer.Provider(self._fetch_code, code_folder.path, observer.paused)
@@ -139,7 +139,7 @@ class NodeLink:
         with self._lock:
             self._say(imported)
 
-    def end(self, ended: TaskEnded, value: Parcel | None = None) -> None:
+    def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> None:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""
         if ended.state is State.FAILED and (note := importer.note_on(ended.reason)):
             ended = replace(ended, reason=f"{ended.reason}\n{note}")
@@ -331,12 +331,12 @@ class NodeLink:
                 raise AssertionError(f"a node does not say {frame!r} here")
 
 
-def _parcels(frame: RunTask, filenos: Sequence[int]) -> dict[str, Parcel]:
+def _parcels(frame: RunTask, filenos: Sequence[int]) -> dict[str, MemoryFile]:
     """The values in files, by the keys of their blobs."""
     places = frame.places or {}
     values = [item.value for item in frame.job.inputs] + ([frame.job.initial] if frame.job.initial else [])
     sizes = {value.blob: value.size_bytes for value in values}
-    files = [Parcel(fileno, 0) for fileno in filenos]
+    files = [MemoryFile(fileno, 0) for fileno in filenos]
     return {blob: files[place].part(at, sizes[blob]) for blob, (place, at) in places.items()}
 
 

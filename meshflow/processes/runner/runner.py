@@ -62,7 +62,7 @@ from meshflow.protocol.structs import replace
 from meshflow.sources import importer
 from meshflow.system import process_tree
 from meshflow.system.hot_pages import HotPages
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BEGUN, BITS, HALT, Progress
 from meshflow.system.usage import BUSY_S, Meter
 from meshflow.tasks.function_task import MappedTask
@@ -187,7 +187,7 @@ class TaskRunner:
         tracing.install()
         plain = self._attempt
 
-        def traced(task: BaseTask, job: Job, name: str, number: int, files: dict[str, Parcel]) -> Outcome:
+        def traced(task: BaseTask, job: Job, name: str, number: int, files: dict[str, MemoryFile]) -> Outcome:
             with tracing.within_attempt(job, name):
                 return plain(task, job, name, number, files)
 
@@ -280,7 +280,9 @@ class TaskRunner:
         link.tell_noted()
         return False
 
-    def _run(self, number: int, job: Job, name: str, files: dict[str, Parcel]) -> tuple[Outcome, float, float, bool]:
+    def _run(
+        self, number: int, job: Job, name: str, files: dict[str, MemoryFile]
+    ) -> tuple[Outcome, float, float, bool]:
         """Run a task. Returns its outcome, its start and end, and whether the process can accept no further tasks."""
         callee = self._callees.of_node(job.payload, self._codes.pop(job.payload, None)) if job.calls else None
         started_at = time.time()
@@ -329,7 +331,7 @@ class TaskRunner:
         known = (self._codes, self._bundles, self._callees)
         return all(any(digest in each for each in known) for digest in frame.job.payloads)
 
-    def _attempt(self, task: BaseTask, job: Job, name: str, number: int, files: dict[str, Parcel]) -> Outcome:
+    def _attempt(self, task: BaseTask, job: Job, name: str, number: int, files: dict[str, MemoryFile]) -> Outcome:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
         if not job.mapped and isinstance(task, MappedTask):
             rows, file, labels = rows_of(task, job, name, files)
@@ -371,7 +373,7 @@ class TaskRunner:
             entry.keep(outcome)
         return outcome
 
-    def _load(self, job: Job, name: str, files: dict[str, Parcel]) -> BaseTask:
+    def _load(self, job: Job, name: str, files: dict[str, MemoryFile]) -> BaseTask:
         digest = job.payload
         bundle = self._bundles.get(digest)
         if bundle is None:
@@ -396,10 +398,10 @@ def _noted(outcome: Outcome) -> bytes | None:
 
 def _ended(
     number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
-) -> tuple[TaskEnded, Parcel | None]:
+) -> tuple[TaskEnded, MemoryFile | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
     value = outcome.value
-    small, large = (outcome.earlier, value) if isinstance(value, Parcel) else (value, outcome.rows_file)
+    small, large = (outcome.earlier, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
     told = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels)
     return TaskEnded(number, *told, 0, *more), large

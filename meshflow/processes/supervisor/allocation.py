@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.processes.supervisor.assignment import Assigned
-from meshflow.processes.supervisor.pool import Fleet
+from meshflow.processes.supervisor.pool import Pool
 from meshflow.processes.supervisor.task_process import TaskProcess
 
 _PASSING = (
@@ -76,7 +76,7 @@ second one only after this time."""
 class Allocator:
     """The jobs, and the processes that run them."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, fleet: Fleet, refuse: Callable[[Assigned, str], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, fleet: Pool, refuse: Callable[[Assigned, str], None]) -> None:
         """`refuse` is called with each job that cannot start, and the reason."""
         self.waiting: deque[Assigned] = deque()
         """The jobs that no process has."""

@@ -8,7 +8,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Job
 from meshflow.protocol.profile import Profile, profile_of
 from meshflow.protocol.structs import Struct, field
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 WARM = "warm:"
 """The beginning of a tenant that warm runs share."""
@@ -19,7 +19,7 @@ class Assigned(Struct, frozen=False, eq=False):
 
     job: Job
     codes: Mapping[str, bytes]
-    files: Mapping[str, Parcel]
+    files: Mapping[str, MemoryFile]
     """`{blob: value}` of the job's large values."""
     attempts: tuple[Attempt, ...] = ()
     """The attempts of this job that were not returned, including ended ones. A pack or chain has more than one."""

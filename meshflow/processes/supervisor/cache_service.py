@@ -14,7 +14,7 @@ import time
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, keep, look_up
-from meshflow.processes.supervisor.supervisor import TaskRunner
+from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob
@@ -24,7 +24,7 @@ from meshflow.store.store_thread import Storage
 class ResultCache:
     """Searches for and stores results for the tasks of one node."""
 
-    def __init__(self, storage: Storage, executor: TaskRunner) -> None:
+    def __init__(self, storage: Storage, executor: Supervisor) -> None:
         self._storage = storage
         self._executor = executor
         self._asked_bytes = 0

@@ -51,7 +51,7 @@ _LOOK_S = 1.0
 """The pause, in seconds, between two looks at the age of templates and at the free memory."""
 
 
-class ExecutorSettings(Struct):
+class SupervisorSettings(Struct):
     """The settings for the task processes of a node."""
 
     idle_s: float = 5.0
@@ -93,11 +93,11 @@ class FleetEvents(TaskProcessEvents, Protocol):
         host if the process could not be started."""
 
 
-class Fleet:
+class Pool:
     """The task processes. The executor decides which tasks they run."""
 
     def __init__(
-        self, settings: ExecutorSettings, node_name: str, loop: asyncio.AbstractEventLoop, events: FleetEvents
+        self, settings: SupervisorSettings, node_name: str, loop: asyncio.AbstractEventLoop, events: FleetEvents
     ) -> None:
         self._settings = settings
         self._loop = loop

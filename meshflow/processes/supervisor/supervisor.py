@@ -27,7 +27,7 @@ from meshflow.processes.ipc.frames import Frame, Imported, NotBegun, Signalled, 
 from meshflow.processes.supervisor import split
 from meshflow.processes.supervisor.allocation import Allocator
 from meshflow.processes.supervisor.assignment import Assigned
-from meshflow.processes.supervisor.pool import ExecutorSettings, Fleet
+from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
@@ -36,13 +36,13 @@ from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.messages import Completed, Finished, Job
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 
 _HANG_UP_S = 1.0
 """The time between the end of a connection and the end of its process, in seconds. Normally the process ends at
 once."""
 
-_NO_FILES: Mapping[str, Parcel] = {}
+_NO_FILES: Mapping[str, MemoryFile] = {}
 
 _MAX_DEATHS = 3
 """A job fails after this number of processes have died that had it as their next job, but had not started it."""
@@ -55,7 +55,7 @@ TaskRequest = GetField | SetFields | ExtendField | GetBlob | PutBlob
 """The requests that a task may send to a store. The blobs are those of the result cache."""
 
 
-class ExecutorEvents(Protocol):
+class SupervisorEvents(Protocol):
     """Called about running tasks. After `finished`, `terminated` or `completed`, there are no more calls for this
     attempt."""
 
@@ -65,10 +65,10 @@ class ExecutorEvents(Protocol):
     def signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: bytes | None
     ) -> None:
-        """The task has sent a request to its run. It must be answered with `TaskRunner.answer`."""
+        """The task has sent a request to its run. It must be answered with `Supervisor.answer`."""
 
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
-        """The task has sent a request to the store. It must be answered with `TaskRunner.answer`."""
+        """The task has sent a request to the store. It must be answered with `Supervisor.answer`."""
 
     def parted(self, attempt: Attempt, begun_count: int) -> None:
         """A batch of calls takes long. It keeps this number of calls and starts no more. 0: an attempt behind others in
@@ -77,7 +77,7 @@ class ExecutorEvents(Protocol):
     def completed(self, completed: Completed) -> None:
         """Attempts of a pack completed."""
 
-    def finished(self, finished: Finished, result: Parcel | None = None, *, persist: bool = False) -> None:
+    def finished(self, finished: Finished, result: MemoryFile | None = None, *, persist: bool = False) -> None:
         """The attempt has ended. Its rows are inline, whatever their size, or parts of `result` or of its inputs. The
         value of another task is inline, unless it is in `result`. `persist` is that of its job."""
 
@@ -85,17 +85,17 @@ class ExecutorEvents(Protocol):
         """The attempt has failed, because a program other than the node has ended its process with SIGTERM."""
 
 
-class TaskRunner:
+class Supervisor:
     """Runs tasks in separate processes."""
 
     def __init__(
-        self, settings: ExecutorSettings, node_name: str, loop: asyncio.AbstractEventLoop, events: ExecutorEvents
+        self, settings: SupervisorSettings, node_name: str, loop: asyncio.AbstractEventLoop, events: SupervisorEvents
     ) -> None:
         """`node_name` is the `worker_hostname` that tasks see."""
         self._settings = settings
         self._loop = loop
         self._events = events
-        self._fleet = Fleet(settings, node_name, loop, self)
+        self._fleet = Pool(settings, node_name, loop, self)
         self._placing = Allocator(loop, self._fleet, self._refuse)
         self._jobs: dict[Attempt, Assigned] = {}
         """The jobs that were started and have not finished."""
@@ -114,7 +114,7 @@ class TaskRunner:
         limit."""
         self._placing.resize(slots)
 
-    def start(self, job: Job, codes: Mapping[str, bytes], files: Mapping[str, Parcel] = _NO_FILES) -> None:
+    def start(self, job: Job, codes: Mapping[str, bytes], files: Mapping[str, MemoryFile] = _NO_FILES) -> None:
         """Run `job` as soon as there is a slot for it. All its values must be inline or in `files`. `codes` is
         `{digest: bytes}` for the code that it needs. While descriptors, memory or processes are scarce, it waits. If it
         cannot be sent to a process for another reason, or three processes died before they started it, it finishes as
@@ -454,5 +454,5 @@ def _why(end: str) -> str:
     return f"the task process {end}{hint}"
 
 
-Executor = TaskRunner
+Executor = Supervisor
 """The name of this class in earlier programs."""

@@ -38,7 +38,7 @@ from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux
-from meshflow.system.memory_file import Parcel
+from meshflow.system.memory_file import MemoryFile
 from meshflow.system.packet_queue import JobQueue
 from meshflow.system.process_tree import unread_bytes
 from meshflow.system.shared_progress import Progress
@@ -249,7 +249,7 @@ class TaskProcess:
         if self.assigned:
             self._begin(self.assigned[0])
 
-    def large_value(self, ended: TaskEnded) -> Parcel:
+    def large_value(self, ended: TaskEnded) -> MemoryFile:
         """The large result of a task that has ended. It is in a file that nobody can change any more, or in one that
         the process lends, and fills again when no other process has it (`pickling/file_pool.py`).
 
@@ -257,7 +257,7 @@ class TaskProcess:
             PeerError: there is no such file.
         """
         filenos = self._jobs.sent_back(ended.number)
-        parcels = [Parcel(fileno, ended.file_bytes) for fileno in filenos]  # Unused parcels close their files.
+        parcels = [MemoryFile(fileno, ended.file_bytes) for fileno in filenos]  # Unused parcels close their files.
         try:
             if len(parcels) == 1 and parcels[0].is_in_memory and os.fstat(filenos[0]).st_size >= ended.file_bytes:
                 if fcntl.fcntl(filenos[0], fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:

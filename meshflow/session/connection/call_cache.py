@@ -35,7 +35,7 @@ from meshflow.session.connection.call_results import Outcome
 from meshflow.session.connection.store_requests import StoreAsks
 from meshflow.sources import program
 from meshflow.sources.state import settings
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 
 MAX_BYTES = 16 * 1024 * 1024
 """Larger results of calls are stored in parts, because they must fit into messages."""
@@ -237,7 +237,7 @@ def _read(run: RunId, head: parts.Head) -> parts.Steps[list[object]]:
     return []
 
 
-def _loaded(data: bytes | Parcel) -> list[object]:
+def _loaded(data: bytes | MemoryFile) -> list[object]:
     try:
         return [buffers.load(data, is_own=True)]
     except BaseException:  # Unpickling runs the user's code.

@@ -21,7 +21,7 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.store.base import Store, perform_steps
-from meshflow.system.memory_file import Parcel, filed
+from meshflow.system.memory_file import MemoryFile, filed
 from meshflow.values import handover
 from meshflow.values.transfer import Way
 
@@ -44,7 +44,7 @@ class Fetcher:
         self._members = members
         self._store = store
 
-    def fetch(self, run: RunId, value: Value, maker: str = "") -> bytes | Parcel | None:
+    def fetch(self, run: RunId, value: Value, maker: str = "") -> bytes | MemoryFile | None:
         """A value of this run; None: it no longer exists. `maker` is the name of the node that has made it, and may
         still have it in memory.
 
@@ -65,7 +65,7 @@ class Fetcher:
                 self._ask(member, AskBlob(1, run, value.blob, is_for_store=True))
         return self._read(workflow_of(run), value.blob)
 
-    def _read(self, run: RunId, key: str) -> bytes | Parcel | None:
+    def _read(self, run: RunId, key: str) -> bytes | MemoryFile | None:
         (answer,) = self._store.perform([GetBlob(run, key)])
         if (head := parts.head_in(answer)) is None:
             return answer if isinstance(answer, bytes) else None
@@ -75,7 +75,7 @@ class Fetcher:
         except OSError as problem:
             raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
 
-    def _ask(self, member: Member, ask: AskBlob) -> Parcel | BlobAt | None:
+    def _ask(self, member: Member, ask: AskBlob) -> MemoryFile | BlobAt | None:
         """The file or the answer of a node; None: the node is gone."""
         with ExitStack() as opened, suppress(Unreachable, PeerError):
             link, door = opened.enter_context(closing(self._dial(member.address))), None
@@ -98,7 +98,7 @@ class Fetcher:
         return None
 
 
-def _receive(member: Member, answer: BlobAt) -> Parcel | None:
+def _receive(member: Member, answer: BlobAt) -> MemoryFile | None:
     with suppress(OSError, ValueError, OverflowError):
         if answer.size_bytes:
             parcel, host = filed([]), parse_address(member.address).host

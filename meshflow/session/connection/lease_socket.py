@@ -41,7 +41,7 @@ class Answer(Struct):
     results: list[Any]
 
 
-class LeaseDoor:
+class LeaseSocket:
     """The socket to which the leased processes of the client `me` connect. All sockets are registered in `poll`."""
 
     def __init__(self, me: NodeId, poll: "select.poll") -> None:

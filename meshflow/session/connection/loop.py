@@ -53,7 +53,7 @@ from meshflow.protocol.records import RunRecord, Value
 from meshflow.protocol.wire import decode_message, encode_message
 from meshflow.session.connection.call_cache import CallCache, KeyedCall
 from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
-from meshflow.session.connection.lease_socket import LeaseDoor
+from meshflow.session.connection.lease_socket import LeaseSocket
 from meshflow.session.connection.mesh import SHORT_ID, NoMesh
 from meshflow.session.connection.store_requests import ANSWER_S, StoreAsks
 from meshflow.session.connection.subscriptions import HostedListeners, Listening, Step
@@ -139,7 +139,7 @@ class ClientLoop:
     ) -> None:
         caller_settings = CallerSettings(max_message_bytes=settings.max_message_bytes, max_out=max_out, report_s=1.0)
         self._poll = select.poll()
-        self._door = LeaseDoor(me, self._poll)
+        self._door = LeaseSocket(me, self._poll)
         self._caller = Caller(me, caller_settings, self._door.name, self._door)
         self._asks = StoreAsks(me)
         self._waits = Waits(self._asks)

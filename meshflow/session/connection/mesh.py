@@ -28,7 +28,7 @@ from meshflow.views.nodes import NodeReport
 
 if TYPE_CHECKING:
     from meshflow.session.connection.loop import ClientLoop
-    from meshflow.system.memory_file import Parcel
+    from meshflow.system.memory_file import MemoryFile
 
 _TURN_S = 0.02
 """The time for which each of several nodes is listened to in turn. The first node usually answers within this time."""
@@ -282,7 +282,7 @@ class Mesh:
                 link.close()
         return answers
 
-    def fetch(self, run: RunId, value: Value, maker: str = "") -> "bytes | Parcel | None":
+    def fetch(self, run: RunId, value: Value, maker: str = "") -> "bytes | MemoryFile | None":
         """A large value, as from `Fetcher.fetch`."""
         from meshflow.session.connection.downloads import Fetcher
 

@@ -20,13 +20,13 @@ from meshflow.views.references import Ambiguous, NotFound
 from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
-    from meshflow.system.memory_file import Parcel
+    from meshflow.system.memory_file import MemoryFile
     from meshflow.volumes.file_ref import FileRef
 
 
 Ask = Callable[[Request], Answer]
 
-Pickle: TypeAlias = "bytes | Parcel"
+Pickle: TypeAlias = "bytes | MemoryFile"
 """A result, for `parcels.load_data`. It is only in a file if a `Fetch` was given."""
 
 Fetch: TypeAlias = "Callable[[RunId, Value, str], Pickle | None]"

@@ -1,0 +1,96 @@
+"""What many calls are given is in memory once, and each gets what it was given."""
+
+import gc
+import os
+from typing import Any
+
+import pytest
+
+from meshflow.packing.calls import Callee, dump_arguments, dump_function, load_results
+from meshflow.pickling import buffers
+from meshflow.pickling.buffers import LARGE_BYTES, Returned, load
+from meshflow.pickling.kept_value import KeptValue
+from meshflow.system.memory_file import MemoryFile
+
+numpy = pytest.importorskip("numpy")
+
+LARGE = 4 * LARGE_BYTES
+
+
+def file_of(data: object) -> object:
+    """What a call is sent with."""
+    return data.file if isinstance(data, Returned) else data
+
+
+def arguments(data: Any) -> Any:
+    return load(data)[0]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        numpy.arange(LARGE, dtype="f8"),
+        {"a": numpy.arange(LARGE), "b": numpy.ones(LARGE)},
+        os.urandom(LARGE),
+        "text" * LARGE,
+        {number: str(number) for number in range(LARGE // 4)},
+    ],
+    ids=["array", "arrays", "bytes", "text", "objects"],
+)
+@pytest.mark.parametrize("is_kept", [False, True])
+def test_what_is_given_to_several_calls_lies_in_one_file(value: object, is_kept: bool) -> None:
+    given = KeptValue(value) if is_kept else value
+    others = [numpy.full(LARGE_BYTES // 8, number) for number in range(3)]
+    calls = [dump_arguments((given, number)) for number in range(3)]
+    calls += [dump_arguments((given, other)) for other in others]
+    assert len({id(file_of(call)) for call in calls}) == 1
+    for call, last in zip(calls, [0, 1, 2, *others], strict=True):
+        for data in (call, call if isinstance(call, bytes) else call.flatten()):
+            first, second = arguments(data)
+            assert repr(first) == repr(value)
+            assert numpy.array_equal(second, last)
+
+
+def test_what_was_changed_in_between_is_sent_anew() -> None:
+    value = numpy.zeros(LARGE)
+    calls = []
+    for number in range(3):
+        value[LARGE // 3] = number
+        calls.append(dump_arguments((value,)))
+    assert [arguments(call)[0][LARGE // 3] for call in calls] == [0, 1, 2]
+
+
+def test_who_changes_what_it_was_given_changes_its_own_copy() -> None:
+    value = numpy.zeros(LARGE)
+    calls = [dump_arguments((value,)) for _ in range(2)]
+    _, code = dump_function(lambda array: array.__iadd__(1)[0])
+    callee = Callee(code)
+    assert [list(load_results(callee.run([call]))) for call in calls] == [[(True, 1.0)]] * 2
+    assert value[0] == 0
+
+
+def test_two_values_that_go_together_again_and_again_share_a_file() -> None:
+    one, two = numpy.zeros(LARGE), numpy.ones(LARGE)
+    first = dump_arguments((one,))
+    calls = [dump_arguments((one, two)) for _ in range(9)]
+    assert len([call for call in calls if isinstance(call, MemoryFile)]) <= 1
+    assert len({id(file_of(call)) for call in calls[2:]}) == 1
+    assert all((arguments(call)[1] == 1).all() for call in [*calls, dump_arguments((one, two))])
+    assert (arguments(first)[0] == 0).all()
+
+
+def test_nothing_stays_when_the_calls_have_ended() -> None:
+    value = numpy.zeros(LARGE)
+    buffers.files.clear()
+    gc.collect()
+    before = MemoryFile.open_count
+    calls = [dump_arguments((value,)) for _ in range(3)]
+    assert MemoryFile.open_count > before
+    calls.clear()
+    buffers.files.clear()
+    assert MemoryFile.open_count == before
+
+
+def test_small_values_are_kept_too() -> None:
+    assert arguments(dump_arguments((KeptValue([1, 2]), KeptValue(None)))) == ([1, 2], None)
+    assert "list" in repr(KeptValue([1, 2]))

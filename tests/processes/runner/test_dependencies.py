@@ -1,0 +1,87 @@
+"""The records of tasks in real task processes; `tests/system/test_any_edit.py` has their consequences."""
+
+import os
+import subprocess
+import traceback
+from pathlib import Path
+
+import pytest
+
+from meshflow.dependencies import recording
+from meshflow.dependencies.check import hold_here
+from meshflow.dependencies.places import Code
+from meshflow.protocol.dependencies import Kind, decode
+from meshflow.tasks.pipes import guarded
+from tests.processes.supervisor_bench import SupervisorBench, data_of
+
+
+def recorded(bench: SupervisorBench, work):
+    end = bench.run(lambda *_: [work(), None][1])
+    assert not end.reason
+    return decode(end.dependencies).dependencies
+
+
+def files(found, folder):
+    return sorted((each.kind, Path(each.name).name) for each in found if each.name.startswith(f"{folder}/"))
+
+
+def test_a_task_that_uses_nothing_has_no_record(single: SupervisorBench) -> None:
+    assert single.run(lambda *_: None).dependencies == b""
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("cat raw > out", [(Kind.READ, "raw"), (Kind.WROTE, "out")]),
+        ("cp raw out", [(Kind.READ, "raw"), (Kind.WROTE, "out")]),
+        ("sort raw -o out; date >> log", [(Kind.APPENDED, "log"), (Kind.READ, "raw"), (Kind.WROTE, "out")]),
+        ("split -b 2 raw part_", [(Kind.READ, "raw"), (Kind.WROTE, "part_aa"), (Kind.WROTE, "part_ab")]),
+        ("install -Dt new raw", [(Kind.READ, "raw"), (Kind.WROTE, "new"), (Kind.WROTE, "raw")]),
+        (guarded("cat raw | wc"), [(Kind.READ, "raw")]),
+        ("echo raw; mkdir -p out.d", []),
+    ],
+)
+def test_a_command_depends_on_what_it_names(single: SupervisorBench, tmp_path: Path, command, expected) -> None:
+    for name in ("raw", "out"):
+        (tmp_path / name).write_text(name)
+    found = recorded(single, lambda: subprocess.run(command, shell=True, cwd=tmp_path, check=True))
+    assert files(found, tmp_path) == expected
+    assert hold_here(found, Code())
+
+
+@pytest.mark.parametrize(("command", "written"), [("cat raw/1", "raw/1"), ("ls raw", "raw/2"), ("cat raw/*", "raw/2")])
+def test_a_result_does_not_hold_if_another_program_has_written_to_its_input_meanwhile(
+    single: SupervisorBench, tmp_path: Path, command, written
+) -> None:
+    (tmp_path / "raw").mkdir()
+    (tmp_path / "raw" / "1").write_text("first")
+
+    def work():
+        subprocess.run(command, shell=True, cwd=tmp_path, check=True)
+        subprocess.run("sh", input=f"echo second >> {tmp_path / written}", text=True, check=True)
+
+    assert not hold_here(recorded(single, work), Code())
+
+
+def test_errors_and_tracebacks_are_as_without_the_observer(single: SupervisorBench) -> None:
+    def work(data, *_):
+        data["depths"] = []
+        for fail in (lambda: os.stat("/no such file"), lambda: __import__("no_such_module")):
+            try:
+                fail()
+            except (OSError, ImportError) as problem:
+                data["depths"].append(len(traceback.extract_tb(problem.__traceback__)))
+        data["is_plain"] = (
+            type("Holder", (), {"stat": os.stat})().stat("/") == os.stat("/") and os.stat in os.supports_fd
+        )
+
+    assert data_of(single.run(work)) == {"depths": [2, 2], "is_plain": True}
+
+
+def test_a_huge_folder_is_not_searched_to_its_end_and_vouches_for_nothing(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(recording, "_MAX_DEPENDENCIES", 10)
+    for number in range(300):
+        (tmp_path / str(number)).touch()
+    (attempt := recording.Recording()).offer_all(str(tmp_path))
+    (found,) = attempt.finished(attempt.events, Code(), bool)
+    assert (found.kind, found.name) == (Kind.UNKNOWN, f"{tmp_path} has more than 10 files")

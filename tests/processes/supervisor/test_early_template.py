@@ -1,0 +1,53 @@
+"""A template that was started before the rest of its node. Its tasks find what the node has now, and not had then."""
+
+import os
+import sys
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from meshflow.processes.supervisor import launcher
+from meshflow.processes.supervisor.launcher import started_early
+from meshflow.protocol.records import State
+from tests.processes.supervisor_bench import NODE_NAME, SupervisorBench, data_of
+
+MakeBench = Callable[..., SupervisorBench]
+
+
+def look(data: Any, store: Any, signal: Any, context: Any) -> None:
+    """What a task finds."""
+    import os
+    import sys
+
+    data["parent"], data["node"] = os.getppid(), context.worker_hostname
+    data["changed"] = [os.environ.get(name) for name in ("SOCKET", "FORMER", "MESHFLOW_STORE__PASSWORD")]
+    data["path"] = sys.path[-1]
+
+
+def test_tasks_are_forked_from_it_and_find_what_their_node_has_now(
+    make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("FORMER", "gone")
+    with started_early():
+        (template,) = launcher._early
+        monkeypatch.setenv("SOCKET", "/a/path \N{GREEK SMALL LETTER MU} \udcff")
+        monkeypatch.setenv("MESHFLOW_STORE__PASSWORD", "sesame")
+        monkeypatch.delenv("FORMER")
+        monkeypatch.setattr(sys, "path", [*sys.path, "/a/library"])
+        found = data_of(make_bench().run(look))
+    assert (found["parent"], found["node"], found["path"]) == (template.process.pid, NODE_NAME, "/a/library")
+    assert found["changed"] == [os.environ["SOCKET"], None, None]
+
+
+def test_one_that_has_ended_is_replaced(make_bench: MakeBench) -> None:
+    with started_early():
+        launcher._early[0].process.kill()
+        launcher._early[0].process.wait()
+        assert make_bench().run(look).state is State.COMPLETED
+
+
+def test_one_that_no_node_needs_ends_at_once() -> None:
+    with started_early():
+        (template,) = launcher._early
+    assert template.process.returncode is not None

@@ -1,0 +1,165 @@
+"""Chains: tasks that a process is given at once, of which each gets what the one before it gave."""
+
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from meshflow.models.action import Action
+from meshflow.processes.supervisor import split
+from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.records import State
+from meshflow.tasks.python_task import PythonTask
+from tests.processes.supervisor_bench import PATIENCE_S, SupervisorBench, data_of
+
+# Tasks are called with data, store, signal and context.
+Given = Any
+
+
+def start(bench: SupervisorBench, *callbacks: Callable[..., object]) -> list[Attempt]:
+    """Start a chain of these."""
+    return bench.start_chain([PythonTask(f"t{number}", each) for number, each in enumerate(callbacks)])  # type: ignore[arg-type]
+
+
+def add(data: Given, _store: Given, _signal: Given, context: Given) -> None:
+    """Note who was here."""
+    data["seen"] = [*data.default_dataset.data.get("seen", []), context.task_name]
+    data["pid"] = os.getpid()
+
+
+@pytest.fixture
+def in_peace(monkeypatch: pytest.MonkeyPatch, single: SupervisorBench) -> None:
+    """No task takes long enough for a chain to be parted, however busy the machine is. The process has imported this
+    module before, because that may take longer than the second after which it ends a chain by itself."""
+    monkeypatch.setattr(split, "_LONG_S", PATIENCE_S)
+    assert single.run(add).state is State.COMPLETED
+    single.ends.clear()
+
+
+@pytest.mark.usefixtures("in_peace")
+def test_each_gets_what_the_one_before_it_gave_in_one_process(single: SupervisorBench) -> None:
+    def other(data: Given, *rest: Given) -> None:
+        """Other code than that of the rest."""
+        print("other")
+        add(data, *rest)
+
+    attempts = start(single, add, other, add)
+
+    found = [data_of(single.end(attempt)) for attempt in attempts]
+    assert [each["seen"] for each in found] == [["t0"], ["t0", "t1"], ["t0", "t1", "t2"]]
+    assert len({each["pid"] for each in found}) == 1
+    assert [single.printed(attempt) for attempt in attempts] == ["", "other\n", ""]
+    assert list(single.ends) == attempts
+    assert single.parts == []
+
+
+def choose(data: Given, *_: Given) -> Action:
+    """Choose a successor."""
+    return Action(data, limit=["t2"])
+
+
+def fail(*_: Given) -> None:
+    """Fail."""
+    raise ValueError("no")
+
+
+def grow(data: Given, *_: Given) -> None:
+    """Give more than is noted."""
+    data["large"] = os.urandom(10_000)
+
+
+def leave(*_: Given) -> None:
+    """Leave something running."""
+    import subprocess
+
+    subprocess.Popen(["sleep", "1000"])
+
+
+@pytest.mark.usefixtures("in_peace")
+@pytest.mark.parametrize(
+    ("second", "state"),
+    [(choose, State.COMPLETED), (fail, State.FAILED), (grow, State.COMPLETED), (leave, State.COMPLETED)],
+)
+def test_behind_one_that_does_more_than_hand_on_a_small_value_none_begins(
+    single: SupervisorBench, second: Callable[..., object], state: State
+) -> None:
+    attempts = start(single, add, second, add, add)
+    single.end(attempts[1])
+    assert [single.ends[each].state for each in attempts[:2]] == [State.COMPLETED, state]
+    # Told before the end of the second (the bench sees to that), so that their owner never takes them for begun.
+    assert single.parts == [(attempts[2], 0), (attempts[3], 0)]
+    assert list(single.ends) == attempts[:2]
+    assert single.still_works()
+
+
+@pytest.mark.usefixtures("in_peace")
+def test_behind_one_that_asks_its_run_none_begins(single: SupervisorBench) -> None:
+    def stop(_data: Given, _store: Given, signal: Given, _context: Given) -> None:
+        signal.stop_workflow()
+
+    attempts = start(single, stop, add)
+    single.until(lambda: single.signals)
+    single.executor.answer(attempts[0], single.signals[0].call, {})
+    assert single.end(attempts[0]).state is State.COMPLETED
+    assert single.parts == [(attempts[1], 0)]
+
+
+def test_those_behind_one_that_takes_long_are_given_back_while_it_runs(single: SupervisorBench, tmp_path: Path) -> None:
+    def wait(_data: Given, *_: Given) -> None:
+        while not os.path.exists(gate):
+            pass
+
+    gate = str(tmp_path / "gate")
+    attempts = start(single, wait, add, add)
+    single.until(lambda: single.parts)
+    assert single.parts == [(attempts[1], 0), (attempts[2], 0)]
+    assert attempts[0] not in single.ends
+    Path(gate).touch()
+    assert single.end(attempts[0]).state is State.COMPLETED
+    assert single.still_works()
+
+
+@pytest.mark.usefixtures("in_peace")
+def test_behind_one_that_was_stopped_for_long_none_begins(single: SupervisorBench) -> None:
+    """Its node may have been taken for dead, and others run these tasks by now."""
+    attempts = start(single, lambda *_: time.sleep(1.01), add)
+    assert single.end(attempts[0]).state is State.COMPLETED
+    assert single.parts == [(attempts[1], 0)]
+
+
+def test_a_chain_that_has_not_begun_can_be_recalled_as_a_whole(single: SupervisorBench, tmp_path: Path) -> None:
+    def wait(*_: Given) -> None:
+        while not os.path.exists(gate):
+            pass
+
+    gate = str(tmp_path / "gate")
+    running = single.start(wait)
+    attempts = start(single, add, add)
+    assert single.executor.recall(attempts) == attempts
+    Path(gate).touch()
+    single.end(running)
+    assert single.still_works()
+    assert not single.ends.keys() & set(attempts)
+
+
+def test_when_the_process_dies_only_the_one_that_ran_has_failed(single: SupervisorBench) -> None:
+    attempts = start(single, lambda *_: os._exit(3), add)
+    assert single.end(attempts[0]).state is State.FAILED
+    assert single.parts == [(attempts[1], 0)]
+
+
+def test_one_that_is_killed_takes_none_with_it(single: SupervisorBench, tmp_path: Path) -> None:
+    def wait(*_: Given) -> None:
+        print("here", flush=True)
+        while True:
+            pass
+
+    attempts = start(single, wait, add)
+    single.until_printed(attempts[0])
+    single.executor.kill(attempts[0], "enough", 5.0)
+    assert single.end(attempts[0]).reason == "enough"
+    assert single.parts == [(attempts[1], 0)]
+    assert single.still_works()

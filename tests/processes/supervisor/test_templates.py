@@ -1,0 +1,117 @@
+"""When the templates of a node end, and what happens to their tasks."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from meshflow.ids import RunId
+from meshflow.processes.supervisor import allocation
+from meshflow.protocol.profile import Profile
+from meshflow.protocol.records import State
+from meshflow.system import out_of_memory
+from tests.processes.supervisor_bench import OTHER_RUN, data_of, is_alive
+
+
+def parent_in(bench, run, profile):
+    def look(data, *_):
+        data["parent"] = os.getppid()
+
+    return data_of(bench.run(look, run=RunId(f"{run}/main:1"), profile=profile))["parent"]
+
+
+def with_module(name, **more):
+    return Profile((name,), **more)
+
+
+def test_an_idle_template_ends_and_spares_what_its_tasks_left_running(make_bench):
+    def leave(data, *_):
+        data["pids"] = os.getppid(), subprocess.Popen(["sleep", "60"]).pid
+
+    bench = make_bench(keep_s=0.05, idle_s=0.01)
+    bench.executor.warm(1)
+    template, program = data_of(bench.run(leave, profile=with_module("yaml")))["pids"]
+    bench.until_gone(template)
+    assert parent_in(bench, "later", with_module("yaml")) != template
+    assert is_alive(program)
+    bench.close()
+    assert not is_alive(program)
+
+
+def test_only_a_few_are_kept_and_the_one_that_was_used_last_stays(make_bench):
+    bench = make_bench(templates=2, idle_s=0.01)
+    first, second = (parent_in(bench, name, with_module(name)) for name in ("yaml", "click"))
+    assert parent_in(bench, "again", with_module("yaml")) == first
+    parent_in(bench, "third", with_module("rich"))
+    bench.until_gone(second)
+    assert parent_in(bench, "once more", with_module("yaml")) == first
+
+
+def test_templates_and_warm_processes_end_when_memory_is_short(make_bench, monkeypatch):
+    bench = make_bench()
+    template = parent_in(bench, "run", with_module("yaml", warm="code"))
+    monkeypatch.setattr(out_of_memory, "is_short", lambda: True)
+    bench.until_gone(template)
+    assert bench.still_works()
+
+
+def test_none_is_made_if_the_setting_says_so(make_bench):
+    bench = make_bench(templates=0)
+    assert parent_in(bench, "one", with_module("yaml")) == parent_in(bench, "other", Profile())
+
+
+def test_the_task_of_a_killed_template_fails_and_the_next_one_gets_another(make_bench):
+    def wait(*_):
+        print(os.getppid(), os.getpid(), sep="\n")
+        signal.pause()
+
+    bench = make_bench()
+    attempt = bench.start(wait, profile=with_module("yaml"))
+    template, process = map(int, bench.until_printed(attempt, 2))
+    os.kill(template, signal.SIGKILL)
+    assert bench.end(attempt).state is State.FAILED
+    bench.until_gone(process)
+    assert parent_in(bench, "next", with_module("yaml")) != template
+
+
+def test_an_import_that_hangs_delays_neither_other_runs_nor_a_kill(make_bench, tmp_path, monkeypatch):
+    (site := tmp_path / "site-packages").mkdir()
+    (site / "endless.py").write_text(f"import os, signal\nos.mkdir({str(tmp_path / 'hangs')!r})\nsignal.pause()")
+    monkeypatch.syspath_prepend(site)
+    bench = make_bench()
+    attempt = bench.start(lambda *_: None, profile=with_module("endless"))
+    assert parent_in(bench, "other", with_module("yaml"))
+    bench.until_seen((tmp_path / "hangs").exists)
+    bench.executor.kill(attempt, "cancelled", 60.0)
+    assert bench.end(attempt).reason == "cancelled"
+    (site / "endless.py").write_text("")
+    assert parent_in(bench, "later", with_module("endless"))
+
+
+@pytest.mark.parametrize("name", ["no_such_package", "yaml.no_such_module", "", "a b"])
+def test_a_module_that_this_node_lacks_is_left_out(make_bench, name):
+    def look(data, *_):
+        data["found"] = "click" in sys.modules
+
+    assert data_of(make_bench().run(look, profile=Profile((name, "click"))))["found"]
+
+
+def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_bench, monkeypatch, tmp_path):
+    def look(data, *_):
+        data["pid"] = os.getpid()
+
+    def meeting(mode):
+        return lambda *_: os.close(os.open(pipe, mode))
+
+    os.mkfifo(pipe := tmp_path / "pipe")
+    bench, profile = make_bench(), with_module("yaml")
+    bench.executor.resize(2)
+    with monkeypatch.context() as patch:
+        for name in ("_PATIENCE_S", "_SHORT_S"):
+            patch.setattr(allocation, name, 600.0)
+        attempts = [bench.start(look, profile=profile) for _ in range(2)]
+        assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1
+    attempts = [bench.start(meeting(mode), profile=profile, run=OTHER_RUN) for mode in (os.O_RDONLY, os.O_WRONLY)]
+    assert [bench.end(each).state for each in attempts] == [State.COMPLETED] * 2

@@ -1,0 +1,60 @@
+"""Calls in the trace of their caller."""
+
+import asyncio
+from collections.abc import Iterator
+from typing import Any, cast
+
+import pytest
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+from meshflow.session.calls.async_calls import AsyncCalling
+from meshflow.session.calls.calls import Calling, CallMaker, CallOptions, Calls
+from tests.session.test_async_calls import FakeMaker, run, settle
+
+
+@pytest.fixture
+def exported(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemorySpanExporter]:
+    """The spans that have ended."""
+    provider, exporter = TracerProvider(), InMemorySpanExporter()
+    provider.add_span_processor(SimpleSpanProcessor(exporter))
+    monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
+    yield exporter
+    provider.shutdown()
+
+
+def told(exported: InMemorySpanExporter) -> list[tuple[str, dict[str, Any], str | None]]:
+    """The names, attributes and errors of the children of a span."""
+    spans = [span for span in exported.get_finished_spans() if span.parent is not None]
+    return [(span.name, dict(span.attributes or {}), span.status.description) for span in spans]
+
+
+def test_a_call_or_a_map_is_a_span_until_its_last_result(exported: InMemorySpanExporter) -> None:
+    maker = FakeMaker()
+    calling = Calling(Calls(lambda: cast(CallMaker, maker)), CallOptions())
+    calling.submit(abs, 0)
+    with trace.get_tracer("program").start_as_current_span("request"):
+        calling.submit(abs, 1)
+        calling.map(abs, [2, 3, 4])[2].cancel()
+        calling.map(abs, [])
+    for call, outcome in zip(maker.calls, [0, 1, ValueError("cold")], strict=False):
+        settle(call, outcome)
+    assert told(exported) == [("call abs", {"meshflow.queue": "task", "meshflow.calls": 1}, None)]
+    settle(maker.calls[3], 3)
+    facts = {"meshflow.queue": "task", "meshflow.calls": 3, "meshflow.failed": 1, "meshflow.cancelled": 1}
+    assert told(exported)[1:] == [("map abs", facts, "ValueError: cold")]
+    assert len(exported.get_finished_spans()) == 3  # The first call was made outside of any span.
+
+
+def test_so_it_is_in_an_event_loop(exported: InMemorySpanExporter) -> None:
+    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+        with trace.get_tracer("program").start_as_current_span("request"):
+            futures = [calling.submit(abs, 1), *await calling.map(abs, [2, 3])]
+        for call in maker.calls:
+            settle(call, 1)
+        await asyncio.gather(*futures)
+
+    assert run(act) == []
+    assert [name for name, _, _ in told(exported)] == ["call abs", "map abs"]
