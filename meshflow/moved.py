@@ -113,6 +113,7 @@ _ROOMS = (
     ("core.membership", "core.membership", "health:beliefs seeds:membership"),
     ("core.owner", "core.owner", "births:admission tally:dagowner"),
     ("core.worker", "core.worker", "codes:worker searches:worker"),
+    ("flows", "client", "named:resolver"),
     ("flows", "flows", "failed_flow:flow_task mapped_files:mapped_parameter"),
     ("keyspace", "config", "policies:eviction"),
     (

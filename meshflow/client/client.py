@@ -279,7 +279,7 @@ class Client(Session):
         Raises:
             PickleFailed: the function or an argument cannot be pickled.
             WorkflowError, WorkflowArgumentError: the workflow or its arguments have an error (see
-                `submitting.load_workflow` and `models.submission.pack`); nothing was stored.
+                `resolver.prepare`); nothing was stored.
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
         """
         from meshflow.models.workflow import Workflow

@@ -1,116 +1,290 @@
-"""Finds the workflow that a user names or provides, and packs it (`session/runs/creation.py` does the next step).
+"""Says what a reference to a workflow means (`resolve`), and packs it (`prepare`). `session/runs/creation.py` does the
+next step.
 
 Invariant: all errors in a workflow or its arguments are found before anything is sent.
 """
 
+import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
+from contextlib import AbstractContextManager, ExitStack, nullcontext
+from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 from meshflow.config.config import Config, workflow_folders
-from meshflow.config.document import path_of
+from meshflow.config.document import YamlFile, path_of, read_document
 from meshflow.errors import UsageError, WorkflowError, WorkflowNotFound
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.packing.relative_paths import retyped, with_relative_paths, working_in
 from meshflow.packing.submission import Submission, pack
+from meshflow.protocol.graph import Submitted
+from meshflow.protocol.structs import Struct
 from meshflow.rare_collection import rarely_collected
 from meshflow.sources.import_guard import check_own, looking
-from meshflow.sources.script import list_scripts
+from meshflow.sources.script import current_folder, dotted_name, find_script, is_path, list_scripts
 
-if TYPE_CHECKING:
-    from meshflow.client.client import Client
+if TYPE_CHECKING:  # Most workflows are scripts, which need no flows.
+    from meshflow.flows.flow import Flow
+    from meshflow.flows.flow_of_flows import FlowOfFlows
+    from meshflow.flows.registry import Registration
+    from meshflow.session.runs.session import Session
+
+Reference: TypeAlias = "str | Path | Workflow | WorkflowFunction[...]"
+"""A workflow as a user gives it: `scan`, `scan@2`, `scan.py`, `survey.yaml`, or the object itself."""
+
+Connect: TypeAlias = "Callable[[], AbstractContextManager[Session]]"
 
 _MAKES_WORKFLOW = re.compile(r"@[\w.]*workflow\b|from_flowserv")
 
 
-@rarely_collected
-def load_workflow(
+class Script(Struct):
+    """A Python file."""
+
+    path: Path
+    dotted: str = ""
+    """Its name with its packages, if it was given so."""
+
+
+class Function(Struct):
+    """A function with `@workflow`."""
+
+    function: WorkflowFunction[...]
+
+
+class Loaded(Struct):
+    """A workflow that the program has loaded. It has its own queue, and says itself whether its data are kept."""
+
+    workflow: Workflow
+
+
+class Composition(Struct):
+    """A YAML file with a flow of flows."""
+
+    file: YamlFile
+
+
+class Template(Struct):
+    """A YAML file with a template of flowserv."""
+
+    file: YamlFile
+
+
+class Registered(Struct):
+    """A name that no script has, so only the mesh can know it."""
+
+    name: str
+    version: int | None
+    """None: the newest."""
+    no_script: str
+    """The message that says where a script was searched."""
+
+
+Resolved: TypeAlias = Script | Function | Loaded | Composition | Template | Registered
+
+
+def resolve(reference: Reference, config: Config) -> Resolved:
+    """What a reference means. This runs no code of the user, and needs no mesh.
+
+    Raises:
+        WorkflowNotFound: it names a Python file that does not exist.
+        FlowInvalid: it names a YAML file that cannot be read.
+    """
+    if isinstance(reference, WorkflowFunction):
+        return Function(reference)
+    if isinstance(reference, Workflow):
+        return Loaded(reference)
+    name = str(reference)
+    if (path := path_of(name)) is not None:
+        return _resolve_yaml(path)
+    try:
+        path = find_script(name, workflow_folders(config.settings))
+    except WorkflowNotFound as problem:
+        if isinstance(reference, Path) or is_path(name):
+            raise
+        return Registered(*name_and_version(name), str(problem))
+    return Script(path, dotted_name(name, path))
+
+
+def _resolve_yaml(path: Path) -> Composition | Template:
+    from meshflow.flows.errors import FlowInvalid
+
+    try:
+        document = read_document(file := YamlFile.read(path))
+    except (UsageError, OSError) as problem:
+        raise FlowInvalid(f"the flow of flows cannot be read: {problem}") from problem
+    return Template(file) if "workflow" in document and "composing_flows" not in document else Composition(file)
+
+
+def name_and_version(reference: str) -> tuple[str, int | None]:
+    """The parts of `name@version`; the version is None if there is only a name."""
+    name, _, version = reference.rpartition("@")
+    return (name, int(version)) if name and version.isdecimal() else (reference, None)
+
+
+def prepare(
     config: Config,
-    name: str | Path,
+    workflow: Reference,
+    arguments: Mapping[str, Any] | None,
+    *,
+    queue: str = "workflow",
+    keep_data: bool = False,
+    warm: bool = False,
+    on_load: Callable[[Workflow], None] = lambda _: None,
+    connect: "Connect | None" = None,
+) -> Submission:
+    """A packed workflow, ready to be sent. A flow always keeps its data.
+
+    Args:
+        on_load: is called with the workflow of a script, before it is packed.
+        connect: gives a connection, if the workflow can only be a registered one. None: it is not found.
+
+    Raises: as `resolve`, `load_script`, `load_flow` and `packing.submission.pack`, and:
+        UsageError: a warm run is asked of a YAML file or a registered flow.
+    """
+    source = resolve(workflow, config)
+    match source:
+        case Script():
+            loaded = load_script(source, config, arguments, queue=queue, keep_data=keep_data)
+            on_load(loaded)
+            return pack(loaded, warm=warm)
+        case Function(function):
+            check_own(function.function.__code__.co_filename)
+            function.check_known(arguments or {})
+            loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
+            return pack(loaded, arguments, warm=warm)
+        case Loaded(loaded):
+            return pack(loaded, arguments, warm=warm)
+        case Composition() | Template():
+            _refuse_warm(workflow, warm)
+            return pack_file(source, config, arguments, queue)
+        case Registered():
+            flow = _fetch_registered(source, connect)
+            _refuse_warm(workflow, warm)
+            return _with_spec(flow.pack(arguments), queue=queue)
+
+
+def find_and_pack(
+    client: "Session", workflow: Reference, arguments: Mapping[str, Any] | None, **options: Any
+) -> Submission:
+    """`prepare` with the settings and the connection of a client."""
+    return prepare(client.config, workflow, arguments, connect=lambda: nullcontext(client), **options)
+
+
+def _refuse_warm(workflow: Reference, warm: bool) -> None:
+    if warm:
+        raise UsageError(f"only the run of a Python script or function can be warm, and {str(workflow)!r} is neither")
+
+
+@rarely_collected
+def load_script(
+    script: Script,
+    config: Config,
     arguments: Mapping[str, Any] | None = None,
     *,
     queue: str = "workflow",
     keep_data: bool = False,
 ) -> Workflow:
-    """The workflow with this name, or in this file, ready to be packed with `arguments`, which `pack` checks.
+    """The workflow of a script, ready to be packed with `arguments`, which `pack` checks.
 
     Raises:
-        WorkflowNotFound: there is no such script.
         WorkflowImportError: it cannot be imported; the text names file and line.
         WorkflowDefinitionError: a dag has a cycle, or two tasks of one name.
     """
     workflow = Workflow(queue=queue, clear_data_store=not keep_data)
-    folders = workflow_folders(config.settings)
-    libraries = config.settings.libraries
-    workflow.load(str(name), arguments=arguments, validate_arguments=False, directories=folders, libraries=libraries)
+    workflow.load_file(script.path, script.dotted, config.settings.libraries, arguments, validate_arguments=False)
     return workflow
 
 
-def prepare(
+def load_flow(source: Resolved, config: Config) -> "Flow | FlowOfFlows":
+    """The flow in a file. A YAML file may use the files in its folder.
+
+    Raises: as `FlowOfFlows.from_yaml`, `from_flowserv` and `Flow.ship`, and:
+        WorkflowNotFound: there is no such file.
+    """
+    from meshflow.flows.flow import Flow
+    from meshflow.flows.flow_of_flows import FlowOfFlows
+    from meshflow.flows.shipped_flow import ShippedFlow
+
+    match source:
+        case Composition(file):
+            return FlowOfFlows.from_yaml(file, config=config)
+        case Template(file):
+            from meshflow.executors.pool import DEFAULT_VOLUME
+            from meshflow.flowserv import from_flowserv
+
+            volumes = {"volumes": [{"name": DEFAULT_VOLUME, "url": str(file.path.resolve().parent)}]}
+            workflow = Workflow.from_function(from_flowserv(file, executors=volumes))
+        case Script(path, dotted):
+            workflow = Workflow(clear_data_store=False)
+            workflow.load_file(path, dotted, validate_arguments=False, strict_dag=True)
+        case Function(function):
+            workflow = Workflow.from_function(function)
+        case Loaded(loaded):
+            workflow = loaded
+        case Registered():
+            raise WorkflowNotFound(source.no_script)
+    return Flow(workflow.name, shipped=ShippedFlow.of(workflow))
+
+
+def pack_file(
+    source: Composition | Template,
     config: Config,
-    workflow: "str | Path | Workflow | WorkflowFunction[...]",
     arguments: Mapping[str, Any] | None,
+    queue: str,
     *,
-    queue: str = "workflow",
-    keep_data: bool = False,
-    look: Callable[[Workflow], None] | None = None,
-    warm: bool = False,
+    typed_in: str = "",
+    new: Collection[str] = (),
 ) -> Submission:
-    """A packed workflow, ready to be sent. `workflow` is a name, a file, a decorated function or a loaded workflow. A
-    loaded workflow has its own `queue` and `keep_data`. A YAML file becomes a workflow with a flow of flows, which
-    always keeps its data. `look` is called with a workflow that was loaded by name or file, before it is packed.
+    """Prepare a run of a YAML file, which waits on `queue`. For a retry, `typed_in` is the folder in which the
+    arguments were typed, except those named in `new`.
 
-    Raises: as `load_workflow` and `models.submission.pack`, or as `flows.named.pack_file`.
+    Raises: as `load_flow` and `pack`.
     """
-    if isinstance(workflow, str | Path):
-        if path_of(str(workflow)) is not None:
-            from meshflow.flows.named import pack_file
-
-            check_not_warm(workflow, warm)
-            return pack_file(config, workflow, arguments, queue)
-        loaded = load_workflow(config, workflow, arguments, queue=queue, keep_data=keep_data)
-        if look is not None:
-            look(loaded)
-        return pack(loaded, warm=warm)
-    if isinstance(workflow, WorkflowFunction):
-        check_own(workflow.function.__code__.co_filename)
-        workflow.check_known(arguments or {})
-        workflow = Workflow.from_function(workflow, queue=queue, clear_data_store=not keep_data)
-    return pack(workflow, arguments, warm=warm)
+    flow, folder = load_flow(source, config), ""
+    if typed_in:
+        arguments, folder = retyped(flow.parameters, arguments or {}, new, typed_in)
+    with working_in(folder):
+        submission = flow.pack(arguments)
+    folder = (folder or current_folder()) if with_relative_paths(flow.parameters, arguments or {}) else ""
+    submitted = Submitted(os.path.abspath(source.file.path), given=tuple(arguments or ()), folder=folder)
+    return _with_spec(submission, queue=queue, submitted=submitted)
 
 
-def check_not_warm(name: str | Path, warm: bool) -> None:
-    """Raises:
-    UsageError: a warm run is asked of a YAML file or a registered flow.
+def _with_spec(submission: Submission, **changes: Any) -> Submission:
+    return replace(submission, spec=replace(submission.spec, **changes))
+
+
+def find_registered(client: "Session", name: str, version: int | None) -> "tuple[Registration, Flow | FlowOfFlows]":
+    """A version of a registered flow, and the flow. None: the newest version.
+
+    Raises: as `find_registration` and `load_registered`.
     """
-    if warm:
-        raise UsageError(f"only the run of a Python script or function can be warm, and {str(name)!r} is neither")
+    from meshflow.flows.flow import Flow
+    from meshflow.flows.flow_of_flows import FlowOfFlows
+    from meshflow.flows.registry import find_registration
+
+    found = find_registration(client, name, version)
+    kind = FlowOfFlows if found.is_composed else Flow
+    return found, kind.registered(found.name, found.version, client=client)
 
 
-def find_and_pack(
-    client: "Client",
-    workflow: "str | Path | Workflow | WorkflowFunction[...]",
-    arguments: Mapping[str, Any] | None,
-    *,
-    queue: str = "workflow",
-    keep_data: bool = False,
-    warm: bool = False,
-) -> Submission:
-    """The same; if there is no script with this name, use the workflow that is registered under it in the mesh.
+def _fetch_registered(source: Registered, connect: "Connect | None") -> "Flow | FlowOfFlows":
+    from meshflow.session.connection.mesh import NoMesh
 
-    Raises: as `prepare` and `flows.named.pack_registered`.
-    """
-    try:
-        return prepare(client.config, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm)
-    except WorkflowNotFound as missing:
-        if not isinstance(workflow, str):
-            raise
-        from meshflow.flows.named import pack_registered
-
-        registered = pack_registered(client, missing, workflow, arguments, queue)
-        check_not_warm(workflow, warm)
-        return registered
+    if connect is None:
+        raise WorkflowNotFound(source.no_script)
+    with ExitStack() as opened:
+        try:
+            client = opened.enter_context(connect())
+        except NoMesh as problem:
+            reason = f"whether one is registered cannot be asked: {problem}"
+            raise WorkflowNotFound(f"{source.no_script}; {reason}") from None
+        try:
+            return find_registered(client, source.name, source.version)[1]
+        except WorkflowNotFound as problem:
+            raise WorkflowNotFound(f"{source.no_script}; {problem}") from None
 
 
 def queues_of(submission: Submission) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.dependency_check import Inspector
-from meshflow.config.document import path_of
+from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
 from meshflow.core.retry.changes import CHANGED, HANGS_ON, Mended
 from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
 from meshflow.dependencies.places import Code
@@ -375,16 +375,12 @@ class _Mending:
             return self._pack_again(workflow, given, changes, submitted.folder)
         if not Path(submitted.path).is_file():
             raise _CannotMend(f"{submitted.path} is gone")
-        if path_of(submitted.path) is not None:
-            from meshflow.flows.named import pack_file
-
+        source = resolve(Path(submitted.path), config)
+        if isinstance(source, Composition | Template):
             with working_in(self._here):
-                return pack_file(config, submitted.path, given, queue, typed_in=submitted.folder, new=changes)
-        workflow = Workflow(queue=queue, clear_data_store=not self._keeps_data)
-        folders = [Path(submitted.path).parents[submitted.module.count(".")]]
-        name = submitted.module if "." in submitted.module else submitted.path
-        libraries = config.settings.libraries
-        workflow.load(name, arguments=given, validate_arguments=False, directories=folders, libraries=libraries)
+                return pack_file(source, config, given, queue, typed_in=submitted.folder, new=changes)
+        script = Script(Path(submitted.path), submitted.module if "." in submitted.module else "")
+        workflow = load_script(script, config, given, queue=queue, keep_data=self._keeps_data)
         if submitted.function:
             if submitted.function not in workflow.dag_names:
                 raise _CannotMend(f"{submitted.path} has no workflow {submitted.function!r} any more")

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from functools import cache
 from os import PathLike
 from pathlib import Path
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from meshflow.config.spelling import Spelled, unspelled
 from meshflow.config.texts import read_text
@@ -65,7 +65,19 @@ def check_size(root: Any, limit: int = MAX_VALUES) -> None:
     size(root)
 
 
-Source: TypeAlias = str | PathLike[str] | Mapping[str, Any]
+class YamlFile(NamedTuple):
+    """A file that was parsed already, so that each of its readers need not do it."""
+
+    path: Path
+    content: Any
+
+    @classmethod
+    def read(cls, path: Path) -> "YamlFile":
+        """Raises as `read_document`."""
+        return cls(path, parse_yaml(read_text(path), f"file {str(path)!r}", "spelled"))
+
+
+Source: TypeAlias = str | PathLike[str] | YamlFile | Mapping[str, Any]
 """The path of a file, a text in YAML, or a mapping with the same content."""
 
 _ENDINGS = (".yaml", ".yml", ".json")
@@ -108,9 +120,14 @@ def read_document(source: Source, *, spelled: Collection[str] = ()) -> Mapping[s
     """
     if isinstance(source, Mapping):
         return source
-    path = path_of(source)
-    place = "the document" if path is None else f"file {str(path)!r}"
-    document = unspelled(parse_yaml(str(source) if path is None else read_text(path), place, "spelled"), spelled)
+    if (path := path_of(source)) is None:
+        place, content = "the document", parse_yaml(str(source), "the document", "spelled")
+    else:
+        place, content = (
+            f"file {str(path)!r}",
+            (source if isinstance(source, YamlFile) else YamlFile.read(path)).content,
+        )
+    document = unspelled(content, spelled)
     if not isinstance(document, Mapping):
         raise BadDocument(f"{place} must be a mapping, not {hide_passwords(repr(document)):.80}")
     return document
@@ -149,6 +166,8 @@ def _line_of(message: str, path: Path) -> str:
 def path_of(source: Source) -> Path | None:
     """The file that `source` names; None if it names none. A text names a file if it has one line and the ending of a
     YAML file."""
+    if isinstance(source, YamlFile):
+        return source.path
     if isinstance(source, Mapping) or (
         isinstance(source, str) and ("\n" in source or not source.lower().endswith(_ENDINGS))
     ):

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from meshflow.config.config import Config, workflow_folders
-from meshflow.config.document import naming, path_of, read_document
+from meshflow.config.document import Source, naming, path_of, read_document
 from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowNotFound
 from meshflow.flows.errors import FlowError, FlowInvalid, TaskNotInFlowError
 from meshflow.flows.fields import check_keys, optional_text, read_labels, text
@@ -84,7 +84,7 @@ class FlowOfFlows:
         """All queues that the mesh must serve for this run, as far as they are known in advance."""
 
     @classmethod
-    def from_yaml(cls, source: str | Path | Mapping[str, Any], *, config: Config | None = None) -> Self:
+    def from_yaml(cls, source: Source, *, config: Config | None = None) -> Self:
         """The flow of flows in a YAML file, a YAML text, or a dictionary with the same content. Scripts in the folder
         of the file take precedence over others.
 

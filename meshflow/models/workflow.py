@@ -18,7 +18,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.parameters import Parameters
 from meshflow.models.workflow_function import WorkflowFunction, without_parts
 from meshflow.protocol.graph import Submitted
-from meshflow.sources.script import Script, find_script, place_of
+from meshflow.sources.script import Script, dotted_name, find_script, place_of
 
 
 class Workflow:
@@ -88,7 +88,26 @@ class Workflow:
             WorkflowArgumentError: a required argument is missing.
         """
         path = find_script(name, directories)
-        dotted = "" if path.name.startswith(name) or "/" in name else name
+        self.load_file(
+            path,
+            dotted_name(name, path),
+            libraries,
+            arguments,
+            validate_arguments=validate_arguments,
+            strict_dag=strict_dag,
+        )
+
+    def load_file(
+        self,
+        path: Path,
+        dotted: str = "",
+        libraries: Sequence[str] = (),
+        arguments: Mapping[str, Any] | None = None,
+        *,
+        validate_arguments: bool = True,
+        strict_dag: bool = False,
+    ) -> None:
+        """The same as `load` for a script that was found. `dotted` is its name with its packages, if it has any."""
         try:
             script = Script(path, dotted, libraries)
         except InvalidGraph as exc:

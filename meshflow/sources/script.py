@@ -52,6 +52,16 @@ _strangers: dict[tuple[str, ...], dict[str, ModuleType]] = {}
 check each module again would take most of the time of submitting a small workflow."""
 
 
+def is_path(name: str) -> bool:
+    """Whether the name of a workflow is the path of its file."""
+    return name.lower().endswith(".py") or "/" in name
+
+
+def dotted_name(name: str, path: Path) -> str:
+    """`name` if it names the script at `path` with its packages, such as `beam.scan`; otherwise empty."""
+    return "" if path.name.startswith(name) or "/" in name else name
+
+
 def find_script(name: str, directories: Sequence[str | Path] | None) -> Path:
     """The file of the workflow `name`: `name.py`, or `beam/scan.py` for `beam.scan`, in the first of the folders that
     contains it (None: the folders of `sys.path`). If `name` itself is the path of a Python file, the result is that
@@ -60,7 +70,7 @@ def find_script(name: str, directories: Sequence[str | Path] | None) -> Path:
     Raises:
         WorkflowNotFound: there is no such file; the message lists the searched folders and similar names.
     """
-    if name.lower().endswith(".py") or "/" in name:
+    if is_path(name):
         if Path(name).is_file():
             return Path(name)
         raise WorkflowNotFound(f"there is no workflow file {name!r}")

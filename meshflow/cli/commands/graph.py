@@ -8,10 +8,10 @@ from typing import IO
 
 import click
 
-from meshflow.cli.arguments import load_submission
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client
 from meshflow.cli.completion import workflows_and_runs
 from meshflow.cli.output import STATE_COLORS, cells, colored, padded
+from meshflow.cli.submission import load_submission
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowNotFound
 from meshflow.session.connection.mesh import NoMesh
@@ -63,7 +63,7 @@ def graph(reference: str, pairs: tuple[str, ...], form: str, output_file: IO[str
 
 def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str, Drawing]:
     try:
-        submission = load_submission(config, reference, pairs, queue="workflow")
+        submission = load_submission(config, reference, pairs, may_connect=False)
     except WorkflowNotFound as missing:
         if pairs or not _RUN.fullmatch(reference):
             raise

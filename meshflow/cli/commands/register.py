@@ -22,7 +22,7 @@ def unregister(flow: str, output: str) -> None:
 
     Its runs and schedules continue. The number of a removed version is not used again.
     """
-    from meshflow.flows.named import name_and_version
+    from meshflow.client.resolver import name_and_version
     from meshflow.flows.registry import unregister
 
     with open_client() as client:
@@ -44,10 +44,10 @@ def register(workflow: str, output: str) -> None:
     WORKFLOW is a name (see `meshflow workflows`), a Python file, or a YAML file with a flow of flows or a template.
     Prints the name with the version: 1, 2 and so on. If the same content is already registered, it keeps its version.
     """
-    from meshflow.flows.named import find_flow
+    from meshflow.client.resolver import load_flow, resolve
 
     config = load_config()
-    flow = find_flow(config, workflow)
+    flow = load_flow(resolve(workflow, config), config)
     with open_client(config) as client:
         found = flow.register(client=client)
     if output == "json":

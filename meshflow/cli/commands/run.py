@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.arguments import load_submission, workflow_arguments
+from meshflow.cli.arguments import workflow_arguments
 from meshflow.cli.base import command, load_config
 from meshflow.cli.commands.result import file_option
+from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
 
 if TYPE_CHECKING:
@@ -55,7 +56,7 @@ def run(
         loaded = load_config()
         if profile := _guess(loaded, workflow):  # The node imports the packages at the same time as the script does.
             mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile)])
-        submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue)
+        submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue, may_connect=False)
         from meshflow.client.resolver import queues_of
 
         mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0)])

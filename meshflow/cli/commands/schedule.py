@@ -5,10 +5,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.arguments import find_submission, workflow_arguments
+from meshflow.cli.arguments import workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.commands.explain import show_reason
 from meshflow.cli.output import print_json, table
+from meshflow.cli.submission import load_submission
 from meshflow.client.documents import (
     listing,
     plan_document,
@@ -74,7 +75,7 @@ def add(
 
     config = load_config()
     with read_variables() as variables:
-        submission = find_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data)
+        submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data)
     with open_client(config) as client:
         plan = client.schedules.add_packed(
             cron, submission, timezone=timezone, missed=missed, overlaps=not no_overlap, variables=variables

@@ -4,9 +4,10 @@ from datetime import UTC, datetime
 
 import click
 
-from meshflow.cli.arguments import find_submission, workflow_arguments
+from meshflow.cli.arguments import workflow_arguments
 from meshflow.cli.base import command, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
+from meshflow.cli.submission import load_submission
 
 
 @command("submit")
@@ -51,7 +52,7 @@ def submit(
     if delay is not None:
         at = datetime.now(UTC) + read_delay(delay)
     config = load_config()
-    submission = find_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
+    submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
     with open_client(config) as client:
         run = client.submit_packed(submission, at=at)
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"

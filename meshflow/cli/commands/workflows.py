@@ -60,12 +60,12 @@ def workflows(name: str | None, registered: bool, output: str) -> None:
 
 def _show_registered(reference: str | None, output: str) -> None:
     """All versions of all flows; or one flow with its parameters."""
-    from meshflow.flows.named import find_registered
+    from meshflow.client.resolver import find_registered, name_and_version
     from meshflow.flows.registry import registrations
 
     with open_client() as client:
         if reference is not None:
-            found, flow = find_registered(client, reference)
+            found, flow = find_registered(client, *name_and_version(reference))
             if output == "json":
                 print_json(registration_document(found, parameters=_parameter_documents(flow.parameters)))
             else:

@@ -1,0 +1,81 @@
+"""What a reference to a workflow means."""
+
+from pathlib import Path
+
+import pytest
+
+from meshflow import workflow
+from meshflow.client.resolver import Composition, Function, Loaded, Registered, Script, Template, prepare, resolve
+from meshflow.config import document
+from meshflow.config.config import Config
+from meshflow.errors import WorkflowNotFound
+from meshflow.flows import FlowInvalid
+from meshflow.models import Workflow
+
+FILES = {
+    "scan.py": "raise SystemExit('resolving imports nothing')",
+    "beam/align.py": "",
+    "survey.yaml": "name: survey\ncomposing_flows: [{name: simple}]",
+    "greet.yml": "workflow: {steps: [{name: say, action: {environment: debian, commands: [echo hello]}}]}",
+    "cut.yaml": "name: [",
+}
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name, text in FILES.items():
+        Path(name).parent.mkdir(exist_ok=True)
+        Path(name).write_text(text)
+
+
+@pytest.mark.parametrize(
+    ("reference", "file", "dotted"),
+    [
+        ("scan", "scan.py", ""),
+        ("scan.py", "scan.py", ""),
+        (Path("beam/align.py"), "beam/align.py", ""),
+        ("beam.align", "beam/align.py", "beam.align"),
+    ],
+)
+def test_names_and_paths_resolve_to_scripts(reference, file, dotted):
+    found = resolve(reference, Config())
+    assert isinstance(found, Script)
+    assert (found.path.resolve(), found.dotted) == (Path(file).resolve(), dotted)
+
+
+def test_objects_resolve_to_themselves():
+    function, loaded = workflow(lambda: None), Workflow()
+    assert (resolve(function, Config()), resolve(loaded, Config())) == (Function(function), Loaded(loaded))
+
+
+@pytest.mark.parametrize(("reference", "name", "version"), [("scna", "scna", None), ("scan@2", "scan", 2)])
+def test_name_without_script_resolves_to_registered_flow(reference, name, version):
+    found = resolve(reference, Config())
+    assert isinstance(found, Registered)
+    assert (found.name, found.version) == (name, version)
+    with pytest.raises(WorkflowNotFound, match="did you mean 'scan'"):
+        prepare(Config(), reference, {})
+
+
+@pytest.mark.parametrize(
+    ("reference", "error"),
+    [
+        ("gone.py", WorkflowNotFound),
+        (Path("gone"), WorkflowNotFound),
+        ("gone.yaml", FlowInvalid),
+        ("cut.yaml", FlowInvalid),
+    ],
+)
+def test_missing_or_broken_file_is_never_taken_for_a_registered_name(reference, error):
+    with pytest.raises(error, match=str(reference)):
+        resolve(reference, Config())
+
+
+@pytest.mark.parametrize(("name", "kind"), [("survey.yaml", Composition), ("greet.yml", Template)])
+def test_yaml_file_is_parsed_once(name, kind, monkeypatch):
+    config, parsed, load = Config(), [], document.load_yaml
+    assert isinstance(resolve(name, config), kind)
+    monkeypatch.setattr(document, "load_yaml", lambda text, *more: parsed.append(text) or load(text, *more))
+    assert prepare(config, name, {}).spec.name == Path(name).stem
+    assert parsed == [FILES[name]]
