@@ -10,25 +10,58 @@ from meshflow.moved import find_earlier_names
 from meshflow.version import __version__
 
 if TYPE_CHECKING:
+    from meshflow.client.alerts import Alert
     from meshflow.client.async_client import AsyncClient
+    from meshflow.client.async_run_handle import AsyncRunHandle
     from meshflow.client.client import Client
     from meshflow.client.local_mesh import local, shared_client
+    from meshflow.client.retry import PlannedRetry
+    from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
     from meshflow.config.default_settings import DEFAULT_TEXT as default_config
+    from meshflow.core.notices import Notice
+    from meshflow.core.reasons import Reason
     from meshflow.errors import MeshflowError
     from meshflow.executor import Executor
-    from meshflow.models.workflow_function import workflow
+    from meshflow.models.wiring import Handle
+    from meshflow.models.workflow_function import WorkflowFunction, workflow
+    from meshflow.packing.calls import RemoteError
+    from meshflow.pickling.kept_value import KeptValue
+    from meshflow.protocol.records import State
+    from meshflow.session.calls.future import CallFuture
     from meshflow.session.calls.progress import progress
+    from meshflow.session.connection.call_results import CallFailed
+    from meshflow.session.connection.mesh import NoMesh
     from meshflow.session.runs.handle import RunHandle
-    from meshflow.tasks.function_task import task
+    from meshflow.session.runs.results import RunFailed
+    from meshflow.tasks.function_task import TaskFunction, task
+    from meshflow.views.references import NotFound, WaitTimeout
 
 __all__ = [
+    "Alert",
     "AsyncClient",
+    "AsyncRunHandle",
+    "CallFailed",
+    "CallFuture",
     "Client",
     "Config",
     "Executor",
+    "Handle",
+    "KeptValue",
     "MeshflowError",
+    "NoMesh",
+    "NotFound",
+    "Notice",
+    "PlannedRetry",
+    "Reason",
+    "RemoteError",
+    "RunFailed",
     "RunHandle",
+    "Schedules",
+    "State",
+    "TaskFunction",
+    "WaitTimeout",
+    "WorkflowFunction",
     "__version__",
     "default_config",
     "local",
@@ -51,6 +84,24 @@ _HOMES = {
     "progress": ("meshflow.session.calls.progress", "progress"),
     "default_config": ("meshflow.config.default_settings", "DEFAULT_TEXT"),
     "MeshflowError": ("meshflow.errors", "MeshflowError"),
+    "Alert": ("meshflow.client.alerts", "Alert"),
+    "AsyncRunHandle": ("meshflow.client.async_run_handle", "AsyncRunHandle"),
+    "CallFailed": ("meshflow.session.connection.call_results", "CallFailed"),
+    "CallFuture": ("meshflow.session.calls.future", "CallFuture"),
+    "Handle": ("meshflow.models.wiring", "Handle"),
+    "KeptValue": ("meshflow.pickling.kept_value", "KeptValue"),
+    "NoMesh": ("meshflow.session.connection.mesh", "NoMesh"),
+    "NotFound": ("meshflow.views.references", "NotFound"),
+    "Notice": ("meshflow.core.notices", "Notice"),
+    "PlannedRetry": ("meshflow.client.retry", "PlannedRetry"),
+    "Reason": ("meshflow.core.reasons", "Reason"),
+    "RemoteError": ("meshflow.packing.calls", "RemoteError"),
+    "RunFailed": ("meshflow.session.runs.results", "RunFailed"),
+    "Schedules": ("meshflow.client.schedules", "Schedules"),
+    "State": ("meshflow.protocol.records", "State"),
+    "TaskFunction": ("meshflow.tasks.function_task", "TaskFunction"),
+    "WaitTimeout": ("meshflow.views.references", "WaitTimeout"),
+    "WorkflowFunction": ("meshflow.models.workflow_function", "WorkflowFunction"),
 }
 """The module of each public name. `default_config` is Lightflow's name for the default YAML text."""
 

@@ -1,7 +1,7 @@
 """The version of MeshFlow. It is defined only here."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0.dev0"
 
 BUILD = 5
-"""Increased with each change after which older nodes may be unable to manage runs or run jobs. 0: nodes without this
-number."""
+"""Increased with each change after which older nodes may be unable to manage runs or run jobs. Version 0.1.0 has 3; 0:
+nodes without this number."""

@@ -47,6 +47,7 @@ class Settings(Struct, frozen=False):
     save_s: int = 0
     """The interval at which changed keys are saved, in seconds; 0: they are never saved."""
     max_clients: int = 10_000
+    """The maximum number of connections to one port."""
     idle_s: int = 0
     """Clients that are idle for longer are disconnected; 0: never."""
 
