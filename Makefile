@@ -18,7 +18,7 @@ find_python = for each in $(or $(PYTHON),python3.14 python3.13 python3.12 python
 	done
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test quick libraries system sim chaos bench build clean
+.PHONY: help setup run check test quick libraries system sim chaos bench figures docs build clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -64,6 +64,14 @@ chaos: $(VENV)/.plain ## Break a real mesh in every way, the same for the same S
 
 bench: $(VENV)/.plain ## Measure, print tables and write them as JSON (QUESTIONS="calls peers" names some)
 	@$(BIN)/python -m benchmarks $(QUESTIONS)
+	@$(BIN)/python -m benchmarks.tables
+
+figures: ## Measure the main comparisons with other systems again, and write their tables and their chart
+	@$(MAKE) bench QUESTIONS="real_work peers calls"
+
+docs: $(VENV)/.docs ## Build the manual as a site with a search, in build/site
+	@$(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees . build/site
+	@echo "open build/site/index.html"
 
 build: $(VENV)/bin/python ## Build the wheel into dist/
 	@$(BIN)/python -m pip --disable-pip-version-check wheel -qq --no-deps --wheel-dir dist .
@@ -96,3 +104,7 @@ $(VENV)/.test: setup.cfg pyproject.toml | $(VENV)/bin/python
 	@$(BIN)/python -m pip --disable-pip-version-check install -qq -e '.[test]' $(EDITABLE)
 	@$(BIN)/python -m compileall -q meshflow
 	@touch $(VENV)/.plain $@
+
+$(VENV)/.docs: setup.cfg pyproject.toml | $(VENV)/bin/python
+	@$(BIN)/python -m pip --disable-pip-version-check install -qq -e '.[docs]' $(EDITABLE)
+	@touch $@

@@ -10,12 +10,9 @@ from collections import Counter
 from collections.abc import Sequence
 
 from benchmarks import systems
-from benchmarks.measure import RESULTS, ROOT, Figure, Report, answer
+from benchmarks.measure import Figure, Report, answer
 from benchmarks.peer.calling import ARRAY, BYTES, NEW_ARRAY, NO_OPS, P50, P99, UNITS
-from benchmarks.plot import Bars, draw_bars
 from benchmarks.systems import OURS, Peer, in_rounds, measured, set_up
-
-PLOT = RESULTS / "calls.svg"
 
 _ROUNDS = 3
 _BUDGET_S = 3.0
@@ -44,7 +41,7 @@ def known_systems() -> tuple[Peer, ...]:
 
 
 def measure(rounds: int = _ROUNDS, budget_s: float = _BUDGET_S, only: Sequence[str] = ()) -> Report:
-    """The table, and the plot. `budget_s` is what a question may take, about; `only` are keys of systems; none: all."""
+    """`budget_s` is what a question may take, about; `only` are keys of systems; none: all."""
     peers = {peer.name: peer for peer in known_systems() if not only or peer.key in only}
     versions: dict[str, str] = {}
     values: dict[tuple[str, str], list[float]] = {}
@@ -68,21 +65,8 @@ def measure(rounds: int = _ROUNDS, budget_s: float = _BUDGET_S, only: Sequence[s
         for name in peers
         if (key := (question, name)) in values
     ]
-    draw_bars(PLOT, _QUESTION, _panels(figures), marked=OURS)
-    print(f"drawn to {PLOT.relative_to(ROOT)}")
     failed = [f"{problem} (in {count} of {rounds} rounds)" for problem, count in problems.items()]
     return Report(_QUESTION, tuple(figures), versions, (*skipped, *failed))
-
-
-def _panels(figures: Sequence[Figure]) -> list[Bars]:
-    """A panel for each question, the best system on top."""
-    panels = []
-    for question, unit in UNITS.items():
-        bars = {figure.series: figure.median for figure in figures if figure.subject == question}
-        ordered = sorted(bars.items(), key=lambda bar: bar[1], reverse=unit != "ms")
-        if bars:
-            panels.append(Bars(f"{question} ({unit}, {'less' if unit == 'ms' else 'more'} is better)", dict(ordered)))
-    return panels
 
 
 def _target(question: str, name: str) -> str:

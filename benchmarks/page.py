@@ -74,7 +74,9 @@ def measure() -> Report:
             lists = {"list": "#/runs", "search without a match": "#/runs?q=nothing"}
             for name, place in lists.items():
                 times = tuple(_open(browser, address + place, ".runs, .sheet.empty") for _ in range(_RUNS))
-                figures.append(Figure(f"{name}, {_OLD_COUNT} runs", "ms", times, "< 300" if name == "list" else ""))
+                figures.append(
+                    Figure(f"runs: {name}, {_OLD_COUNT} runs", "ms", times, "< 300" if name == "list" else "")
+                )
             figures += _costs(browser, address, {"the server": pid, "the node": mesh.pid("driver")})
         for count, workflow in _LARGE.items():
             run = client.submit(WORKFLOWS / workflow)
@@ -131,7 +133,7 @@ def _of_run(browser: "Browser", mesh: PrivateMesh, run: str, count: int) -> list
                 for look in ("first", "again"):
                     took = _open(browser, f"{address}#/runs/{run}{query}", selector)
                     found.setdefault(f"{name}, {look}", []).append(took)
-    figures = [Figure(f"{name}, {count} tasks", "ms", tuple(times), "< 1000") for name, times in found.items()]
+    figures = [Figure(f"run: {name}, {count} tasks", "ms", tuple(times), "< 1000") for name, times in found.items()]
     with _server(mesh) as (address, _pid), browser.new_page() as page:
         page.goto(f"{address}#/runs/{run}?show=tasks")
         page.wait_for_selector("tbody tr")

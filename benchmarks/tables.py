@@ -1,4 +1,4 @@
-"""Tables in documents, made from what was measured: nobody copies a number by hand.
+"""Tables and the chart in documents, made from what was measured: nobody copies a number by hand.
 
     python -m benchmarks.tables
 
@@ -10,11 +10,16 @@ that was measured, for figures are named `<thing>, <system>`. A test fails while
 
 import json
 import re
+import textwrap
+from pathlib import Path
 from typing import Any
 
 from benchmarks.measure import RESULTS, ROOT, shown
+from benchmarks.plot import Bars, draw_bars
+from benchmarks.systems import OURS
 
 DOCUMENTS = (ROOT / "README.md", ROOT / "benchmarks" / "README.md")
+CHART = RESULTS / "calls.svg"
 
 _MAX_COLUMNS = 10
 """A table of more things has a row for each thing, and a column for each system."""
@@ -30,6 +35,24 @@ def main() -> None:
         if new != old:
             path.write_text(new, encoding="utf-8")
         print(f"{path.relative_to(ROOT)}: {'written' if new != old else 'up to date'}")
+    draw_calls(CHART)
+
+
+def draw_calls(path: Path) -> None:
+    """Draw the table of calls: a panel for each column, with the best system on top."""
+    result = _result("calls")
+    columns: dict[tuple[str, str], dict[str, float]] = {}
+    for figure in result["figures"]:
+        column, _, system = figure["name"].rpartition(", ")
+        columns.setdefault((column, figure["unit"]), {})[system] = figure["median"]
+    panels = [
+        Bars(
+            f"{column} ({unit}, {'less' if unit == 'ms' else 'more'} is better)",
+            dict(sorted(bars.items(), key=lambda bar: bar[1], reverse=unit != "ms")),
+        )
+        for (column, unit), bars in columns.items()
+    ]
+    draw_bars(path, f"{result['question']} (commit {result['commit']})", panels, marked=OURS)
 
 
 def filled(text: str) -> str:
@@ -72,11 +95,13 @@ def table(result: dict[str, Any]) -> str:
 
 def _origin(result: dict[str, Any]) -> str:
     machine, day = result["machine"], result["measured_at"].partition("T")[0]
-    versions = "; ".join(f"{name} {version}" for name, version in result["versions"].items())
-    return (
+    # The commit says which MeshFlow it was; many commits have the same version.
+    versions = "; ".join(f"{name} {version}" for name, version in result["versions"].items() if name != OURS)
+    text = (
         f"Medians, measured on {day} at commit {result['commit']} with {machine['cores']} cores "
         f"({machine['processor']}). Versions: {versions}."
     )
+    return textwrap.fill(text, 120, break_on_hyphens=False)
 
 
 def _result(question: str) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 import subprocess
 import sys
 import time
@@ -19,7 +20,7 @@ from benchmarks.plot import Bars, Panel, draw, draw_bars
 from benchmarks.real.usage import memory_bytes
 from benchmarks.redis import ONE, REDIS, THREE, WORK, figures
 from benchmarks.systems import NotAvailable, in_rounds, run
-from benchmarks.tables import DOCUMENTS, filled, selected, table
+from benchmarks.tables import CHART, DOCUMENTS, draw_calls, filled, selected, table
 from benchmarks.trace_run import WATCHED
 from benchmarks.watched import DIED, JOINED, SUSPECTED, told_in
 from meshflow.event_log import log_event
@@ -87,6 +88,18 @@ def test_tables_in_documents_are_those_that_were_measured(path: Path) -> None:
     """If it fails: `python -m benchmarks.tables` writes them."""
     text = path.read_text(encoding="utf-8")
     assert filled(text) == text
+
+
+def test_the_chart_is_that_of_the_table_of_calls(tmp_path: Path) -> None:
+    """If it fails: `python -m benchmarks.tables` draws it."""
+    draw_calls(tmp_path / "calls.svg")
+    assert (tmp_path / "calls.svg").read_text(encoding="utf-8") == CHART.read_text(encoding="utf-8")
+
+
+def test_each_table_stands_once_and_names_its_commit() -> None:
+    text = "".join(path.read_text(encoding="utf-8") for path in DOCUMENTS)
+    tables = re.findall(r"<!-- measured: (.*) -->", text)
+    assert len(set(tables)) == len(tables) == len(re.findall(r"at commit [0-9a-f]{12} ", text))
 
 
 def test_each_document_has_tables() -> None:

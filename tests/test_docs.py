@@ -2,19 +2,22 @@
 
 In PROTOCOL.md each message, and each part of one, has a heading that contains its name. The text up to the next heading
 names its fields, written as code. Elsewhere it is enough that a name stands in one of the documents, names of settings
-and options written as code.
+and options written as code. Settings that users cannot change have docstrings instead.
 """
 
 import ast
 import functools
+import itertools
 import re
 import typing
 from collections.abc import Iterator
 from importlib import import_module
+from pathlib import Path
 
 import click
 import pytest
 
+from meshflow import errors
 from meshflow.protocol.events import Event
 from meshflow.protocol.messages import Message
 from meshflow.protocol.structs import TAGS
@@ -110,19 +113,26 @@ def test_every_event_is_in_a_document() -> None:
 # --- what can be set ---
 
 
-def settings() -> Iterator[str]:
-    """`class.field` of every settings class, of the tree that users write and of the machines of the core."""
+def settings(*, of_users: bool) -> Iterator[tuple[str, bool]]:
+    """`class.field` and whether it has a docstring, of the settings that users write, or of all others."""
     for module in modules().values():
         for node in ast.walk(module.tree):
-            if isinstance(node, ast.ClassDef) and node.name.endswith("Settings"):
-                for field in node.body:
-                    if isinstance(field, ast.AnnAssign):
-                        yield f"{node.name}.{ast.unparse(field.target)}"
+            is_settings = isinstance(node, ast.ClassDef) and node.name.endswith("Settings")
+            if is_settings and module.inside.startswith("config/") == of_users:
+                for field, following in itertools.zip_longest(node.body, node.body[1:]):
+                    if isinstance(field, ast.AnnAssign) and not ast.unparse(field.annotation).endswith("Settings"):
+                        yield f"{node.name}.{ast.unparse(field.target)}", isinstance(following, ast.Expr)
 
 
-def test_every_setting_is_in_a_document() -> None:
-    words = words_in_code(all_documents())
-    require([each for each in settings() if each.rpartition(".")[2] not in words], "any document, as code")
+def test_every_setting_of_users_is_in_the_manual() -> None:
+    words = words_in_code(document("docs/configuration.md"))
+    names = [name for name, _ in settings(of_users=True)]
+    assert "MeshSettings.bind" in names
+    require([name for name in names if name.rpartition(".")[2] not in words], "docs/configuration.md, as code")
+
+
+def test_every_other_setting_has_a_docstring() -> None:
+    require([name for name, has_docstring in settings(of_users=False) if not has_docstring], "a docstring")
 
 
 # --- what can be called ---
@@ -163,3 +173,80 @@ def test_every_option_is_in_a_document() -> None:
         ],
         "any document, as code",
     )
+
+
+# --- what can be imported ---
+
+PUBLIC = (
+    "",
+    ".containers",
+    ".executors",
+    ".flows",
+    ".flowserv",
+    ".models",
+    ".notebooks",
+    ".queue",
+    ".tasks",
+    ".volumes",
+)
+"""The packages whose `__all__` is for users."""
+
+
+def reference() -> Iterator[tuple[str, str]]:
+    """The module and the name of all that the site documents from docstrings."""
+    parts = HEADING.split(document("docs/api.md"))
+    for heading, body in zip(parts[1::2], parts[2::2], strict=True):
+        for cell in re.findall(r"\| (`[\w`, ]+) \|$", body, re.MULTILINE):
+            yield from ((heading.strip("`"), name) for name in WORD.findall(cell))
+
+
+def is_error(value: object) -> bool:
+    return isinstance(value, type) and issubclass(value, BaseException)
+
+
+def test_every_public_name_is_in_the_reference() -> None:
+    """Under one of the modules that offer it. A name in the reference that does not exist fails here too."""
+    listed = {(name, id(getattr(import_module(module), name))) for module, name in reference()}
+    packages = [import_module(f"meshflow{each}") for each in PUBLIC]
+    offered = [(package, name) for package in packages for name in package.__all__]
+    offered += [(errors, cls.__name__) for cls in vars(errors).values() if is_error(cls)]
+    missing = [f"{at.__name__}.{name}" for at, name in offered if (name, id(getattr(at, name))) not in listed]
+    require(missing, "docs/api.md")
+
+
+# --- the pages ---
+
+LINK = re.compile(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)")
+
+
+def pages() -> list[Path]:
+    """All pages of the site."""
+    return [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), ROOT / "benchmarks/README.md"]
+
+
+def anchors(page: Path) -> list[str]:
+    """What links call the headings of a page."""
+    headings = HEADING.findall(FENCE.sub("", page.read_text()))
+    return [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
+
+
+def test_every_page_is_in_the_navigation_once() -> None:
+    index = ROOT / "docs/index.md"
+    listed = re.findall(r"^\| \[.*?\]\((.*?)\)", index.read_text(), re.MULTILINE)
+    assert sorted([index, *((index.parent / each).resolve() for each in listed)]) == sorted(pages())
+
+
+def test_every_link_leads_to_a_file_and_a_heading() -> None:
+    broken = []
+    for page in pages():
+        for file, anchor in LINK.findall(SPAN.sub("", FENCE.sub("", page.read_text()))):
+            target = page.parent / file if file else page
+            if not target.exists() or (anchor and anchor not in anchors(target)):
+                broken.append(f"{page.name}: {file}#{anchor}")
+    require(broken, "the repository")
+
+
+def test_the_tests_that_pages_name_exist() -> None:
+    named = re.findall(r"`(?:tests/)?((?:\w+/)*test_\w+\.py)`", document("docs/failures.md") + document("SECURITY.md"))
+    assert named
+    require([name for name in named if not (ROOT / "tests" / name).is_file()], "tests/")

@@ -1,4 +1,4 @@
-"""The table of commands in `docs/redis.md`, between `<!-- commands -->` and `<!-- /commands -->`.
+"""The table of commands in `docs/redis-commands.md`, between `<!-- commands -->` and `<!-- /commands -->`.
 
     python -m tests.suites.commands            # write it
     python -m tests.suites.commands --count    # first look again which commands Redis has, and how tests end
@@ -28,7 +28,7 @@ from tests.source_tree import ROOT
 from tests.suites.differences import DIFFERENCES
 from tests.suites.mesh import ThreeNodes
 
-PAGE = ROOT / "docs" / "redis.md"
+PAGE = ROOT / "docs" / "redis-commands.md"
 FACTS = Path(__file__).parent / "commands.json"
 PLUGIN = Path(__file__).parent / "plugin"
 

@@ -1,0 +1,109 @@
+"""The manual as a site, for Sphinx: `make docs`.
+
+The pages are plain Markdown that also reads well in the repository, so they contain no directives. The functions below
+add these: the navigation from the tables of `index.md`, and the docstrings of the names in the tables of `api.md`.
+"""
+
+import inspect
+import re
+from importlib import import_module
+from pathlib import Path
+
+from sphinx.ext.napoleon import GoogleDocstring
+
+from meshflow import __version__
+
+project = "MeshFlow"
+release = __version__
+extensions = ["myst_parser", "sphinx.ext.autodoc"]
+
+# The source folder is the repository, so links between pages are the same there and on the site.
+root_doc = "docs/index"
+include_patterns = ["*.md", "docs/*.md", "benchmarks/README.md"]
+exclude_patterns = [".*", "build", "meshflow", "tests"]
+myst_heading_anchors = 4
+highlight_language = "none"
+smartquotes = False  # It would turn `--follow` into a dash.
+
+default_role = "code"
+autodoc_member_order = "bysource"
+autodoc_preserve_defaults = True
+autoclass_content = "both"
+python_use_unqualified_type_names = True
+python_maximum_signature_line_length = 100
+toc_object_entries_show_parents = "hide"
+
+html_theme = "furo"
+html_title = f"MeshFlow {release}"
+html_show_copyright = False
+html_copy_source = False
+
+# Members that other parts of MeshFlow call, and users do not.
+INTERNAL = """
+    KINDS kinds add_packed ask call calling check_order declared_inputs document_form ended_as ending flow_env
+    flow_image follows from_json give_to give_up gives has_files has_free_name inputs_of is_shown_default
+    keep_notebook listen loop made_of make_dag make_dags maker mesh narrow noted_code of_function options_here pack
+    parts perform reduce_in_payload renamed returns_result session set_exception set_kept set_result share
+    shared_mesh ship shipped spec splits staged_bytes submit_packed submitted_as take told value_names
+    warn_of_others
+"""
+autodoc_default_options = {"exclude-members": ", ".join(INTERNAL.split())}
+
+SECTION = re.compile(r"^## (.*)\n((?:(?!## ).*\n)*)", re.MULTILINE)
+PAGE = re.compile(r"^\| \[(.*?)\]\((.*?)\.md\)", re.MULTILINE)
+NAMES = re.compile(r"(?<=\| )`[\w`, ]+(?= \|$)", re.MULTILINE)
+EXAMPLE = re.compile(r"(^\S.*\n\n)(?=    \S)", re.MULTILINE)
+"""The end of a paragraph of a docstring that an indented example follows."""
+
+
+def with_navigation(section: re.Match[str]) -> str:
+    pages = "".join(f"{title} <{path}>\n" for title, path in PAGE.findall(section[2]))
+    return f"{section[0]}\n```{{toctree}}\n:hidden:\n:caption: {section[1]}\n{pages}```\n\n"
+
+
+def with_docstrings(section: re.Match[str]) -> str:
+    module = section[1].strip("`")
+    names = re.findall(r"\w+", " ".join(NAMES.findall(section[2])))
+    linked = NAMES.sub(lambda cell: re.sub(r"`(\w+)`", rf"{{py:obj}}`~{module}.\1`", cell[0]), section[0])
+    return "\n".join([linked, "```{eval-rst}", *(directive(module, name, section.string) for name in names), "```\n\n"])
+
+
+def directive(module: str, name: str, page: str) -> str:
+    value = getattr(import_module(module), name)
+    if inspect.isroutine(value):
+        return f".. autofunction:: {module}.{name}\n"
+    if not inspect.isclass(value):
+        return f".. py:data:: {module}.{name}\n   :type: {type(value).__name__}\n"
+    if issubclass(value, BaseException):
+        return f".. autoexception:: {module}.{name}\n   :members:\n   :show-inheritance:\n"
+    # Members of foreign base classes, and of those on this page, are described there.
+    bases = [base for base in value.__mro__[1:] if f"`{base.__name__}`" in page or not is_ours(base)]
+    options = ["members:", "undoc-members:", f"inherited-members: {', '.join(base.__name__ for base in bases)}"]
+    if bases[0] is value.__base__ and (is_ours(bases[0]) or bases[0].__module__.startswith("concurrent.")):
+        options.append("show-inheritance:")
+    return f".. autoclass:: {module}.{name}\n" + "".join(f"   :{option}\n" for option in options)
+
+
+def is_ours(cls: type) -> bool:
+    return cls.__module__.startswith("meshflow.")
+
+
+def add_directives(app, page: str, source: list[str]) -> None:
+    if add := {"docs/index": with_navigation, "docs/api": with_docstrings}.get(page):
+        source[0] = SECTION.sub(add, source[0])
+
+
+def convert_docstring(app, kind, name, value, options, lines: list[str]) -> None:
+    """All as that of a function: in that of an attribute, napoleon would take the text before a colon for a type."""
+    text = EXAMPLE.sub(r"\1.. code-block:: python\n\n", "\n".join(lines))
+    lines[:] = GoogleDocstring(text, what="function").lines()
+
+
+def add_front_page(app, error: Exception | None) -> None:
+    Path(app.outdir, "index.html").write_text(f'<meta http-equiv="refresh" content="0; url={root_doc}.html">\n')
+
+
+def setup(app) -> None:
+    app.connect("source-read", add_directives)
+    app.connect("autodoc-process-docstring", convert_docstring)
+    app.connect("build-finished", add_front_page)

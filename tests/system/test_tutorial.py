@@ -1,0 +1,130 @@
+"""The tutorial, followed from top to bottom: its files are saved, its commands run, and their output is compared.
+
+Each machine is a home folder with a loopback address of its own, and `scp` copies between these folders.
+"""
+
+import doctest
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import pytest
+
+from tests.patience import PATIENCE_S
+from tests.source_tree import ROOT
+
+pytestmark = pytest.mark.system
+
+BLOCK = re.compile(r"(?:`(\w+\.py)`[^`\n]*:\n\n)?^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
+"""The file that the sentence before a block names, the language of the block, and its text."""
+COMMAND = re.compile(r"^(lab\d)\$ (.*)\n((?:(?!lab\d\$ ).*\n)*)", re.MULTILINE)
+SCP = 'scp() { cp "$1" "$2" "$HOME/../${3%:}/"; }'
+RUN_FAILED = 3
+
+
+class Lab:
+    """The machines of the tutorial."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.nodes: dict[str, subprocess.Popen[str]] = {}
+        for machine in ("lab1", "lab2", "lab3"):
+            self.folder(machine).mkdir(parents=True)
+
+    def folder(self, machine: str) -> Path:
+        return self.root / machine / "aluminium"
+
+    def start(self, machine: str, command: str) -> subprocess.Popen[str]:
+        home = str(self.root / machine)
+        environment = {
+            **{name: value for name, value in os.environ.items() if not name.startswith(("MESHFLOW_", "XDG_"))},
+            **{"HOME": home, "TMPDIR": home, "PYTHONPATH": str(ROOT)},
+            "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}",
+        }
+        return subprocess.Popen(
+            ["bash", "-c", f"{SCP}; {command}"],
+            cwd=self.folder(machine),
+            env=environment,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            start_new_session=True,
+        )
+
+    def run(self, machine: str, command: str) -> tuple[int, str]:
+        """The exit code and the output."""
+        with self.start(machine, command) as process:
+            try:
+                output, _ = process.communicate(timeout=PATIENCE_S)
+            finally:
+                process.kill()
+        return process.returncode, output
+
+    def start_node(self, machine: str, command: str) -> str:
+        """The output until the node is ready. An earlier node of this machine has been told to stop."""
+        self.wait_for_node(machine)
+        node = self.nodes[machine] = self.start(machine, f"exec {command}")
+        assert node.stdout is not None
+        output = ""
+        for line in node.stdout:
+            output += line
+            if line.startswith("ready"):
+                break
+        return output
+
+    def wait_for_node(self, machine: str) -> None:
+        if node := self.nodes.get(machine):
+            output, _ = node.communicate(timeout=PATIENCE_S)
+            del self.nodes[machine]
+            assert node.returncode == 0, output
+
+
+@pytest.fixture
+def lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+    lab = Lab(tmp_path_factory.mktemp("t"))  # Short, because it contains sockets.
+    yield lab
+    for node in lab.nodes.values():
+        with node, suppress(ProcessLookupError):
+            os.killpg(node.pid, signal.SIGKILL)
+
+
+def on_loopback(text: str) -> str:
+    """The text with addresses and a port that this machine has."""
+    with socket.create_server(("127.0.26.1", 0)) as free:
+        return text.replace("192.0.2.", "127.0.26.").replace(":4700", f":{free.getsockname()[1]}")
+
+
+def patched(text: str, diff: str) -> str:
+    lines = diff.splitlines(keepends=True)
+    old, new = ("".join(line[1:] for line in lines if line[0] != other) for other in "+-")
+    assert text.count(old) == 1
+    return text.replace(old, new)
+
+
+def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
+    for name, language, text in BLOCK.findall(on_loopback((ROOT / "docs/tutorial.md").read_text())):
+        file = lab.folder("lab1") / name
+        if language == "python":
+            file.write_text(text)
+        elif language == "diff":
+            file.write_text(patched(file.read_text(), text))
+        else:
+            assert COMMAND.match(text), text
+            for machine, command, shown in COMMAND.findall(text):
+                if command.startswith("meshflow node "):
+                    output = lab.start_node(machine, command)
+                else:
+                    code, output = lab.run(machine, command)
+                    assert code == (RUN_FAILED if "expansion failed" in shown else 0), f"{command}\n{output}"
+                matches = doctest.OutputChecker().check_output(shown, output, doctest.ELLIPSIS)
+                assert matches, f"{command}\n--- shown:\n{shown}--- printed:\n{output}"
+    assert list(lab.nodes) == ["lab1", "lab2", "lab3"]
+    for machine in list(lab.nodes):
+        lab.wait_for_node(machine)
