@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from benchmarks.measure import Figure, Report, repeat
 from meshflow.client.client import Client
-from meshflow.client.offline import StoreAlone
+from meshflow.client.offline import OfflineMesh
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State
@@ -33,7 +33,7 @@ def measure() -> Report:
 
 def _of(size: int) -> list[Figure]:
     now = time.time()
-    with TemporaryDirectory() as folder, Client(Config(), mesh=StoreAlone(_filled(Path(folder), size, now))) as client:
+    with TemporaryDirectory() as folder, Client(Config(), mesh=OfflineMesh(_filled(Path(folder), size, now))) as client:
         known = client.run().id
         asked = {
             "open runs": lambda: client.runs(is_open=True),

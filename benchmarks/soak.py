@@ -108,7 +108,7 @@ def _many_kills(count: int) -> Growth:
             victim = _driver_of(client, mesh, run.id)
             if victim is not None:
                 os.kill(mesh.pid(victim), signal.SIGKILL)
-                mesh.start_again(victim)
+                mesh.restart(victim)
                 killed += 1
             state = run.wait()
             assert state is State.COMPLETED, f"{run.id} ended {state.value} after {killed} kills"

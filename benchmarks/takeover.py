@@ -18,7 +18,7 @@ from meshflow.config.config import Config
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobStartedEvent
 from meshflow.session.runs.handle import RunHandle
-from meshflow.views.follower import News
+from meshflow.views.follower import RunUpdate
 
 PLANS = (
     NodePlan("first", ("workflow", "dag")),
@@ -68,7 +68,7 @@ def still_s(stood_s: float = 0.0) -> float:
     raise AssertionError(f"the run did not go on within {_LONGEST_S:g} s")
 
 
-def _task_started_at(news: News) -> float:
+def _task_started_at(news: RunUpdate) -> float:
     """The wall clock of a task's start; 0 for other news."""
     if isinstance(news, JobStartedEvent) and news.type == JobType.Task:
         return news.event_time.timestamp()

@@ -28,18 +28,18 @@ from dask.optimization import cull
 from dask.system import CPU_COUNT
 from dask.utils import ensure_dict, key_split
 
-from meshflow.client.adapters import Kind, slot_count
+from meshflow.client.adapters import NamedFunction, slot_count
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.errors import PickleFailed
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.task_slot import is_task_process
 
-_OUT_PER_SLOT = 4
+_TASKS_PER_SLOT = 4
 """The number of submitted tasks for each slot. More of them hide more of the time for messages, and short tasks can
 share a message. But dask starts with tasks that free memory, so more submitted tasks need more memory."""
 
-_STORING = "store-map"
+_STORE_KEY = "store-map"
 """The keys of tasks contain this text if `dask.array.store` uses them to write into its target."""
 
 
@@ -72,32 +72,32 @@ def get(
         return get_sync(graph, keys, **kwargs)
     if client is None:
         client = shared_client(connect)
-    count = num_workers or dask.config.get("num_workers", None) or _OUT_PER_SLOT * max(1, slot_count(client, queue))
-    calling = client.options(queue=queue)
-    out: set[CallFuture[Any]] = set()
+    count = num_workers or dask.config.get("num_workers", None) or _TASKS_PER_SLOT * max(1, slot_count(client, queue))
+    scope = client.options(queue=queue)
+    pending: set[CallFuture[Any]] = set()
 
     def submit(function: Callable[..., Any], tasks: list[tuple[Any, ...]]) -> Future[Any]:
         key = tasks[0][0]
-        if _STORING not in str(key):
+        if _STORE_KEY not in str(key):
             with suppress(PickleFailed):
-                future = calling.submit(Kind(function, key_split(key)), tasks)
-                out.add(future)
-                future.add_done_callback(out.discard)  # The future holds its result.
+                future = scope.submit(NamedFunction(function, key_split(key)), tasks)
+                pending.add(future)
+                future.add_done_callback(pending.discard)  # The future holds its result.
                 return future
-        return here.submit(function, tasks)
+        return threads.submit(function, tasks)
 
-    with ThreadPoolExecutor(CPU_COUNT, "meshflow-dask") as here:
+    with ThreadPoolExecutor(CPU_COUNT, "meshflow-dask") as threads:
         try:
-            return get_async(submit, count, graph, keys, get_id=_place, **kwargs)
+            return get_async(submit, count, graph, keys, get_id=_worker_id, **kwargs)
         finally:
-            client.cancel(list(out))
+            client.cancel(list(pending))
 
 
 def _optimized(dsk: Any, keys: Any) -> dict[Any, Any]:
     """The necessary part of the graph. Tasks that only wait for one another are combined."""
     graph = ensure_dict(dsk.__dask_graph__() if hasattr(dsk, "__dask_graph__") else dsk)
     needed: dict[Any, Any]
-    needed, _ = cull({key: _under(key, node) for key, node in convert_legacy_graph(graph).items()}, keys)
+    needed, _ = cull({key: _with_key(key, node) for key, node in convert_legacy_graph(graph).items()}, keys)
     # A value for only one other task need not be sent. Arrays and bags are optimized for this, delayed calls are not.
     try:
         fused: dict[Any, Any] = fuse_linear_task_spec(needed, set(flatten([keys])))
@@ -106,7 +106,7 @@ def _optimized(dsk: Any, keys: Any) -> dict[Any, Any]:
     return fused
 
 
-def _under(key: Any, node: GraphNode) -> GraphNode:
+def _with_key(key: Any, node: GraphNode) -> GraphNode:
     """The node with this key. Some collections store it under a key that differs from its own, and such nodes cannot be
     fused."""
     if node.key == key:
@@ -114,6 +114,6 @@ def _under(key: Any, node: GraphNode) -> GraphNode:
     return Alias(key, node.target) if isinstance(node, Alias) else node.substitute({}, key=key)
 
 
-def _place() -> str:
+def _worker_id() -> str:
     """The node and process of a task, for dask's diagnostics."""
     return f"{socket.gethostname()}/{os.getpid()}"

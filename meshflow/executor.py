@@ -40,7 +40,7 @@ from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import StandIn
-from meshflow.session.calls.calls import CallMaker, CallOptions, Calls, end_all, program_code, told
+from meshflow.session.calls.calls import CallOptions, Calls, CallSender, cancel_all, describe_counts, program_code
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed
 
@@ -107,24 +107,24 @@ class Executor(futures.Executor):
         self._initializer = initializer
         self._initargs = b"" if initializer is None else dump_initargs(initargs)
         self._name = secrets.token_hex(8)
-        with ExitStack() as opened:
+        with ExitStack() as resources:
             is_local = False
             if client is None:
-                client, is_local = open_client(opened, connect, slots=max_workers, queues=[queue])
-            maker = client.mesh.hire(None if is_local else max_workers)
-            opened.callback(maker.close)
+                client, is_local = open_client(resources, connect, slots=max_workers, queues=[queue])
+            sender = client.mesh.start_loop(None if is_local else max_workers)
+            resources.callback(sender.close)
             slots = sum(member.slots for member in client.mesh.living() if queue in member.queues)
             self._max_workers = max_workers or max(1, slots)  # Libraries such as dask read this attribute.
-            self._pool = pool = _Pool(maker, self._max_workers, opened.pop_all())
-            program = program_code(client.mesh.another)
-        self._calls = Calls(lambda: pool, partial(_Outcome, pool), program=program, expect=pool.expect)
+            self._pool = pool = _Pool(sender, self._max_workers, resources.pop_all())
+            program = program_code(client.mesh.clone)
+        self._calls = Calls(lambda: pool, partial(_ExecutorFuture, pool), program=program, expect=pool.expect)
         weakref.finalize(self, pool.shut_down, wait=False).atexit = False
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("an executor cannot be sent to another process; make one there: meshflow.Executor()")
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__}: {self._pool.told()}>"
+        return f"<{type(self).__name__}: {self._pool.describe()}>"
 
     @property
     def _broken(self) -> str:
@@ -153,7 +153,7 @@ class Executor(futures.Executor):
         """
         self._pool.check()
         try:
-            return self._calls.submit(self._options, self._prepared(fn), args, kwargs)
+            return self._calls.submit(self._options, self._with_initializer(fn), args, kwargs)
         except PickleFailed as problem:
             failed: futures.Future[T] = futures.Future()
             failed.set_exception(problem)
@@ -186,7 +186,7 @@ class Executor(futures.Executor):
         until = None if timeout is None else time.monotonic() + timeout
         self._pool.check()
         rows = zip(*iterables, strict=False)
-        submit = partial(self._calls.map, self._options, self._prepared(fn))
+        submit = partial(self._calls.map, self._options, self._with_initializer(fn))
         if buffersize is None:
             return _in_order(deque(submit(rows)), until)
         waiting = deque(submit(islice(rows, buffersize)))
@@ -205,7 +205,7 @@ class Executor(futures.Executor):
         if len(waiting) + portion <= buffersize + 1 and (more := list(islice(rows, portion))):
             waiting.extend(submit(more))
 
-    def _prepared(self, function: Callable[..., T]) -> Callable[..., T]:
+    def _with_initializer(self, function: Callable[..., T]) -> Callable[..., T]:
         if self._initializer is None:
             return function
         return Initialized(self._name, self._initializer, self._initargs, function)
@@ -219,137 +219,137 @@ class Executor(futures.Executor):
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: object) -> None:
         """Wait for all calls and shut down. An interrupted program ends the calls instead of waiting."""
         if kind is not None and not issubclass(kind, Exception):
-            self._pool.end_all()
+            self._pool.cancel_all()
         self.shutdown()
 
 
 class _Pool:
-    """The calls of one executor. This is a `CallMaker` in front of another one, and knows the calls that have not
+    """The calls of one executor. This is a `CallSender` in front of another one, and knows the calls that have not
     ended."""
 
-    def __init__(self, maker: CallMaker, max_workers: int, opened: ExitStack) -> None:
+    def __init__(self, sender: CallSender, max_workers: int, resources: ExitStack) -> None:
         self.broken = ""
         """The reason why no more calls are made; empty if they are."""
-        self._maker = maker
+        self._sender = sender
         self._max_workers = max_workers
-        self._opened = opened
+        self._resources = resources
         self._lock = threading.Lock()
         self._closing = threading.Lock()
         self._pending: dict[Call, CallFuture[Any]] = {}
         self._pid = os.getpid()
-        self._is_shut = False
+        self._is_shut_down = False
         self._is_done = threading.Event()
         # Registered after the exit function of the maker, which ends all calls. Exit functions run in reverse order.
-        atexit.register(self._leave)
+        atexit.register(self._at_exit)
 
     def check(self) -> None:
         """Raise the exception of `submit` if no more calls are accepted."""
         if self.broken:
             raise futures.BrokenExecutor(self.broken)
-        if self._is_shut:
+        if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """A short description of the state."""
-        state = "broken, " if self.broken else "shut down, " if self._is_shut else ""
-        return state + told(*self.counts())
+        state = "broken, " if self.broken else "shut down, " if self._is_shut_down else ""
+        return state + describe_counts(*self.counts())
 
     def counts(self) -> tuple[int, int]:
         """The number of calls on nodes, and of those that wait here."""
-        return self._maker.counts()
+        return self._sender.counts()
 
-    def expect(self, outcome: CallFuture[Any]) -> None:
+    def expect(self, future: CallFuture[Any]) -> None:
         """Accept a call that waits for other calls. It will be submitted even after a shutdown."""
         with self._lock:
             self.check()
-            self._pending[outcome.call] = outcome
-        outcome.add_done_callback(self._ended)
+            self._pending[future.call] = future
+        future.add_done_callback(self._ended)
 
     def make(self, calls: Sequence[Call], code: bytes) -> None:
         """Make calls."""
         with self._lock:
             if self.broken or calls[0] not in self._pending:
                 self.check()
-            outcomes = [call.mark for call in calls if isinstance(call.mark, CallFuture)]
-            self._pending.update(zip(calls, outcomes, strict=True))
+            accepted = [call.mark for call in calls if isinstance(call.mark, CallFuture)]
+            self._pending.update(zip(calls, accepted, strict=True))
         try:
-            self._maker.make(calls, code)
+            self._sender.make(calls, code)
         except BaseException:
             self._forget(calls)
             raise
-        for outcome in outcomes:
-            outcome.add_done_callback(self._ended)
+        for future in accepted:
+            future.add_done_callback(self._ended)
 
     def end(self, calls: Sequence[Call]) -> None:
         """End calls, even if they run."""
-        self._maker.end(calls)
+        self._sender.end(calls)
 
     def close(self) -> None:
         """Do nothing, because `shut_down` closes the maker after the last call."""
 
-    def _ended(self, outcome: futures.Future[Any]) -> None:
-        assert isinstance(outcome, CallFuture)
-        self._forget([outcome.call])
+    def _ended(self, future: futures.Future[Any]) -> None:
+        assert isinstance(future, CallFuture)
+        self._forget([future.call])
 
     def _forget(self, calls: Sequence[Call]) -> None:
         with self._lock:
             for call in calls:
                 self._pending.pop(call, None)
-            if self._is_shut and not self._pending:
+            if self._is_shut_down and not self._pending:
                 self._is_done.set()
 
-    def break_down(self, problem: InitializerFailed) -> None:
+    def set_broken(self, problem: InitializerFailed) -> None:
         """Let all calls fail, because their processes cannot be prepared."""
         if self.broken:
             return
         _LOG.critical("Exception in initializer", exc_info=problem)
         with self._lock:
             self.broken = str(problem)
-            left = dict(self._pending)
-        for outcome in left.values():
+            pending = dict(self._pending)
+        for future in pending.values():
             with suppress(futures.InvalidStateError):
-                outcome.set_exception(problem)
-        self._maker.end(list(left))
+                future.set_exception(problem)
+        self._sender.end(list(pending))
 
     def shut_down(self, *, wait: bool = True, cancel_futures: bool = False) -> None:
         """As `Executor.shutdown`. Without `wait`, a thread closes everything, and the program ends only after that."""
         if os.getpid() != self._pid:
             return  # A fork has neither the calls nor the objects to close.
         with self._lock:
-            self._is_shut = True
-            left = list(self._pending.values())
-            if not left:
+            self._is_shut_down = True
+            pending = list(self._pending.values())
+            if not pending:
                 self._is_done.set()
         # The first calls are running, or will soon: it takes a moment until a node reports free slots.
-        for outcome in left[self._max_workers :] if cancel_futures else ():
-            outcome.cancel()
+        for future in pending[self._max_workers :] if cancel_futures else ():
+            future.cancel()
         if wait or not threading.main_thread().is_alive():  # A program that ends cannot start threads.
             self._finish()
         else:
             threading.Thread(target=self._finish, name="meshflow-executor").start()
 
-    def _leave(self) -> None:
+    def _at_exit(self) -> None:
         """Shut down at the end of the program: after all calls, unless the program was interrupted."""
         if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
-            self.end_all()
+            self.cancel_all()
         self.shut_down()
 
-    def end_all(self) -> None:
+    def cancel_all(self) -> None:
         """End all calls, including running ones."""
-        self._maker.end(list(self._pending))
+        self._sender.end(list(self._pending))
 
     def _finish(self) -> None:
         try:
             self._is_done.wait()
         except KeyboardInterrupt:
-            self.end_all()
+            self.cancel_all()
             raise
         with self._closing:
-            self._opened.close()
-        atexit.unregister(self._leave)
+            self._resources.close()
+        atexit.unregister(self._at_exit)
 
 
-class _Outcome(CallFuture[Any]):
+class _ExecutorFuture(CallFuture[Any]):
     """The future of a call. Its exceptions are those that users of executors know."""
 
     def __init__(self, pool: _Pool, call: Call) -> None:
@@ -362,7 +362,7 @@ class _Outcome(CallFuture[Any]):
             broken = futures.BrokenExecutor(str(exception))
             broken.__cause__ = exception
             super().set_exception(broken)
-            self._pool.break_down(exception)
+            self._pool.set_broken(exception)
         elif isinstance(exception, CallFailed):
             super().set_exception(CallBroke(exception.message))
         else:
@@ -382,19 +382,19 @@ def _in_order(
             # In a function, so that nothing here keeps a reference to the returned result.
             yield _result(waiting.popleft(), until)
     except KeyboardInterrupt:
-        end_all(waiting)
+        cancel_all(waiting)
         raise
     finally:
         for each in waiting:
             each.cancel()
 
 
-def _result(outcome: CallFuture[T], until: float | None) -> T:
+def _result(future: CallFuture[T], until: float | None) -> T:
     __tracebackhide__ = True  # As in `CallFuture.result`.
     try:
-        return outcome.result(None if until is None else until - time.monotonic())
+        return future.result(None if until is None else until - time.monotonic())
     except KeyboardInterrupt:
-        end_all([outcome])
+        cancel_all([future])
         raise
     finally:
-        outcome.cancel()
+        future.cancel()

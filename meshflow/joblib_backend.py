@@ -31,7 +31,7 @@ from typing import Any
 
 from joblib.parallel import AutoBatchingMixin, BatchedCalls, ParallelBackendBase, register_parallel_backend
 
-from meshflow.client.adapters import Kind, slot_count
+from meshflow.client.adapters import NamedFunction, slot_count
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.pickling.initializer import Initialized, dump_initargs
@@ -94,10 +94,10 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self._initargs = b"" if initializer is None else dump_initargs(initargs)
         self._name = secrets.token_hex(8)
         self._options = CallOptions().changed(options)
-        self._out: set[Future[Any]] = set()
+        self._pending: set[Future[Any]] = set()
         """The batches whose results joblib does not know yet."""
         self._caller: Batching | None = None
-        self._told = Condition()
+        self._reported = Condition()
         self._callbacks = ThreadPoolExecutor(_MAX_THREADS, "meshflow-joblib")
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
@@ -108,7 +108,7 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
             return 1
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
-        slots = slot_count(self._connected(), self._options.queue)
+        slots = slot_count(self._get_client(), self._options.queue)
         return max(_MIN_JOBS, slots + 1 + (-1 if n_jobs is None else n_jobs))
 
     def start_call(self) -> None:
@@ -118,12 +118,12 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def submit(self, func: BatchedCalls, callback: Callback | None = None) -> Future[Any]:
         """Submit a batch. `callback` is called with its future after its end."""
         try:
-            future = self._hand_over(func)
+            future = self._submit_batch(func)
         except Exception as problem:  # Invariant 1.
             future = Future()
             future.set_exception(problem)
         if callback is not None:
-            self._out.add(future)
+            self._pending.add(future)
             future.add_done_callback(lambda ended: self._ended(ended, callback))
         return future
 
@@ -133,11 +133,11 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """End all submitted batches that have not ended."""
-        out = list(self._out)
+        out = list(self._pending)
         if out:
-            self._connected().cancel([future for future in out if isinstance(future, CallFuture)])
-            with self._told:
-                self._told.wait_for(lambda: self._out.isdisjoint(out), _ABORT_S)
+            self._get_client().cancel([future for future in out if isinstance(future, CallFuture)])
+            with self._reported:
+                self._reported.wait_for(lambda: self._pending.isdisjoint(out), _ABORT_S)
         parallel = getattr(self, "parallel", None)  # The last one that has used this backend.
         if getattr(parallel, "_aborting", False) and (ready := getattr(parallel, "_ready_batches", None)) is not None:
             ready.queue.clear()
@@ -146,41 +146,41 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         """Clean up after the end of a `Parallel`."""
         self.reset_batch_stats()
 
-    def _connected(self) -> Client:
+    def _get_client(self) -> Client:
         if self._client is None:
             self._client = shared_client(self._connect)
         return self._client
 
-    def _hand_over(self, batch: BatchedCalls) -> Future[Any]:
+    def _submit_batch(self, batch: BatchedCalls) -> Future[Any]:
         function = batch.items[0][0]
-        kind = Kind(self._making(), getattr(function, "__name__", type(function).__name__))
+        kind = NamedFunction(self._batch_runner(), getattr(function, "__name__", type(function).__name__))
         caller = self._caller or Batching()
         functions = caller.numbered([each[0] for each in batch.items])
         batch.items = [(each, *rest) for each, (_, *rest) in zip(functions, batch.items, strict=True)]
         with caller.submitting():
-            return self._connected().options(**asdict(self._options)).submit(kind, batch)
+            return self._get_client().options(**asdict(self._options)).submit(kind, batch)
 
-    def _making(self) -> Callable[..., Any]:
+    def _batch_runner(self) -> Callable[..., Any]:
         """The function that the mesh calls with each batch."""
         threads = self.inner_max_num_threads
-        making = make_batch if threads is None else partial(make_batch_with, threads)
+        runner = make_batch if threads is None else partial(make_batch_with, threads)
         if self._initializer is None:
-            return making
-        return Initialized(self._name, self._initializer, self._initargs, making)
+            return runner
+        return Initialized(self._name, self._initializer, self._initargs, runner)
 
     def _ended(self, future: Future[Any], callback: Callback) -> None:
         try:
-            self._callbacks.submit(self._tell, future, callback)
+            self._callbacks.submit(self._report, future, callback)
         except RuntimeError:  # The program ends, and nobody waits any more.
-            self._out.discard(future)
+            self._pending.discard(future)
 
-    def _tell(self, future: Future[Any], callback: Callback) -> None:
+    def _report(self, future: Future[Any], callback: Callback) -> None:
         try:
             callback(future)
         finally:
-            with self._told:
-                self._out.discard(future)
-                self._told.notify_all()
+            with self._reported:
+                self._pending.discard(future)
+                self._reported.notify_all()
 
 
 def make_batch(batch: BatchedCalls) -> Any:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import cache
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any, TypeVar
 
@@ -292,6 +293,22 @@ def stored_as(module: str, name: str = "") -> Callable[[T], T]:
         return definition
 
     return keep
+
+
+class FormerName(property):
+    """An attribute that was renamed."""
+
+
+def former_names(**names: str) -> Callable[[T], T]:
+    """Keep the names that attributes of a class had in version 0.1.0: `former="current"`. The current name may be a
+    dotted path. Type checkers see only the current names."""
+
+    def add(cls: Any) -> Any:
+        for former, current in names.items():
+            setattr(cls, former, FormerName(attrgetter(current), doc=f"The former name of `{current}`."))
+        return cls
+
+    return add
 
 
 def names_of(module: str, *names: str) -> Callable[[str], object]:

@@ -22,9 +22,9 @@ _DEFAULT_SLOTS = 2
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Register `--mesh-slots` and the setting `mesh_slots`."""
-    told = "calls and tasks that the mesh of the fixture `mesh` runs at a time"
-    parser.getgroup("meshflow").addoption("--mesh-slots", type=int, metavar="COUNT", help=told)
-    parser.addini("mesh_slots", told, default=str(_DEFAULT_SLOTS))
+    description = "calls and tasks that the mesh of the fixture `mesh` runs at a time"
+    parser.getgroup("meshflow").addoption("--mesh-slots", type=int, metavar="COUNT", help=description)
+    parser.addini("mesh_slots", description, default=str(_DEFAULT_SLOTS))
 
 
 @pytest.fixture(scope="session")

@@ -76,9 +76,9 @@ def stop_worker(config: Config, *, worker_ids: str | Sequence[str] | None = None
         NotFound: there are nodes, but none with one of the names; the others were told to leave.
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.offline import reach
+    from meshflow.client.offline import connect_or_offline
 
-    with reach(config) as client:
+    with connect_or_offline(config) as client:
         given = [worker_ids] if isinstance(worker_ids, str) else worker_ids
         living = client.mesh.living()
         missing: NotFound | None = None
@@ -97,10 +97,10 @@ def list_workers(config: Config, *, filter_by_queues: str | Sequence[str] | None
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.offline import reach
+    from meshflow.client.offline import connect_or_offline
 
     queues = [filter_by_queues] if isinstance(filter_by_queues, str) else filter_by_queues
-    with reach(config) as client:
+    with connect_or_offline(config) as client:
         reports = [report for report in client.nodes() if report.status is not None]
     return [
         worker_stats(report, config.settings.mesh.name)
@@ -135,8 +135,8 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     from meshflow.node.serve import NodeOptions, RedisOptions
     from meshflow.processes.supervisor.pool import SupervisorSettings
 
-    node, mesh, kept = config.settings.node, config.settings.mesh, config.settings.retention
-    limits, told = config.settings.limits, config.settings.notify
+    node, mesh, retention = config.settings.node, config.settings.mesh, config.settings.retention
+    limits, notify = config.settings.limits, config.settings.notify
     options: dict[str, Any] = {
         "queues": node.queues,
         "slots": node.slots,
@@ -149,9 +149,17 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
         "mesh": mesh.name,
         "preset": mesh.preset,
         "notices": Notices(
-            told.when, told.command, told.webhook, told.email, smtp_url(told), told.sender, seconds_of(told.longer_than)
+            notify.when,
+            notify.command,
+            notify.webhook,
+            notify.email,
+            smtp_url(notify),
+            notify.sender,
+            seconds_of(notify.longer_than),
         ),
-        "retention": RetentionSettings(seconds_of(kept.runs), seconds_of(kept.output), kept.keep or None),
+        "retention": RetentionSettings(
+            seconds_of(retention.runs), seconds_of(retention.output), retention.keep or None
+        ),
         "transport": TransportSettings(
             max_message_bytes=limits.max_message_bytes,
             max_queued_messages=limits.max_queued_messages,

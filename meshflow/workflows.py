@@ -39,9 +39,9 @@ def start_workflow(
         WorkflowDefinitionError: a dag has a cycle, or two tasks with the same name.
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.offline import reach
+    from meshflow.client.offline import connect_or_offline
 
-    with reach(config) as client:
+    with connect_or_offline(config) as client:
         return client.submit(name, store_args, queue=queue, keep_data=not clear_data_store).id
 
 
@@ -52,12 +52,12 @@ def stop_workflow(config: Config, *, names: str | Sequence[str] | None = None) -
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.offline import reach
+    from meshflow.client.offline import connect_or_offline
 
     given = [names] if isinstance(names, str) else names
     stopped: list[JobStats] = []
     failed: list[JobStats] = []
-    with reach(config) as client:
+    with connect_or_offline(config) as client:
         for record in client.runs(is_open=True):
             if given is None or record.run in given or record.name in given:
                 accepted = client.handle(record).stop("stop_workflow was called")
@@ -98,11 +98,11 @@ def list_jobs(
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.offline import reach
+    from meshflow.client.offline import connect_or_offline
 
     types = [filter_by_type] if isinstance(filter_by_type, str) else filter_by_type
     workers = [filter_by_worker] if isinstance(filter_by_worker, str) else filter_by_worker
-    with reach(config) as client:
+    with connect_or_offline(config) as client:
         jobs = list(_jobs(client, status))
     return [
         job for job in jobs if (types is None or job.type in types) and (workers is None or job.worker_name in workers)
@@ -115,9 +115,9 @@ def events(config: Config) -> Iterator[JobEvent]:
     Raises:
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
-    from meshflow.client.offline import reach
+    from meshflow.client.offline import connect_or_offline
 
-    with reach(config) as client:
+    with connect_or_offline(config) as client:
         yield from client.events()
 
 

@@ -13,7 +13,7 @@ from meshflow.models.parameters import JsonText, Option, Parameters
 from meshflow.passwords import hide_in_code, hide_passwords, without_passwords
 from meshflow.processes.runner.runner import describe
 from meshflow.protocol.requests import WriteOutput
-from meshflow.views.output import Printed
+from meshflow.views.output import LineAssembler
 from meshflow.web.parts import parts_of
 
 ODD = [
@@ -139,7 +139,7 @@ def test_a_reason_has_no_password_even_where_it_is_cut():
 def test_a_printed_line_has_no_password_even_if_it_comes_in_pieces():
     pieces = [(0, b"to db://lab:ses"), (15, b"ame@host\n")]
     chunks = [WriteOutput(RunId(f"{'1' * 24}/a:1"), "fit", 1, "stdout", at, data, 1.0) for at, data in pieces]
-    assert [line.text for line in Printed().accept(chunks)] == ["to db://lab:***@host"]
+    assert [line.text for line in LineAssembler().accept(chunks)] == ["to db://lab:***@host"]
 
 
 @pytest.mark.parametrize(

@@ -5,20 +5,20 @@ from datetime import UTC, datetime, timedelta, timezone
 import pytest
 
 from meshflow.errors import UsageError
-from meshflow.session.runs.start_times import read_moment, start_of
+from meshflow.session.runs.start_times import parse_time, start_of
 
 NOW = datetime(2026, 12, 24, 17, 0, tzinfo=UTC)
 
 
 def test_a_moment_has_an_offset_or_is_local_time() -> None:
-    assert read_moment("2026-12-24T18:00+01:00") == NOW
-    assert read_moment(" 2026-12-24 18:00 ") == datetime(2026, 12, 24, 18, 0)
+    assert parse_time("2026-12-24T18:00+01:00") == NOW
+    assert parse_time(" 2026-12-24 18:00 ") == datetime(2026, 12, 24, 18, 0)
 
 
 @pytest.mark.parametrize("text", ["18:00", "tomorrow", "2026-13-01T00:00", ""])
 def test_what_is_no_moment_is_refused_with_an_example(text: str) -> None:
     with pytest.raises(UsageError, match="2026-12-24T18:00"):
-        read_moment(text)
+        parse_time(text)
 
 
 def test_a_start_is_a_wall_clock_whatever_the_zone() -> None:

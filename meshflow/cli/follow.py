@@ -23,7 +23,7 @@ from meshflow.views.references import WaitTimeout
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-    from meshflow.session.connection.subscriptions import Following
+    from meshflow.session.connection.subscriptions import RunSubscription
     from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import RunView
 
@@ -133,7 +133,7 @@ def follow_run(
     return following.view.state
 
 
-def progress_of(run: "RunHandle", following: "Following", out: IO[str], err: IO[str]) -> Progress:
+def progress_of(run: "RunHandle", following: "RunSubscription", out: IO[str], err: IO[str]) -> Progress:
     """The progress of a followed run from now on, with the reasons why it waits."""
     explainer = Explainer(following.view, run.session.nodes)
     earlier = partial(history_of, run.session, following.view)

@@ -18,7 +18,7 @@ from meshflow.core.reasons import Reason, sentences
 from meshflow.queue.const import JobType
 from meshflow.queue.models import JobEvent
 from meshflow.session.runs.summary import summary_of
-from meshflow.views.follower import News
+from meshflow.views.follower import RunUpdate
 from meshflow.views.forecast import History, time_left
 from meshflow.views.output import Line
 from meshflow.views.run import RunView
@@ -79,7 +79,7 @@ class Progress:
         self._told_ends: set[tuple[str, str]] = set()
         """The ended tasks that were printed, by the names of their dag runs and their own."""
 
-    def tell(self, news: News, now: float) -> None:
+    def tell(self, news: RunUpdate, now: float) -> None:
         """Print one event or line."""
         self.clear()
         if isinstance(news, Line):
@@ -206,7 +206,7 @@ class JsonLines:
     def __init__(self, run: str) -> None:
         self._run = run
 
-    def tell(self, news: News, now: float) -> None:
+    def tell(self, news: RunUpdate, now: float) -> None:
         """Print one event or line."""
         content = line_document(self._run, news) if isinstance(news, Line) else event_document(news)
         print_json(content, is_stream=True)

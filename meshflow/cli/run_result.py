@@ -18,8 +18,8 @@ from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
-from meshflow.session.runs.exports import drawn, picture_format
-from meshflow.session.runs.return_values import final_results, own_data, size_bytes
+from meshflow.session.runs.exports import image_bytes, image_format
+from meshflow.session.runs.return_values import final_results, size_bytes, user_data
 from meshflow.sources.import_guard import printing
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.made_files import made_files
@@ -57,7 +57,7 @@ def _hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str
     is_complete = view.state is State.COMPLETED
     if output == "text":
         _name_files(results)
-    filled = {name: own_data(each) for name, each in results.items() if not _is_empty(each)}
+    filled = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
     is_single = is_complete and len(results) == 1
     value = next(iter(results.values())) if is_single else filled
     if path is not None and is_complete:
@@ -67,17 +67,17 @@ def _hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str
             write(value, path)
         except UsageError:
             if filled:
-                _keep(run, own_data(value))
+                _keep(run, user_data(value))
             raise
     elif filled:
         if not is_complete:
             hint("the run did not complete; results of the last tasks that did:")
-        if size_bytes(own_data(value)) > _MOST_PRINTED_BYTES or not _print(run, value, output):
-            _keep(run, own_data(value))
+        if size_bytes(user_data(value)) > _MOST_PRINTED_BYTES or not _print(run, value, output):
+            _keep(run, user_data(value))
 
 
 def _is_empty(value: Any) -> bool:
-    return isinstance(value, MultiTaskData) and not own_data(value)
+    return isinstance(value, MultiTaskData) and not user_data(value)
 
 
 def _name_files(results: Mapping[str, Any]) -> None:
@@ -95,9 +95,9 @@ def _print(run: "RunHandle", value: Any, output: str) -> bool:
     """Returns whether all of the value was printed."""
     try:
         if output == "text":
-            return show(own_data(value))
+            return show(user_data(value))
         print_json(result_document(run.id, "", value), is_stream=True)
-        jsonable(own_data(value), is_exact=True)
+        jsonable(user_data(value), is_exact=True)
     except UsageError:
         return False
     return True
@@ -107,7 +107,7 @@ def _keep(run: "RunHandle", value: Any) -> None:
     """Write the value to a new file, here or among the temporary files."""
     own = "npy" if type(value).__name__ == "ndarray" else ""
     with suppress(Exception):  # Drawing runs code of users.
-        own = own or picture_format(drawn(value))
+        own = own or image_format(image_bytes(value))
     name = re.sub(r"[^\w.-]", "_", run.name)[:50]
     folder = Path() if os.access(".", os.W_OK) else Path(tempfile.gettempdir())
     hint("the whole result is kept in a file; -O FILE chooses its name and format")

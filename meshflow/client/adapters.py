@@ -4,9 +4,11 @@ from collections.abc import Callable
 from typing import Any
 
 from meshflow.client.client import Client
+from meshflow.moved import stored_as
 
 
-class Kind:
+@stored_as("meshflow.client.adapters", "Kind")
+class NamedFunction:
     """A function for one kind of work, with its own name. By this name, the mesh learns the usual duration, and
     combines short calls of one kind. With the same name for all kinds, long calls would sometimes wait behind each
     other."""

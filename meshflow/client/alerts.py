@@ -27,7 +27,7 @@ from meshflow.node.notifier import Notices, Notifier
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import ListRuns, LoadRun
 from meshflow.session.connection.mesh import Mesh
-from meshflow.session.connection.subscriptions import Listening
+from meshflow.session.connection.subscriptions import Subscription
 from meshflow.session.connection.waiters import ALL_RUNS, Waiter
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.late_runs import LateRuns
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 _LOG = logging.getLogger("meshflow.client")
 
-_LOOK_S = 1.0
+_POLL_S = 1.0
 _CLOSE_S = 10.0
 """The time for the last notices."""
 
@@ -58,7 +58,7 @@ class AlertOptions(TypedDict, total=False):
     workflow: str
 
 
-def alert_of(
+def start_alert(
     client: "Session",
     when: str | Sequence[str],
     call: Callable[[Notice], object] | None,
@@ -67,14 +67,14 @@ def alert_of(
     """A started alert; see `Client.on`."""
     if unknown := [name for name in options if name not in AlertOptions.__annotations__]:
         raise UsageError(f"on() has no option {unknown[0]!r}; it has {', '.join(AlertOptions.__annotations__)}")
-    usual = client.config.settings.notify
+    defaults = client.config.settings.notify
     notices = Notices(
         _texts(when, "when"),
         options.get("command", ""),
         options.get("webhook", ""),
         _texts(options.get("email", ()), "email"),
-        options["smtp"] if "smtp" in options else smtp_url(usual) if options.get("email") else Notices().smtp,
-        options.get("sender", usual.sender),
+        options["smtp"] if "smtp" in options else smtp_url(defaults) if options.get("email") else Notices().smtp,
+        options.get("sender", defaults.sender),
         _seconds(options.get("longer_than")),
     )
     for name in ("command", "webhook", "smtp", "sender"):
@@ -91,9 +91,9 @@ def alert_of(
         raise UsageError("an async function needs an event loop; use AsyncClient.on")
     run = options.get("run")
     run = client.run(run) if isinstance(run, str) else run
-    mesh = client.mesh.another()
+    mesh = client.mesh.clone()
     try:
-        return Alert(Outlook(mesh, notices, None if run is None else run.id, options.get("workflow")), notices, call)
+        return Alert(RunPoller(mesh, notices, None if run is None else run.id, options.get("workflow")), notices, call)
     except BaseException:
         mesh.close()
         raise
@@ -116,7 +116,7 @@ def _seconds(given: str | float | timedelta | None) -> float | None:
     return length_s
 
 
-class Outlook:
+class RunPoller:
     """Finds what has happened since the last look: to one run, to those of a workflow, or to all runs.
 
     Raises:
@@ -126,7 +126,7 @@ class Outlook:
     def __init__(self, mesh: Mesh, notices: Notices, run: RunId | None = None, workflow: str | None = None) -> None:
         self.mesh = mesh
         self._workflow = workflow
-        self._is_one = run is not None
+        self._is_single_run = run is not None
         self._longer_than_s = notices.longer_than_s
         self._late = LateRuns(mesh, notices.longer_than_s or 0.0)
         self._late_at = 0.0
@@ -134,20 +134,20 @@ class Outlook:
         """The runs whose end is still to be told."""
         self._seen: set[RunId] | None = None
         """The newest runs at the last look; None: there was none."""
-        self._floor = -math.inf
+        self._oldest_at = -math.inf
         """Runs that were created before this time are old, even if they come back among the newest."""
-        if not self._is_one:
+        if not self._is_single_run:
             self.ends()
 
     @property
     def is_done(self) -> bool:
         """Whether nothing more can happen."""
-        return self._is_one and not self._open
+        return self._is_single_run and not self._open
 
     def ends(self, *, reads_logs: bool = False) -> list[Notice]:
         """The new ends. A log has its end a moment earlier than the record, so the last look `reads_logs`."""
-        newest, is_cut = ([], False) if self._is_one else self._newest()
-        listed = [] if self._is_one else self._list(ListRuns(True, workflows_only=True, workflow=self._workflow))
+        newest, is_cut = ([], False) if self._is_single_run else self._newest()
+        listed = [] if self._is_single_run else self._list(ListRuns(True, workflows_only=True, workflow=self._workflow))
         found = {record.run: record for record in newest if self._is_new(record) or not record.state.is_final}
         found |= {record.run: record for record in listed}
         missing = [LoadRun(run) for run in self._open if run not in found]
@@ -157,7 +157,7 @@ class Outlook:
         self._open = {run: record for run, record in found.items() if not record.state.is_final}
         self._seen = {*found, *(record.run for record in newest)}
         if is_cut:
-            self._floor = max(self._floor, newest[-1].created_at)
+            self._oldest_at = max(self._oldest_at, newest[-1].created_at)
         ended = sorted((each for each in found.values() if each.state.is_final), key=lambda each: each.ended_at or 0.0)
         return [of_end(each.run, each.name, each.state.value, each.reason, each.arguments) for each in ended]
 
@@ -166,14 +166,14 @@ class Outlook:
         if self._longer_than_s is None or now < self._late_at:
             return []
         old = [run for run, record in self._open.items() if record and may_be_late(record, now, self._longer_than_s)]
-        found = self._late.look(old, now)
+        found = self._late.poll(old, now)
         self._late_at = now + pause_s(self._longer_than_s) if old else now
         for late in found:
-            self._late.told(late)
+            self._late.mark_reported(late)
         return [late.notice for late in found]
 
     def _is_new(self, record: RunRecord) -> bool:
-        return self._seen is not None and record.run not in self._seen and record.created_at > self._floor
+        return self._seen is not None and record.run not in self._seen and record.created_at > self._oldest_at
 
     def _newest(self) -> tuple[list[RunRecord], bool]:
         """The newest runs, with all new ones, and whether there may be more."""
@@ -191,20 +191,20 @@ class Outlook:
 
     def _ends_in_logs(self, runs: Sequence[RunId]) -> dict[RunId, RunRecord]:
         waiters = [Waiter(run) for run in runs]
-        listening, now = Listening(self.mesh, ALL_RUNS, waiters), self.mesh.now()
-        while asked := listening.questions(now):
-            listening.answered(asked, self.mesh.perform([request for _, request in asked]), now)
+        subscription, now = Subscription(self.mesh, ALL_RUNS, waiters), self.mesh.now()
+        while pending := subscription.pending_requests(now):
+            subscription.answered(pending, self.mesh.perform([request for _, request in pending]), now)
         return {waiter.run: waiter.record for waiter in waiters if waiter.is_done and not waiter.is_gone}
 
 
 class Alert:
     """What `Client.on` has set up. It lasts until `cancel`, or the end of its `with` block or of its client."""
 
-    def __init__(self, outlook: Outlook, notices: Notices, call: Callable[[Notice], object] | None) -> None:
-        self._outlook = outlook
+    def __init__(self, poller: RunPoller, notices: Notices, call: Callable[[Notice], object] | None) -> None:
+        self._poller = poller
         self._when = notices.when
         self._notifier = Notifier(notices, call=call, log=_LOG)
-        self._is_over = threading.Event()
+        self._ended = threading.Event()
         self._is_cancelled = False
         self._pid = os.getpid()
         self._thread = threading.Thread(target=self._watch, name="meshflow-alert", daemon=True)
@@ -223,12 +223,12 @@ class Alert:
     @property
     def is_active(self) -> bool:
         """Whether it may still send notices."""
-        return not self._is_over.is_set()
+        return not self._ended.is_set()
 
     def cancel(self) -> None:
         """Take it back. Notices that wait are dropped; one that is just being sent may still arrive."""
         self._is_cancelled = True
-        self._is_over.set()
+        self._ended.set()
         self._notifier.cancel()
         atexit.unregister(self.close)
 
@@ -236,29 +236,29 @@ class Alert:
         """Tell of the runs that have ended by now, and end. This waits for up to 10 s."""
         if self.is_active and self._pid == os.getpid():  # A fork has no threads.
             until = time.monotonic() + _CLOSE_S
-            self._is_over.set()
+            self._ended.set()
             self._thread.join(_CLOSE_S / 2)
             self._notifier.close(until - time.monotonic())
             atexit.unregister(self.close)
 
     def _watch(self) -> None:
-        outlook, said, is_last = self._outlook, "", False
+        poller, last_error, is_last = self._poller, "", False
         try:
-            while not (is_last or outlook.is_done):
-                is_last = self._is_over.wait(_LOOK_S)
+            while not (is_last or poller.is_done):
+                is_last = self._ended.wait(_POLL_S)
                 if self._is_cancelled:
                     return
                 try:
-                    self._send(outlook.ends(reads_logs=is_last))
-                    self._send(outlook.waits(time.time()))
-                    said = ""
+                    self._send(poller.ends(reads_logs=is_last))
+                    self._send(poller.waits(time.time()))
+                    last_error = ""
                 except MeshflowError as problem:
-                    if not said:
+                    if not last_error:
                         _LOG.warning("nothing is told about runs while the mesh does not answer: %s", problem)
-                    said = str(problem)
+                    last_error = str(problem)
         finally:
-            outlook.mesh.close()
-        while not self._is_over.wait(_LOOK_S):  # Its one run has ended.
+            poller.mesh.close()
+        while not self._ended.wait(_POLL_S):  # Its one run has ended.
             if self._notifier.is_idle:
                 self.cancel()
 

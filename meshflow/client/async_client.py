@@ -32,12 +32,12 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.kept_value import KeptValue, StandIn
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
-from meshflow.session.calls.async_calls import AsyncCalling, AsyncFuture, Bridge, as_completed, gather
+from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture, Bridge, as_completed, gather
 from meshflow.session.calls.calls import CallOptions, Options, program_code
 from meshflow.session.connection.mesh import Mesh
-from meshflow.session.connection.subscriptions import FollowingAll, Listening
+from meshflow.session.connection.subscriptions import MeshSubscription, Subscription
 from meshflow.sources.program import ProgramCode
-from meshflow.views.follower import News
+from meshflow.views.follower import RunUpdate
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST
 
@@ -100,8 +100,8 @@ class AsyncClient:
 
     def _open(self) -> "tuple[Client, ClientLoop, ProgramCode]":
         given = self._given
-        client = Client(given.config, mesh=given.mesh.another()) if given else Client(self._config, self._connect)
-        return client, client.mesh.hire(), program_code(client.mesh.another)
+        client = Client(given.config, mesh=given.mesh.clone()) if given else Client(self._config, self._connect)
+        return client, client.mesh.start_loop(), program_code(client.mesh.clone)
 
     async def close(self) -> None:
         """Disconnect from the mesh. Runs continue; calls that have not ended are ended."""
@@ -120,13 +120,13 @@ class AsyncClient:
     # --- functions ---
 
     @property
-    def calling(self) -> AsyncCalling:
+    def calling(self) -> AsyncCallScope:
         """An object that submits functions without further options."""
         if self._bridge is None:
             raise RuntimeError(_NOT_OPEN)
-        return AsyncCalling(self._bridge, CallOptions())
+        return AsyncCallScope(self._bridge, CallOptions())
 
-    def options(self, **changes: Unpack[Options]) -> AsyncCalling:
+    def options(self, **changes: Unpack[Options]) -> AsyncCallScope:
         """An object that submits functions with these options, the fields of `calls.CallOptions`."""
         return self.calling.options(**changes)
 
@@ -283,12 +283,12 @@ class AsyncClient:
 
     async def events(self) -> AsyncIterator[JobEvent]:
         """The events of all runs from now on, without end."""
-        async with aclosing(self.listen(FollowingAll)) as told:
+        async with aclosing(self.listen(MeshSubscription)) as told:
             async for news in told:
                 if isinstance(news, JobEvent):
                     yield news
 
-    async def listen(self, start: Callable[[Mesh], Listening]) -> AsyncGenerator[News, None]:
+    async def listen(self, start: Callable[[Mesh], Subscription]) -> AsyncGenerator[RunUpdate, None]:
         """The news from the listeners that `start` returns. They listen in the loop of this client. The generator must
         be closed."""
         loop = self._hosting
@@ -299,7 +299,7 @@ class AsyncClient:
                 for each in news:
                     yield each
         finally:
-            loop.leave(listening)
+            loop.unsubscribe(listening)
 
     async def ended(self, run: RunId) -> RunRecord:
         """The record of a run, once it has ended.

@@ -10,7 +10,7 @@ from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.queue.models import JobEvent
 from meshflow.session.runs.handle import RunHandle
-from meshflow.views.follower import News
+from meshflow.views.follower import RunUpdate
 from meshflow.views.output import Line
 from meshflow.views.references import WaitTimeout
 from meshflow.views.run import RunView
@@ -114,7 +114,7 @@ class AsyncRunHandle:
                 if isinstance(news, Line) and news.is_of(task, attempt):
                     yield news
 
-    def _followed(self, *, with_output: bool) -> AsyncGenerator[News, None]:
+    def _followed(self, *, with_output: bool) -> AsyncGenerator[RunUpdate, None]:
         return self._client.listen(lambda mesh: self._handle.follow(with_output=with_output, mesh=mesh))
 
     async def stop(self, reason: str = "") -> bool:

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
     from meshflow.pickling.kept_value import KeptValue, StandIn
-    from meshflow.session.calls.calls import Calling, Calls, Options
+    from meshflow.session.calls.calls import Calls, CallScope, Options
     from meshflow.session.calls.future import CallFuture
 
 P = ParamSpec("P")
@@ -118,9 +118,9 @@ class Client(Session):
             UsageError: an argument is not valid, or nobody would be told.
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
         """
-        from meshflow.client.alerts import alert_of
+        from meshflow.client.alerts import start_alert
 
-        alert = alert_of(self, when, call, **options)
+        alert = start_alert(self, when, call, **options)
         with self._lock:
             self._alerts = (*(each for each in self._alerts if each.is_active), alert)
         return alert
@@ -128,20 +128,20 @@ class Client(Session):
     # --- functions ---
 
     @property
-    def calling(self) -> "Calling":
+    def calling(self) -> "CallScope":
         """An object that submits functions without further options."""
-        from meshflow.session.calls.calls import Calling, CallOptions, Calls, program_code
+        from meshflow.session.calls.calls import CallOptions, Calls, CallScope, program_code
 
         if self._calls is None:  # If two threads come here at once, the later one uses the existing object.
             made = Calls(self.loop, program=program_code(self._another))
             vars(self).setdefault("_calls", made)
         assert self._calls is not None
-        return Calling(self._calls, CallOptions())
+        return CallScope(self._calls, CallOptions())
 
     def _another(self) -> Mesh:
-        return self.mesh.another()
+        return self.mesh.clone()
 
-    def options(self, **changes: "Unpack[Options]") -> "Calling":
+    def options(self, **changes: "Unpack[Options]") -> "CallScope":
         """An object that makes calls with these options: `client.options(queue="gpu").submit(train, 7)`. The options
         are the fields of `calls.CallOptions`."""
         return self.calling.options(**changes)

@@ -154,7 +154,7 @@ def _dag_document(dag: "DagView", tasks: "Sequence[TaskView]") -> Document:
 def task_document(dag: "DagView", task: "TaskView") -> Document:
     """A task of a dag run. A mapped task has the state of its instances."""
     if task.instances:
-        task = dag.whole(task)
+        task = dag.summarize(task)
     return {  # As `document` would make it, which large runs would feel.
         "kind": "task",
         "v": 1,

@@ -31,11 +31,11 @@ _ANSWER_S = 150.0
 """The page imports workflows in a new process, for which it allows two minutes."""
 _SHORTEST_S, _LONGEST_S = 0.1, 2.0
 """The pause between two questions about an open run grows from the first to the second value."""
-_MOST_BREAKS = 5
+_MAX_RECONNECTS = 5
 """How often in a row the connection may break while output is read."""
 
 
-class _NoAnswer(MeshflowError):
+class _Unreachable(MeshflowError):
     """The connection has failed, or a proxy cannot reach the page."""
 
 
@@ -76,7 +76,7 @@ class PageClient:
         if parts.scheme == "http" and "Authorization" in self._headers and not _is_local(self._host):
             raise UsageError("a token or password is only sent to an address with https://, or to this computer")
         self._path = quote(parts.path.removesuffix("/index.html").rstrip("/"), safe="/%:@+,;=")
-        self._trusted = _trusting(certificate) if parts.scheme == "https" else None
+        self._tls = _tls_context(certificate) if parts.scheme == "https" else None
 
     def __enter__(self) -> Self:
         return self
@@ -124,7 +124,7 @@ class PageClient:
 
         Raises: as `submit`.
         """
-        with self._opened(path, content, "application/json") as answer:
+        with self._open(path, content, "application/json") as answer:
             return self._document(answer)
 
     def events(self, path: str) -> Iterator[dict[str, Any]]:
@@ -132,7 +132,7 @@ class PageClient:
 
         Raises: as `submit`.
         """
-        with self._opened(path, None, "text/event-stream") as answer:
+        with self._open(path, None, "text/event-stream") as answer:
             if answer.status != http.client.OK or answer.headers.get_content_type() == "text/html":
                 self._document(answer)
             for line in answer:
@@ -143,13 +143,13 @@ class PageClient:
                     yield event
 
     @contextmanager
-    def _opened(self, path: str, content: Mapping[str, Any] | None, media: str) -> Iterator[http.client.HTTPResponse]:
+    def _open(self, path: str, content: Mapping[str, Any] | None, media: str) -> Iterator[http.client.HTTPResponse]:
         body = None if content is None else dumps(jsonable(content, is_exact=True)).encode()
         headers = {**self._headers, "Accept": media, **({"Content-Type": MEDIA_TYPE} if body else {})}
         connection = (
             http.client.HTTPConnection(self._host, self._port, timeout=_ANSWER_S)
-            if self._trusted is None
-            else http.client.HTTPSConnection(self._host, self._port, timeout=_ANSWER_S, context=self._trusted)
+            if self._tls is None
+            else http.client.HTTPSConnection(self._host, self._port, timeout=_ANSWER_S, context=self._tls)
         )
         try:
             with closing(connection):
@@ -164,7 +164,7 @@ class PageClient:
                 "name, and Client(..., certificate=FILE) takes it, or that of its authority"
             ) from None
         except (OSError, http.client.HTTPException, UnicodeError) as problem:
-            raise _NoAnswer(f"the page at {self._host} does not answer: {problem}") from None
+            raise _Unreachable(f"the page at {self._host} does not answer: {problem}") from None
 
     def _document(self, answer: http.client.HTTPResponse) -> dict[str, Any]:
         text = answer.read().decode(errors="replace")
@@ -179,7 +179,7 @@ class PageClient:
             html.unescape(title[2]) if title else text[:200]
         )
         is_down = answer.status in (502, 503, 504)
-        raise (_NoAnswer if is_down else MeshflowError)(
+        raise (_Unreachable if is_down else MeshflowError)(
             f"{self._host}{self._path}/ has answered {answer.status} {answer.reason} ({' '.join(words.split())!r}), "
             "and not as MeshFlow does: "
             + ("a proxy cannot reach the page" if is_down else "check the path, and whether a proxy wants a login")
@@ -189,28 +189,28 @@ class PageClient:
 class PageRun:
     """A run, as the page shows it."""
 
-    def __init__(self, client: PageClient, seen: dict[str, Any]) -> None:
+    def __init__(self, client: PageClient, document: dict[str, Any]) -> None:
         self._client = client
-        self._seen = seen
-        self.id: str = seen["id"]
+        self._document = document
+        self.id: str = document["id"]
         """The run id: 24 hex digits."""
-        self.name: str = seen["name"]
+        self.name: str = document["name"]
         """The name of the workflow."""
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.id} of {self.name!r}: {self._seen['state']}>"
+        return f"<{type(self).__name__} {self.id} of {self.name!r}: {self._document['state']}>"
 
     @property
     def state(self) -> State:
         """The state of the run now."""
-        if not State(self._seen["state"]).is_final:
-            self._seen = self._client.ask(f"/runs/{self.id}")
-        return State(self._seen["state"])
+        if not State(self._document["state"]).is_final:
+            self._document = self._client.ask(f"/runs/{self.id}")
+        return State(self._document["state"])
 
     @property
     def reason(self) -> str:
         """The reason for the last known state, as in `meshflow explain`."""
-        return str(self._seen["explanation"]["text"])
+        return str(self._document["explanation"]["text"])
 
     def wait(self, timeout_s: float | None = None) -> State:
         """Wait for the end of the run, and return its final state.
@@ -237,8 +237,8 @@ class PageRun:
         """
         if task is None:
             self.wait()
-        asked = "" if task is None else f"?{urlencode({'task': task})}"
-        return self._client.ask(f"/runs/{self.id}/result{asked}")["value"]
+        query = "" if task is None else f"?{urlencode({'task': task})}"
+        return self._client.ask(f"/runs/{self.id}/result{query}")["value"]
 
     def logs(self, *, follow: bool = False, task: str | None = None, attempt: int | None = None) -> Iterator[Line]:
         """All lines that the tasks have printed. With `follow`, further lines until the run ends. If the connection
@@ -260,9 +260,9 @@ class PageRun:
                     if event["is_last"]:
                         return
                     breaks = breaks if event["items"] else 0
-                raise _NoAnswer(f"the output of run {self.id} has broken off")
-            except _NoAnswer:
-                if (breaks := breaks + 1) > _MOST_BREAKS:
+                raise _Unreachable(f"the output of run {self.id} has broken off")
+            except _Unreachable:
+                if (breaks := breaks + 1) > _MAX_RECONNECTS:
                     raise
             time.sleep(_SHORTEST_S * 2**breaks)
 
@@ -295,7 +295,7 @@ def _is_local(host: str) -> bool:
         return host == "localhost"
 
 
-def _trusting(certificate: str | os.PathLike[str] | None) -> ssl.SSLContext:
+def _tls_context(certificate: str | os.PathLike[str] | None) -> ssl.SSLContext:
     """The same rules with every Python: a given certificate is trusted without its authority, and certificates may
     lack the extensions that Python asks for since 3.13, as those of many labs do."""
     try:
@@ -325,9 +325,9 @@ def _line(item: Mapping[str, Any]) -> Line:
     )
 
 
-def _error(told: Mapping[str, Any]) -> MeshflowError:
-    message = str(told.get("message") or told)
-    match told.get("code"):
+def _error(document: Mapping[str, Any]) -> MeshflowError:
+    message = str(document.get("message") or document)
+    match document.get("code"):
         case "not_found":
             return NotFound(message)
         case "usage" | "invalid":

@@ -19,7 +19,7 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Message
 from meshflow.session.connection.mesh import Mesh
 
-_PATIENCE_S = 20.0
+_STEP_TIMEOUT_S = 20.0
 """The maximum time for the repetitions of a step. It takes less time to detect that a node was killed."""
 
 _PAUSE_S = 0.2
@@ -54,25 +54,25 @@ class KeyChange:
         self._check("nothing has changed")
         new = make_key()
         both = (*self._ring.keys, new)
-        so_far = (
+        state_text = (
             f"the old key stays in use, and the new one, {new.fingerprint}, was removed from all nodes that answer; "
             "solve this problem, and try again"
         )
         self._replace_own(both)  # This comes first, so that the new key cannot get lost.
         try:
-            return new, self._bring(both, so_far, is_enough=_holds_all)
+            return new, self._distribute(both, state_text, is_enough=_holds_all)
         except KeyChangeRefused:
-            self._take_back(both)
+            self._roll_back(both)
             raise
 
-    def _take_back(self, both: tuple[MeshKey, ...]) -> None:
+    def _roll_back(self, both: tuple[MeshKey, ...]) -> None:
         """Undo the change as far as possible. If two users change the key at the same time, they block each other, and
         both must be able to stop."""
-        handed = tuple(key.fingerprint for key in both)
+        distributed = tuple(key.fingerprint for key in both)
         members = [each.member for each in self._mesh.nodes() if each.status is not None]
-        held = self._held(members)
-        ours = [member for member in members if member.id in held and held[member.id].held == handed]
-        self._tell(ours, held, both[:1])
+        held = self._query_keys(members)
+        ours = [member for member in members if member.id in held and held[member.id].held == distributed]
+        self._send_keys(ours, held, both[:1])
         self._replace_own(both[:1])
 
     def revoke(self, fingerprint: str) -> list[Member]:
@@ -93,12 +93,12 @@ class KeyChange:
             raise KeyChangeRefused(
                 f"{fingerprint} is the only key of this mesh; make another one first: meshflow key rotate"
             )
-        so_far = f"the key may still be accepted; repeat: meshflow key revoke {fingerprint}"
+        state_text = f"the key may still be accepted; repeat: meshflow key revoke {fingerprint}"
         self._check("nothing has changed")
-        self._bring(keys, so_far, is_enough=_holds_all)
+        self._distribute(keys, state_text, is_enough=_holds_all)
         revoked = tuple(key for key in keys if key.fingerprint == fingerprint)
-        self._bring((*rest, *revoked), so_far)
-        members = self._bring(rest, so_far)
+        self._distribute((*rest, *revoked), state_text)
+        members = self._distribute(rest, state_text)
         self._replace_own(rest)
         return members
 
@@ -106,75 +106,79 @@ class KeyChange:
         """The nodes that have died, as far as the mesh remembers them. If they come back, they have the old key."""
         return [report.member for report in self._mesh.nodes() if report.member.status is Status.DEAD]
 
-    def _check(self, so_far: str) -> None:
+    def _check(self, state_text: str) -> None:
         """Check whether a change is possible, before anything is changed."""
         if reason := self._ring.why_fixed():
-            raise KeyChangeRefused(f"{reason}; {so_far}; put the keys into this file yourself (SECURITY.md says how)")
+            raise KeyChangeRefused(
+                f"{reason}; {state_text}; put the keys into this file yourself (SECURITY.md says how)"
+            )
         known = frozenset(self._ring.fingerprints)
-        members = self._present(so_far)
-        held = self._held(members)
+        members = self._living(state_text)
+        held = self._query_keys(members)
         for member in members:
             answer = held.get(member.id)
             if answer is None:
-                raise KeyChangeRefused(f"the node {_name(member)} does not report its keys; {so_far}")
+                raise KeyChangeRefused(f"the node {_name(member)} does not report its keys; {state_text}")
             if answer.problem:
-                raise KeyChangeRefused(f"the node {_name(member)} reports: {answer.problem}; {so_far}")
+                raise KeyChangeRefused(f"the node {_name(member)} reports: {answer.problem}; {state_text}")
             if not known.issuperset(answer.held):
                 raise KeyChangeRefused(
                     f"the node {_name(member)} has the keys {' and '.join(answer.held)}, but this host has "
-                    f"{' and '.join(self._ring.fingerprints)}: somebody else is changing them; {so_far}"
+                    f"{' and '.join(self._ring.fingerprints)}: somebody else is changing them; {state_text}"
                 )
 
-    def _bring(
+    def _distribute(
         self,
         keys: tuple[MeshKey, ...],
-        so_far: str,
+        state_text: str,
         is_enough: Callable[[Sequence[str], Sequence[str]], bool] = lambda held, wanted: held == wanted,
     ) -> list[Member]:
         """Send `keys` to all living nodes, including those that join in the meantime."""
         wanted = tuple(key.fingerprint for key in keys)
-        until = self._mesh.now() + _PATIENCE_S
+        until = self._mesh.now() + _STEP_TIMEOUT_S
         while True:
             is_last = self._mesh.now() >= until
-            members = self._present(so_far, is_patient=not is_last)
-            held = self._held(members)
-            behind = [each for each in members if each.id not in held or not is_enough(held[each.id].held, wanted)]
-            if members and not behind:
+            members = self._living(state_text, allows_silent=not is_last)
+            held = self._query_keys(members)
+            unconfirmed = [each for each in members if each.id not in held or not is_enough(held[each.id].held, wanted)]
+            if members and not unconfirmed:
                 return members
             if is_last:
-                names = ", ".join(_name(member) for member in behind)
-                raise KeyChangeRefused(f"these nodes have not confirmed within {_PATIENCE_S:g} s: {names}; {so_far}")
-            told = [member for member in behind if member.id in held]
-            answers = self._tell(told, held, keys)
-            for member in told:
+                names = ", ".join(_name(member) for member in unconfirmed)
+                raise KeyChangeRefused(
+                    f"these nodes have not confirmed within {_STEP_TIMEOUT_S:g} s: {names}; {state_text}"
+                )
+            reachable = [member for member in unconfirmed if member.id in held]
+            answers = self._send_keys(reachable, held, keys)
+            for member in reachable:
                 answer = answers.get(member.id)
                 if answer is not None and answer.problem:
-                    raise KeyChangeRefused(f"the node {_name(member)} reports: {answer.problem}; {so_far}")
+                    raise KeyChangeRefused(f"the node {_name(member)} reports: {answer.problem}; {state_text}")
             self._mesh.sleep(_PAUSE_S)
 
-    def _present(self, so_far: str, is_patient: bool = False) -> list[Member]:
-        """The living nodes. If `is_patient`, these include nodes that do not answer at the moment."""
+    def _living(self, state_text: str, allows_silent: bool = False) -> list[Member]:
+        """The living nodes. If `allows_silent`, these include nodes that do not answer at the moment."""
         living = [each for each in self._mesh.nodes() if each.member.status in (Status.ALIVE, Status.SUSPECT)]
         silent = [each.member for each in living if each.status is None]
-        if silent and not is_patient:
+        if silent and not allows_silent:
             names = ", ".join(_name(member) for member in silent)
             raise KeyChangeRefused(
                 f"these nodes do not answer: {names}; stop them, or wait until the mesh declares them dead, and try "
-                f"again; {so_far}"
+                f"again; {state_text}"
             )
         return [each.member for each in living]
 
-    def _held(self, members: Sequence[Member]) -> dict[NodeId, KeysHeld]:
-        return self._ask(members, lambda _, number: AskKeys(number))
+    def _query_keys(self, members: Sequence[Member]) -> dict[NodeId, KeysHeld]:
+        return self._request(members, lambda _, number: AskKeys(number))
 
-    def _tell(
+    def _send_keys(
         self, members: Sequence[Member], held: Mapping[NodeId, KeysHeld], keys: tuple[MeshKey, ...]
     ) -> dict[NodeId, KeysHeld]:
         texts = tuple(key.text() for key in keys)
-        return self._ask(members, lambda member, number: UseKeys(number, held[member.id].held, texts))
+        return self._request(members, lambda member, number: UseKeys(number, held[member.id].held, texts))
 
-    def _ask(self, members: Sequence[Member], ask: Callable[[Member, int], Message]) -> dict[NodeId, KeysHeld]:
-        answers = self._mesh.ask_each(members, ask)
+    def _request(self, members: Sequence[Member], request: Callable[[Member, int], Message]) -> dict[NodeId, KeysHeld]:
+        answers = self._mesh.ask_each(members, request)
         return {node: answer for node, answer in answers.items() if isinstance(answer, KeysHeld)}
 
     def _replace_own(self, keys: tuple[MeshKey, ...]) -> None:

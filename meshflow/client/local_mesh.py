@@ -13,13 +13,13 @@ from meshflow.client.private_mesh import NodePlan, PrivateMesh
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.session.runs.session import shared, started
+from meshflow.session.runs.session import find_shared_client, shared_clients
 
 DEFAULT_QUEUES = ("workflow", "dag", "task")
 
 _lock = threading.RLock()
 _shared: dict[tuple[int, str | None], tuple[Client, ExitStack]] = {}
-"""The clients of `shared_client`, with the keys of `session.shared`, and the stacks that close them and their
+"""The clients of `shared_client`, with the keys of `session.shared_clients`, and the stacks that close them and their
 meshes."""
 
 
@@ -96,7 +96,7 @@ def shared_client(connect: str | None = None) -> Client:
             opened = ExitStack()
             client, _ = open_client(opened, connect)
             _shared[key] = client, opened
-            shared[key] = client
+            shared_clients[key] = client
             atexit.register(_close, key[0], opened)
         return _shared[key][0]
 
@@ -119,11 +119,11 @@ def open_client(
     except NoMesh:
         if connect or config.settings.mesh.connect or config.settings.mesh.join:
             raise
-    if (shared := started(connect)) is not None:
-        serving = [member.slots for member in shared.mesh.living() if set(queues) <= {*member.queues}]
+    if (shared_clients := find_shared_client(connect)) is not None:
+        serving = [member.slots for member in shared_clients.mesh.living() if set(queues) <= {*member.queues}]
         if sum(serving) >= (slots or 1):
             with suppress(NoMesh):  # This mesh has ended.
-                return opened.enter_context(Client(config, mesh=shared.mesh.another())), False
+                return opened.enter_context(Client(config, mesh=shared_clients.mesh.clone())), False
     return opened.enter_context(local(slots, queues=queues, config=config)), True
 
 

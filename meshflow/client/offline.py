@@ -13,25 +13,25 @@ from meshflow.config.config import Config
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.messages import Message
 from meshflow.protocol.requests import Answer, Request
-from meshflow.session.connection.connect import own_store
+from meshflow.session.connection.connect import local_store
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.store.base import Store
 from meshflow.views.nodes import NodeReport
 
 
-class StoreAlone(Mesh):
+class OfflineMesh(Mesh):
     """A store that is used like a mesh. It has no nodes, and pushes no news."""
 
     def __init__(self, store: Store) -> None:
-        super().__init__(_dial_nobody, list, timeout_s=0.0)
-        self._opened = store
+        super().__init__(_refuse_dial, list, timeout_s=0.0)
+        self._direct_store = store
 
     def connect(self) -> None:
         """Do nothing: there is no node."""
 
     def close(self) -> None:
         """Close the store."""
-        self._opened.close()
+        self._direct_store.close()
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """Perform `requests` in order, and return the answers.
@@ -39,12 +39,12 @@ class StoreAlone(Mesh):
         Raises:
             StoreUnavailable: the store cannot be reached.
         """
-        return self._opened.perform(requests)
+        return self._direct_store.perform(requests)
 
     def hint(self, message: Message) -> None:
         """Do nothing: there is no node."""
 
-    def news(self, timeout_s: float) -> Watched | None:
+    def next_push(self, timeout_s: float) -> Watched | None:
         """Returns None: followers of runs read the store."""
         self.sleep(timeout_s)
         return None
@@ -54,7 +54,7 @@ class StoreAlone(Mesh):
         return []
 
 
-def reach(config: Config, environ: Mapping[str, str] = os.environ) -> Client:
+def connect_or_offline(config: Config, environ: Mapping[str, str] = os.environ) -> Client:
     """A connection to the mesh. If no node is running, this is the store that the next node on this host will use.
 
     Raises:
@@ -68,11 +68,11 @@ def reach(config: Config, environ: Mapping[str, str] = os.environ) -> Client:
         return Client(config)
     except NoMesh:
         is_up = runtime_folder(config.settings.mesh.name, environ).peers()
-        store = None if is_up else own_store(config, environ, makes_it=True)
+        store = None if is_up else local_store(config, environ, create=True)
         if store is None:
             raise
-        return Client(config, mesh=StoreAlone(store))
+        return Client(config, mesh=OfflineMesh(store))
 
 
-def _dial_nobody(address: str) -> NoReturn:
+def _refuse_dial(address: str) -> NoReturn:
     raise NoMesh(f"no node is up; '{address}' was not asked")

@@ -51,7 +51,7 @@ _NEW_LOG = "new.log"
 
 _NAME = "private"
 
-_OURS = "MESHFLOW_"
+_ENV_PREFIX = "MESHFLOW_"
 
 _BOOT = """\
 import sys
@@ -87,30 +87,30 @@ class PrivateMesh:
         self, config: "Config | None" = None, plans: Sequence[NodePlan] = (), libraries: Sequence[str] = ()
     ) -> None:
         """See `start` for the arguments."""
-        self._given = config, plans, libraries
+        self._arguments = config, plans, libraries
         self._plans: dict[str, NodePlan] = {}
         self._is_single = True
         self._folder = Path()
         self._nodes: dict[str, subprocess.Popen[bytes]] = {}
-        self._early: subprocess.Popen[bytes] | None = None
+        self._prestarted: subprocess.Popen[bytes] | None = None
         """A node that has not received its options yet."""
         self._inherited: object = None
         """The parts of this process that the node uses."""
         self._ready_until: dict[str, float] = {}
         """The time limits of nodes that are not known to be ready."""
         self._removal = ExitStack()
-        self._holds_folder = -1
+        self._folder_lock = -1
         """A descriptor that keeps the folder: while a process has it open, nobody removes the folder."""
 
     def __enter__(self) -> "PrivateMesh":
         self._folder = Path(tempfile.mkdtemp(prefix="meshflow-"))
         removal = afterwards(["rm", "-rf", "--", str(self._folder)], _REMOVE_S)
-        self._holds_folder = self._removal.enter_context(removal)
-        config, plans, libraries = self._given
+        self._folder_lock = self._removal.enter_context(removal)
+        config, plans, libraries = self._arguments
         try:
             if config is None:
                 self._inherited = _inherited()
-                self._early = self._launch()
+                self._prestarted = self._launch()
             else:
                 self.start(config, plans, libraries)
                 self._await_ready()
@@ -138,13 +138,13 @@ class PrivateMesh:
         inherited, self._inherited = self._inherited, _inherited()
         is_changed = inherited != self._inherited  # A script has been imported, and has changed this for its tasks.
         if is_changed:
-            self._end_early()
+            self._kill_prestarted()
         self._is_single = len({*self._plans, *(plan.name for plan in plans)}) == 1
         for plan in plans:
             if plan.name in self._nodes:
                 if not is_changed and {*plan.queues} <= {*self._plans[plan.name].queues}:
                     continue
-                self._end_at_once(self._nodes.pop(plan.name))
+                self._kill(self._nodes.pop(plan.name))
             self._plans[plan.name] = plan
             self._start(plan)
 
@@ -157,9 +157,9 @@ class PrivateMesh:
         """The folder with all files of the mesh."""
         return self._folder
 
-    def start_again(self, name: str) -> None:
+    def restart(self, name: str) -> None:
         """Start a node whose process was killed, under the same name."""
-        self._let_go(self._nodes.pop(name))
+        self._reap(self._nodes.pop(name))
         self._start(self._plans[name])
         self._await_ready()
 
@@ -179,7 +179,7 @@ class PrivateMesh:
 
     def close(self) -> None:
         """End the nodes, and remove all their files."""
-        self._end_early()
+        self._kill_prestarted()
         for wait_s in (_DRAIN_S, _STOP_S):
             for process in self._nodes.values():
                 process.terminate()  # The first signal drains, the second one ends running tasks.
@@ -188,21 +188,21 @@ class PrivateMesh:
                 _await_end(process, until)
         for process in self._nodes.values():
             process.kill()
-            self._let_go(process)
+            self._reap(process)
         self._removal.close()
 
-    def _end_early(self) -> None:
+    def _kill_prestarted(self) -> None:
         """End the early node at once. It has not started any work."""
-        if self._early is not None:
-            self._end_at_once(self._early)
-            self._early = None
+        if self._prestarted is not None:
+            self._kill(self._prestarted)
+            self._prestarted = None
 
-    def _end_at_once(self, process: "subprocess.Popen[bytes]") -> None:
+    def _kill(self, process: "subprocess.Popen[bytes]") -> None:
         kill_trees([process.pid])
-        self._let_go(process)
+        self._reap(process)
 
     def _start(self, plan: NodePlan) -> None:
-        process, self._early = self._early or self._launch(), None
+        process, self._prestarted = self._prestarted or self._launch(), None
         (self._folder / _NEW_LOG).rename(self._log_of(plan.name))
         self._nodes[plan.name] = process
         assert process.stdin is not None
@@ -221,14 +221,14 @@ class PrivateMesh:
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env=self._environment(),
-                pass_fds=[self._holds_folder],
+                pass_fds=[self._folder_lock],
                 start_new_session=True,  # Ctrl-C is for this process, which ends the nodes itself.
             )
         assert process.stdin is not None
         not_for_forks(process.stdin)
         return process
 
-    def _let_go(self, process: "subprocess.Popen[bytes]") -> None:
+    def _reap(self, process: "subprocess.Popen[bytes]") -> None:
         process.wait()
         for pipe in (process.stdin, process.stdout):
             if pipe is not None:
@@ -242,9 +242,9 @@ class PrivateMesh:
     def _environment(self) -> dict[str, str]:
         """The environment of the nodes: their own folders and settings, and no variables that could lead them to
         another mesh."""
-        kept = {key: value for key, value in os.environ.items() if not key.startswith(_OURS)}
+        inherited = {key: value for key, value in os.environ.items() if not key.startswith(_ENV_PREFIX)}
         return {
-            **kept,
+            **inherited,
             "MESHFLOW_CONFIG": str(self._settings),
             "MESHFLOW_RUNTIME_DIR": str(self._folder / "run"),
             "MESHFLOW_STATE_DIR": str(self._folder / "state"),
@@ -253,14 +253,14 @@ class PrivateMesh:
     def _await_ready(self) -> None:
         while self._ready_until:
             name, until = self._ready_until.popitem()
-            said = self._nodes[name].stdout
-            assert said is not None
-            readable, _, _ = select.select([said], [], [], max(0.0, until - time.monotonic()))
-            if not (readable and said.readline()):
-                raise self._problem_of(name, is_there=not readable)
+            stdout = self._nodes[name].stdout
+            assert stdout is not None
+            readable, _, _ = select.select([stdout], [], [], max(0.0, until - time.monotonic()))
+            if not (readable and stdout.readline()):
+                raise self._start_error(name, is_running=not readable)
 
-    def _problem_of(self, name: str, *, is_there: bool) -> NodeDidNotStart:
-        what = f"was not ready within {_READY_S:g} s" if is_there else "ended at once"
+    def _start_error(self, name: str, *, is_running: bool) -> NodeDidNotStart:
+        what = f"was not ready within {_READY_S:g} s" if is_running else "ended at once"
         lines = self._log_of(name).read_text(encoding="utf-8", errors="replace").splitlines()[-_LOG_LINES:]
         return NodeDidNotStart(f"node {name!r} {what}: " + ("\n".join(lines) or "it said nothing"))
 

@@ -42,7 +42,7 @@ from meshflow.protocol.graph import DagDefinition, Submitted, WorkflowSpec
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, GetBlob, GetField, PutBlob, Refused, Request
-from meshflow.session.runs.creation import creation, keep_code, telling_of
+from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
 from meshflow.session.runs.handle import RunHandle
 from meshflow.sources.script import current_folder, find_script
 from meshflow.store.base import perform_steps
@@ -179,8 +179,8 @@ class PlannedRetry:
     def start(self) -> RunHandle:
         """Create the new run. Raises as `RunHandle.retry`."""
         if self._submission is not None:
-            keep_code(self._client, self._submission)
-        with telling_of(self._run):
+            save_code(self._client, self._submission)
+        with run_id_in_errors(self._run):
             record = perform_steps(self._client.mesh, self._retry.steps())
         self._client.mesh.hint(RunOpen(self._run))
         return RunHandle(self._client, record)
@@ -313,7 +313,7 @@ class _Mending:
             for name, version in submitted.installed
             if packages.get(name, version) != version
         ]
-        record, requests = creation(submission, self._new, time.time())
+        record, requests = creation_requests(submission, self._new, time.time())
         *ahead, create = requests
         assert isinstance(create, CreateRun), create
         stored: list[Request] = [*ahead, *(PutBlob(self._new, key, data) for key, data in create.blobs.items())]

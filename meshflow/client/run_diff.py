@@ -22,7 +22,7 @@ from meshflow.protocol.records import RunRecord, State, TaskEnded
 from meshflow.protocol.requests import LoadRun, Pickled
 from meshflow.session.runs.logs import task_ends
 from meshflow.session.runs.provenance import provenance
-from meshflow.session.runs.results import pickle_of, want_from
+from meshflow.session.runs.results import pickle_of, save_requester
 from meshflow.views.run import DagView, TaskView
 from meshflow.views.value_diff import ABSENT, Difference, differences
 
@@ -124,7 +124,9 @@ class _Run:
 
         assert task.end is not None
         mesh = self._client.mesh
-        data = load_data(pickle_of(self._client.ask, task.dag.run, task.end, "the task", want_from(mesh), mesh.fetch))
+        data = load_data(
+            pickle_of(self._client.ask, task.dag.run, task.end, "the task", save_requester(mesh), mesh.fetch)
+        )
         value = value_of(data)
         return without_files(data) if value is data else value
 

@@ -28,7 +28,7 @@ from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.session.runs.creation import creation, keep_code
+from meshflow.session.runs.creation import creation_requests, save_code
 from meshflow.session.runs.gc import sweep
 from meshflow.views.references import Ambiguous, NotFound
 
@@ -113,10 +113,10 @@ class Schedules:
         if CronCalendar().next_time(schedule, int(now)) == math.inf:
             raise UsageError(f"{cron!r} names no time within the next fifty years")
         check_steps(cron)
-        record, requests = creation(submission, new_run_id(random.SystemRandom()), now)
+        record, requests = creation_requests(submission, new_run_id(random.SystemRandom()), now)
         record = as_schedule(replace(record, arguments=_lasting(record.arguments, submission)), schedule)
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
-        keep_code(self._client, submission)
+        save_code(self._client, submission)
         try:
             for request in requests:
                 answer = self._client.ask(

@@ -40,7 +40,7 @@ from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import LoadRun, Refused
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.session.runs.creation import creation
+from meshflow.session.runs.creation import creation_requests
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session
 
@@ -181,7 +181,7 @@ def submit_part(client: Session, submission: Submission, run: RunId, whole: RunI
     Raises:
         UsageError: the store refuses the arguments.
     """
-    record, requests = creation(submission, run, time.time(), part_of=whole)
+    record, requests = creation_requests(submission, run, time.time(), part_of=whole)
     for request in requests:
         if isinstance(answer := client.ask(request), Refused):
             raise UsageError(f"flow {record.name!r} cannot be submitted: {answer.reason}")

@@ -19,7 +19,7 @@ from meshflow.protocol.structs import msgspec
 from meshflow.queue.models import JobEvent
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Mesh
-from meshflow.session.connection.subscriptions import Following
+from meshflow.session.connection.subscriptions import RunSubscription
 from meshflow.session.runs.late_runs import LateRuns
 from meshflow.session.runs.tracing import Exporter, spans_of
 from meshflow.views.follower import Follower
@@ -55,14 +55,14 @@ class Waits:
 
     def do(self, runs: Sequence[RunId]) -> Done:
         """Look at these runs."""
-        found = self._late.look(runs, time.time())
+        found = self._late.poll(runs, time.time())
         requests: list[Request] = []
         for notice, wait in found:
             key = f"told/{self._recipients}/{wait}"
             requests += [GetBlob(notice.run, key), PutBlob(notice.run, key, self._token)]
         notes = self._mesh.perform(requests)[::2] if requests else []
         for late in found:
-            self._late.told(late)
+            self._late.mark_reported(late)
         return Done(tuple(late.notice for late, note in zip(found, notes, strict=True) if note in (None, self._token)))
 
 
@@ -88,7 +88,7 @@ class Traces(logging.Handler):
             record = self._mesh.perform([LoadRun(run)])[0]
             if not isinstance(record, RunRecord) or not is_sampled(parent := parent_of(run, record.trace)):
                 continue
-            following = Following(self._mesh, Follower(run, node_name=self._mesh.node_name, with_output=False))
+            following = RunSubscription(self._mesh, Follower(run, node_name=self._mesh.node_name, with_output=False))
             events = [news for news in following.catch_up() if isinstance(news, JobEvent)]
             self._said.clear()
             if not self._exporter.export(parent.trace, spans_of(record, following.view, events)):

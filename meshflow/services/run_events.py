@@ -15,7 +15,7 @@ from meshflow.event_log import log_problem
 from meshflow.keyspace.engine import Engine
 from meshflow.queue.models import JobEvent
 from meshflow.session.connection.connect import open_mesh
-from meshflow.session.connection.subscriptions import FollowingAll
+from meshflow.session.connection.subscriptions import MeshSubscription
 from meshflow.strict_json import dumps
 
 _CHANNELS = b"meshflow:events:"
@@ -63,7 +63,7 @@ class RunEvents:
         while not self._is_over.is_set():
             mesh = open_mesh(Settings(mesh=self._mesh), self._node)
             try:
-                following = FollowingAll(mesh)
+                following = MeshSubscription(mesh)
                 while not self._is_over.is_set():
                     events = [news for news in following.step() if isinstance(news, JobEvent)]
                     if events:

@@ -26,7 +26,7 @@ from meshflow.protocol.records import Batch, RunEnded, RunRecord
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, ReadLog, ReadOutput, Request
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.queue.models import JobEvent
-from meshflow.views.output import Line, Printed
+from meshflow.views.output import Line, LineAssembler
 from meshflow.views.run import DagView, RunView
 
 _QUIET_S = 1.0
@@ -38,11 +38,11 @@ _MAX_QUIET_S = 8.0
 hundreds of sleeping dag runs costs little. No end is missed, because the workflow run's log contains it, and this log
 is read every `_QUIET_S`."""
 
-_MAX_EARLY_COUNT = 1024
+_MAX_PENDING_COUNT = 1024
 """The maximum number of batches of one log that are kept until earlier ones arrive. Further ones are read from the
 store later."""
 
-News = JobEvent | Line
+RunUpdate = JobEvent | Line
 
 
 class _Log(Struct, frozen=False):
@@ -54,7 +54,7 @@ class _Log(Struct, frozen=False):
     read_at: float
     """The time of the next read."""
     next_seq: int = 0
-    early: dict[int, Batch] = field(default_factory=dict)
+    pending: dict[int, Batch] = field(default_factory=dict)
     """`{seq: batch}` for batches that cannot be applied yet."""
     pause_s: float = _QUIET_S
     is_ended: bool = False
@@ -65,12 +65,12 @@ class _Log(Struct, frozen=False):
     """The latest wall clock time in the log so far. The clock of an owner on another host may be behind."""
 
     def hold(self, batch: Batch) -> None:
-        if batch.seq >= self.next_seq and len(self.early) < _MAX_EARLY_COUNT:
-            self.early[batch.seq] = batch
+        if batch.seq >= self.next_seq and len(self.pending) < _MAX_PENDING_COUNT:
+            self.pending[batch.seq] = batch
 
     def pop(self) -> Batch | None:
         """The next batch, if it has arrived."""
-        batch = self.early.pop(self.next_seq, None)
+        batch = self.pending.pop(self.next_seq, None)
         if batch is not None:
             self.next_seq += 1
         return batch
@@ -104,9 +104,9 @@ class Follower:
         self._with_output = with_output and not from_now
         self._with_events = with_events and not flow
         self._flow = flow
-        self._news: list[tuple[float, News]] = []
+        self._updates: list[tuple[float, RunUpdate]] = []
         """The news, with the wall clock times that determine the order of news from different logs."""
-        self._printed = Printed()
+        self._assembler = LineAssembler()
         self._output_at = 0.0
         """The time of the next read of output, if any output is missing."""
         self._output_reads = 2
@@ -124,16 +124,16 @@ class Follower:
 
     def bars(self) -> list[Line]:
         """The current progress bars."""
-        return [replace(self.view.counted(line), flow=self._flow) for line in self._printed.bars()]
+        return [replace(self.view.renumber(line), flow=self._flow) for line in self._assembler.bars()]
 
-    def take(self) -> list[News]:
+    def take(self) -> list[RunUpdate]:
         """The events since the last call, in the order of time. Events from one log stay in the order of that log."""
-        is_repeated = any(isinstance(each, Line) and each.attempt > 1 for _, each in self._news)
+        is_repeated = any(isinstance(each, Line) and each.attempt > 1 for _, each in self._updates)
         if is_repeated and not self.is_done and not all(log.is_read or log.is_ended for log in self._logs.values()):
             return []  # Only the logs tell how these attempts are counted.
-        news, self._news = self._news, []
+        news, self._updates = self._updates, []
         ordered = sorted(news, key=lambda pair: pair[0])
-        return [self.view.counted(each) if isinstance(each, Line) else each for _, each in ordered]
+        return [self.view.renumber(each) if isinstance(each, Line) else each for _, each in ordered]
 
     def deadline(self, now: float) -> float:
         """The time at which `requests` will return the next request if nothing is received until then; `now` if there
@@ -146,7 +146,7 @@ class Follower:
         """Process news from a node. News of other runs are ignored."""
         if self._with_output:
             own = [chunk for chunk in news.output if workflow_of(chunk.run) == self.run]
-            self._tell_lines(self._printed.accept(own))
+            self._report_lines(self._assembler.accept(own))
         if news.batch is None or workflow_of(news.batch.run) != self.run:
             return
         log = self._logs.get(news.batch.run)
@@ -157,7 +157,7 @@ class Follower:
         log.hold(news.batch)
         self._advance(now)
 
-    def look_again(self) -> None:
+    def refresh(self) -> None:
         """Read everything from the store again that this follower may have missed."""
         self._output_reads, self._output_at = max(1, self._output_reads), 0.0
         for log in self._logs.values():
@@ -167,18 +167,18 @@ class Follower:
         """The requests to the store at the time `now`. They are repeated later if the store does not answer."""
         if self.is_done:
             return []
-        asks: list[Request] = []
+        due_requests: list[Request] = []
         main = self._logs[self.run]
         if not self._has_record or (main.read_at <= now and not main.is_ended):
-            asks.append(LoadRun(self.run))
+            due_requests.append(LoadRun(self.run))
         if not self._has_spec:
-            asks.append(GetBlob(self.run, "workflow"))
-        asks += [GetBlob(self.run, f"dag/{dag}") for dag in self._undefined_dags()]
+            due_requests.append(GetBlob(self.run, "workflow"))
+        due_requests += [GetBlob(self.run, f"dag/{dag}") for dag in self._undefined_dags()]
         due = [log for log in self._readable_logs() if log.read_at <= now and not log.is_ended]
-        asks += [ReadLog(log.run, log.next_seq, with_values=False) for log in due]
+        due_requests += [ReadLog(log.run, log.next_seq, with_values=False) for log in due]
         if self._wants_output(now):
-            asks.append(ReadOutput(self.run))
-        return asks
+            due_requests.append(ReadOutput(self.run))
+        return due_requests
 
     def answered(self, request: Request, answer: Answer, now: float) -> None:
         """Process the store's answer to one of `requests`."""
@@ -212,7 +212,7 @@ class Follower:
         logs have ended."""
         if not self._with_output or not self._has_record:
             return False
-        is_missing = self._output_reads > 0 or self._printed.has_gaps
+        is_missing = self._output_reads > 0 or self._assembler.has_gaps
         return self.view.is_ended or (is_missing and now >= self._output_at)
 
     def _describe(self, record: Answer, now: float) -> None:
@@ -221,7 +221,7 @@ class Follower:
             return
         assert isinstance(record, RunRecord)
         self._has_record = True
-        self._tell(self._logs[self.run], self.view.describe(record), record.created_at)
+        self._report(self._logs[self.run], self.view.describe(record), record.created_at)
         self._advance(now)
 
     def _define(self, key: str, blob: Answer, now: float) -> None:
@@ -248,7 +248,7 @@ class Follower:
         if fresh:
             # The store has no gaps between batches, so the first batch is the next one.
             log.next_seq = fresh[0].seq
-            log.early.update((batch.seq, batch) for batch in fresh)
+            log.pending.update((batch.seq, batch) for batch in fresh)
             self._advance(now)
             log.read_at = now
             return
@@ -267,14 +267,14 @@ class Follower:
                 if self._with_events or log.run == self.run:
                     events = self.view.apply(batch)
                 else:
-                    self.view.skim(batch)
+                    self.view.apply_silently(batch)
                 log.is_ended = any(isinstance(entry, RunEnded) for entry in batch.entries)
                 if log.is_ended and log.run == self.run:
                     self._end = events.pop()
-                self._tell(log, events, batch.at)
+                self._report(log, events, batch.at)
                 log.pause_s = _QUIET_S
                 log.read_at = now + log.pause_s
-            if log.early:
+            if log.pending:
                 log.read_at = now
             if log.run == self.run:
                 self._open_logs(log, now)
@@ -293,16 +293,16 @@ class Follower:
         """A dag run's log was read to its end. If the run is known to have ended, nothing more will come."""
         for name, view in self.view.dags.items():
             if view.run == log.run and self.view.awaits_end(name):
-                self._tell(log, self.view.conclude(name), log.at)
+                self._report(log, self.view.conclude(name), log.at)
                 log.is_ended = True
 
     def _read_output(self, chunks: tuple[object, ...], now: float) -> None:
         is_last = self.view.is_ended
         self._output_reads = max(0, self._output_reads - 1)
         self._output_at = now + _QUIET_S
-        self._tell_lines(self._printed.accept(chunks))  # type: ignore[arg-type]
+        self._report_lines(self._assembler.accept(chunks))  # type: ignore[arg-type]
         if is_last:
-            self._tell_lines(self._printed.flush())
+            self._report_lines(self._assembler.flush())
             self._complete()
 
     def _complete_if_ended(self) -> None:
@@ -311,13 +311,13 @@ class Follower:
 
     def _complete(self) -> None:
         assert self._end is not None
-        self._tell(self._logs[self.run], [self._end], math.inf)
+        self._report(self._logs[self.run], [self._end], math.inf)
         self._is_complete = True
 
-    def _tell(self, log: _Log, events: list[JobEvent], at: float) -> None:
+    def _report(self, log: _Log, events: list[JobEvent], at: float) -> None:
         log.at = max(log.at, at)
         if not log.is_silent and self._with_events:
-            self._news += [(log.at, event) for event in events]
+            self._updates += [(log.at, event) for event in events]
 
-    def _tell_lines(self, lines: list[Line]) -> None:
-        self._news += [(line.at, replace(line, flow=self._flow) if self._flow else line) for line in lines]
+    def _report_lines(self, lines: list[Line]) -> None:
+        self._updates += [(line.at, replace(line, flow=self._flow) if self._flow else line) for line in lines]

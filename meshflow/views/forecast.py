@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     pass
 
 
-_LEAST_ENDED = 3
-_MOST_ENDED = 1000
+_MIN_ENDED = 3
+_MAX_ENDED = 1000
 """Only the latest tasks count, because the number of slots may have changed."""
-_MOST_UNKNOWN = 3
+_MAX_UNKNOWN = 3
 """So many tasks that follow, such as a sum and a plot, are taken to be short."""
 _STALLED_S = 5.0
 """If no task has completed for this time, and for three times as long as any took, the pace is no longer known."""
-_FURTHEST_S = 365 * 86400
-_MOST_EARLIER = 5
+_MAX_FORECAST_S = 365 * 86400
+_MAX_HISTORY = 5
 _SPREAD = 1.5
 """The largest factor between the durations or sizes of runs that are alike."""
 
@@ -43,7 +43,7 @@ class History(NamedTuple):
     """The `durations` of one of them."""
 
 
-def likely_end(view: RunView, history: History, now: float) -> float | None:
+def estimate_end(view: RunView, history: History, now: float) -> float | None:
     """The wall clock time of the end; None: it is unknown."""
     if view.started_at is None or view.state.is_final:
         return None
@@ -67,30 +67,30 @@ def _completed(view: RunView) -> dict[str, list[tuple[float, float]]]:
                 and not (task.instances or task.is_reused)
             ):
                 found[stem(task.name)].append((task.ended_at, task.started_at))
-    return {kind: nlargest(_MOST_ENDED, own) for kind, own in found.items()}
+    return {kind: nlargest(_MAX_ENDED, own) for kind, own in found.items()}
 
 
 def _by_own_tasks(view: RunView, earlier_s: Mapping[str, float], now: float) -> float | None:
     if any(_unsplit(view)):
         return None
-    left: dict[str, list[TaskView]] = defaultdict(list)
+    remaining: dict[str, list[TaskView]] = defaultdict(list)
     for task in (task for dag in view.dags.values() for task in dag.tasks if not task.state.is_final):
-        left[stem(task.name)].append(task)
-    known = {kind: own for kind, own in _completed(view).items() if kind in left and len(own) >= _LEAST_ENDED}
-    unknown = [task for kind, own in left.items() if kind not in known and kind not in earlier_s for task in own]
-    if not known or len(unknown) > _MOST_UNKNOWN or any(task.state is not State.WAITING for task in unknown):
+        remaining[stem(task.name)].append(task)
+    known = {kind: own for kind, own in _completed(view).items() if kind in remaining and len(own) >= _MIN_ENDED}
+    unknown = [task for kind, own in remaining.items() if kind not in known and kind not in earlier_s for task in own]
+    if not known or len(unknown) > _MAX_UNKNOWN or any(task.state is not State.WAITING for task in unknown):
         return None
     times = [each for own in known.values() for each in own]
     last_at, took = max(times)[0], [max(0.0, end - start) for end, start in times]
     if not any(took) or now - last_at > max(3 * max(took), _STALLED_S):
         return None
     slots = sum(took) / (last_at - min(start for _, start in times))
-    took_s = {kind: earlier_s[kind] for kind in left if kind in earlier_s}
+    took_s = {kind: earlier_s[kind] for kind in remaining if kind in earlier_s}
     took_s |= {kind: fmean(end - start for end, start in own) for kind, own in known.items()}
-    end_at = last_at + sum(max(each, each * len(left[kind]) / slots) for kind, each in took_s.items())
-    delayed = (task.next_at + took_s[kind] for kind in took_s for task in left[kind] if task.next_at is not None)
+    end_at = last_at + sum(max(each, each * len(remaining[kind]) / slots) for kind, each in took_s.items())
+    delayed = (task.next_at + took_s[kind] for kind in took_s for task in remaining[kind] if task.next_at is not None)
     end_at = max([end_at, *delayed])
-    return end_at if now < end_at < now + _FURTHEST_S else None
+    return end_at if now < end_at < now + _MAX_FORECAST_S else None
 
 
 def _unsplit(view: RunView) -> Iterator[TaskView]:
@@ -103,19 +103,19 @@ def _unsplit(view: RunView) -> Iterator[TaskView]:
 
 
 def _by_earlier_runs(view: RunView, earlier: Sequence[RunRecord], now: float) -> float | None:
-    whole = [each for each in earlier if each.state is State.COMPLETED and not each.reused]
+    complete = [each for each in earlier if each.state is State.COMPLETED and not each.reused]
     if not any(_unsplit(view)):
         total = view.counts.total
-        whole = [each for each in whole if total / _SPREAD <= each.total <= total * _SPREAD]
-    same = [each for each in whole if each.arguments == view.arguments]
-    took_s = [each.ended_at - each.started_at for each in same or whole if each.ended_at and each.started_at]
-    took_s = took_s[:_MOST_EARLIER]
+        complete = [each for each in complete if total / _SPREAD <= each.total <= total * _SPREAD]
+    same = [each for each in complete if each.arguments == view.arguments]
+    took_s = [each.ended_at - each.started_at for each in same or complete if each.ended_at and each.started_at]
+    took_s = took_s[:_MAX_HISTORY]
     if not took_s or view.reused or view.started_at is None:
         return None
-    usual_s = median(took_s)
-    alike = [each for each in took_s if usual_s / _SPREAD**0.5 <= each <= usual_s * _SPREAD**0.5]
-    end_at = view.started_at + usual_s
-    return end_at if 2 * len(alike) > len(took_s) and end_at > now else None
+    median_s = median(took_s)
+    similar = [each for each in took_s if median_s / _SPREAD**0.5 <= each <= median_s * _SPREAD**0.5]
+    end_at = view.started_at + median_s
+    return end_at if 2 * len(similar) > len(took_s) and end_at > now else None
 
 
 def time_left(end_at: float | None, now: float) -> str:

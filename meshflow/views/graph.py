@@ -2,7 +2,7 @@
 
 Invariants:
 1. An arrow leads to a later layer.
-2. There are at most `_MOST_BOXES` boxes, whatever the number of tasks: tasks that are alike share one, and if that is
+2. There are at most `_MAX_BOXES` boxes, whatever the number of tasks: tasks that are alike share one, and if that is
    not enough, all of a layer do.
 
 The shape of a dag, for views that draw or explain it. Tasks are named by their places in the dag.
@@ -52,19 +52,19 @@ def critical_path(spec: DagSpec, took_s: Sequence[float]) -> list[int]:
     else:
         places = {task: place for place, layer in enumerate(layers(spec)) for task in layer}
         ordered = sorted(edges, key=lambda edge: places[edge.parent])
-    whole_s = list(took_s)  # of the longest chain that ends with each task
+    total_s = list(took_s)  # of the longest chain that ends with each task
     before: dict[int, int] = {}
     for edge in ordered:
         parent, child = edge.parent, edge.child
-        if (length_s := whole_s[parent] + took_s[child]) > whole_s[child] or child not in before:
-            whole_s[child], before[child] = length_s, parent
-    path = [whole_s.index(max(whole_s))] if whole_s else []
+        if (length_s := total_s[parent] + took_s[child]) > total_s[child] or child not in before:
+            total_s[child], before[child] = length_s, parent
+    path = [total_s.index(max(total_s))] if total_s else []
     while path and path[-1] in before:
         path.append(before[path[-1]])
     return path[::-1]
 
 
-_FEW = 24
+_MAX_UNGROUPED = 24
 """Up to this number, each task has its own box. If there are more, tasks share a box if their names differ only in the
 number at the end, and the tasks before and after them are the same."""
 
@@ -72,15 +72,15 @@ _NUMBER = re.compile(r"[\W_\d]+$")
 
 _DIGITS = "0123456789_-.[] "
 
-_MANY = 1000
+_MAX_UNFOLDED = 1000
 """Smaller dags are drawn quickly enough as they are."""
 
-_MOST_BOXES = 250
+_MAX_BOXES = 250
 _SWEEPS = 4
 
 _STEPS = 3
 """The number of steps over which the tasks before and after a task are compared."""
-_MOST_NAMED = 50
+_MAX_NAMED = 50
 
 
 class Box(Struct, frozen=False):
@@ -122,19 +122,19 @@ def stems(names: Iterable[str]) -> list[str]:
 
 
 @rarely_collected
-def folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
+def draw_folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     """The drawing of a dag run. In a large dag, tasks with the same stem, parents and children are first made
     instances of one task, so that the layout has little to do."""
     count = len(spec.tasks)
-    if count <= _MANY:
-        return drawn(spec, tasks)
-    around: dict[int, list[int]] = {}
+    if count <= _MAX_UNFOLDED:
+        return draw_dag(spec, tasks)
+    neighbours: dict[int, list[int]] = {}
     for edge in spec.edges:
-        around.setdefault(edge.child, []).append(edge.parent)
-        around.setdefault(edge.parent, []).append(~edge.child)
+        neighbours.setdefault(edge.child, []).append(edge.parent)
+        neighbours.setdefault(edge.parent, []).append(~edge.child)
     keys: list[object] = [*stems(map(attrgetter("name"), tasks[:count]))]
-    for place, near in around.items():
-        keys[place] = (keys[place], *near)
+    for place, adjacent in neighbours.items():
+        keys[place] = (keys[place], *adjacent)
     groups: dict[object, list[int]] = defaultdict(list)
     for place, key in enumerate(keys):
         groups[key].append(place)
@@ -150,11 +150,11 @@ def folded(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
         if edge.parent in numbers and edge.child in numbers
     ]
     small = replace(spec, tasks=tuple(spec.tasks[place] for place in numbers), edges=tuple(edges))
-    return drawn(small, firsts + others)
+    return draw_dag(small, firsts + others)
 
 
 @rarely_collected
-def drawn(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
+def draw_dag(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
     """The drawing of a dag run. Instances of a mapped task belong to its box."""
     count = len(spec.tasks)
     parents: list[list[int]] = [[] for _ in range(count)]
@@ -164,16 +164,16 @@ def drawn(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
         children[edge.parent].append(edge.child)
     places = _layers(spec, parents, children)
     keys: list[Hashable] = list(range(count))
-    if count > _FEW:
+    if count > _MAX_UNGROUPED:
         keys = _kinds([(_NUMBER.sub("", tasks[each].name), places[each]) for each in range(count)], parents, children)
-    if len(set(keys)) > _MOST_BOXES:
+    if len(set(keys)) > _MAX_BOXES:
         keys = list(places)
     boxes: dict[Hashable, Box] = {}
-    decisive = critical(spec, tasks)
+    on_critical_path = critical_tasks(spec, tasks)
     for index, key in enumerate(keys):
         box = boxes.get(key) or boxes.setdefault(key, Box(spec.tasks[index].name, places[index]))
         box.layer = min(box.layer, places[index])
-        box.is_critical |= index in decisive
+        box.is_critical |= index in on_critical_path
         _count(box, tasks[index], tasks)
     numbers = {key: number for number, key in enumerate(boxes)}
     arrows = dict.fromkeys((numbers[keys[edge.parent]], numbers[keys[edge.child]]) for edge in spec.edges)
@@ -183,7 +183,7 @@ def drawn(spec: DagSpec, tasks: Sequence[TaskView]) -> Drawing:
 
 
 @rarely_collected
-def critical(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
+def critical_tasks(spec: DagSpec, tasks: Sequence[TaskView]) -> set[int]:
     """The tasks that determine the duration of the dag, as far as it has run; none before that. A task lasts from its
     first start to its last end, with the waits between its attempts, and with all its instances."""
     took = []
@@ -208,7 +208,7 @@ def _count(box: Box, task: TaskView, tasks: Sequence[TaskView]) -> None:
     own = _instances(task, tasks)
     box.states.update([each.state._value_ for each in own])  # `value` is a property, which large runs would feel.
     box.all_started &= "stopped" not in box.states or all_started(own)
-    box.tasks += [each.name for each in own[: _MOST_NAMED - len(box.tasks)]]
+    box.tasks += [each.name for each in own[: _MAX_NAMED - len(box.tasks)]]
 
 
 def _kinds(
@@ -219,11 +219,11 @@ def _kinds(
     own, count = _numbered(kinds)
     for _ in range(_STEPS):
         of = own.__getitem__
-        around = [
+        neighbours = [
             (kind, frozenset(map(of, above)), frozenset(map(of, below))) if above or below else kind
             for kind, above, below in zip(own, parents, children, strict=True)
         ]
-        before, (own, count) = count, _numbered(around)
+        before, (own, count) = count, _numbered(neighbours)
         if count == before:  # No further step would find a difference.
             break
     return list(own)
@@ -252,10 +252,10 @@ def _order(boxes: Sequence[Box], arrows: Sequence[tuple[int, int]]) -> None:
     columns: dict[int, list[int]] = {}
     for place, box in enumerate(boxes):
         columns.setdefault(box.layer, []).append(place)
-    near: list[list[int]] = [[] for _ in boxes]
+    adjacent: list[list[int]] = [[] for _ in boxes]
     for before, after in arrows:
-        near[before].append(after)
-        near[after].append(before)
+        adjacent[before].append(after)
+        adjacent[after].append(before)
     for own in columns.values():
         for row, place in enumerate(own):
             boxes[place].row = row
@@ -263,8 +263,8 @@ def _order(boxes: Sequence[Box], arrows: Sequence[tuple[int, int]]) -> None:
         for layer in sorted(columns, reverse=bool(sweep % 2)):
             own = columns[layer]
             middles = {
-                place: sum(boxes[each].row for each in near[place]) / len(near[place])
-                if near[place]
+                place: sum(boxes[each].row for each in adjacent[place]) / len(adjacent[place])
+                if adjacent[place]
                 else float(boxes[place].row)
                 for place in own
             }

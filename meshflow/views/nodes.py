@@ -59,11 +59,11 @@ def call_counts(reports: Sequence[NodeReport]) -> list[CallCounts]:
     return found
 
 
-_CLOCKS_S = 5.0
+_MAX_SKEW_S = 5.0
 """Clocks may differ by this much. All nodes are asked at once; a busy one may take seconds to answer."""
 
 
-class Trouble(Struct):
+class Problem(Struct):
     """A problem, and its solution (empty: none is known)."""
 
     code: str
@@ -72,41 +72,41 @@ class Trouble(Struct):
     fix: str = ""
 
 
-def find_troubles(
+def find_problems(
     reports: Sequence[NodeReport], open_jobs: Sequence[RunRecord], store_error: str = ""
-) -> list[Trouble]:
+) -> list[Problem]:
     """All problems of the mesh. `open_jobs` are the workflow and dag runs that have not ended; `store_error` is the
     reason why the store does not answer."""
     living = [report.member for report in reports if report.member.status in (Status.ALIVE, Status.SUSPECT)]
     return [
         *_unserved_queues(living, waiting_by_queue(reports, open_jobs)),
         *_store_hosts(living),
-        *([_store_is_away(store_error)] if store_error else _store_errors(reports)),
+        *([_store_unavailable(store_error)] if store_error else _store_errors(reports)),
         *_silent_nodes(reports),
-        *node_troubles(reports),
+        *node_problems(reports),
     ]
 
 
-def node_troubles(reports: Sequence[NodeReport]) -> list[Trouble]:
+def node_problems(reports: Sequence[NodeReport]) -> list[Problem]:
     """Differences between nodes that cause problems: their builds of MeshFlow, and their clocks."""
-    told = [report.status for report in reports if report.status is not None]
-    latest = max((status.member.build for status in told), default=0)
-    earlier = [
-        Trouble(
+    statuses = [report.status for report in reports if report.status is not None]
+    latest = max((status.member.build for status in statuses), default=0)
+    outdated = [
+        Problem(
             "earlier_build",
             f"node {status.member.name} has an older build of MeshFlow (version {status.version}) than other nodes, "
             "so it manages no runs",
             "upgrade it",
         )
-        for status in told
+        for status in statuses
         if status.member.build < latest
     ]
-    clocks = sorted((status.wall_at, status.member.name) for status in told if status.wall_at)
-    if not clocks or clocks[-1][0] - clocks[0][0] <= _CLOCKS_S:
-        return earlier
+    clocks = sorted((status.wall_at, status.member.name) for status in statuses if status.wall_at)
+    if not clocks or clocks[-1][0] - clocks[0][0] <= _MAX_SKEW_S:
+        return outdated
     (slow_at, slow), (fast_at, fast) = clocks[0], clocks[-1]
     text = f"the clock of node {fast} is {fast_at - slow_at:.0f} s ahead of node {slow}; times and schedules are wrong"
-    return [*earlier, Trouble("clocks_differ", text, "set the clocks, for example by NTP")]
+    return [*outdated, Problem("clocks_differ", text, "set the clocks, for example by NTP")]
 
 
 def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecord]) -> dict[str, int]:
@@ -123,10 +123,10 @@ def waiting_by_queue(reports: Sequence[NodeReport], open_jobs: Sequence[RunRecor
     return {queue: count for queue, count in sorted(waiting.items()) if count}
 
 
-def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[Trouble]:
+def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[Problem]:
     served = {queue for member in living if not member.is_draining for queue in member.queues}
     return [
-        Trouble(
+        Problem(
             "no_node_for_queue",
             f"{count} {'job waits' if count == 1 else 'jobs wait'} on queue {queue!r}, which no node serves",
             node_command(queue),
@@ -136,45 +136,45 @@ def _unserved_queues(living: Sequence[Member], waiting: dict[str, int]) -> list[
     ]
 
 
-def _store_hosts(living: Sequence[Member]) -> list[Trouble]:
+def _store_hosts(living: Sequence[Member]) -> list[Problem]:
     stores = sorted({member.store for member in living if member.has_store and member.store})
     if len(stores) > 1:
         return [
-            Trouble(
+            Problem(
                 "several_stores",
                 f"the nodes write to {len(stores)} stores ({', '.join(stores)}), so each sees only part of the runs",
                 "give all of them the same store.url",
             )
         ]
-    keepers = sorted({member.host for member in living if member.has_store})
-    others = sorted({member.host for member in living if not member.has_store} - set(keepers))
+    store_hosts = sorted({member.host for member in living if member.has_store})
+    others = sorted({member.host for member in living if not member.has_store} - set(store_hosts))
     if not others:
         return []
-    kept = f"host {', '.join(keepers)} keeps" if keepers else "no host that is up keeps"
+    subject = f"host {', '.join(store_hosts)} keeps" if store_hosts else "no host that is up keeps"
     return [
-        Trouble(
+        Problem(
             "one_store_host",
-            f"{kept} the embedded store of this mesh for {', '.join(others)} too; runs pause while it is down",
+            f"{subject} the embedded store of this mesh for {', '.join(others)} too; runs pause while it is down",
             "a MongoDB replica set has no such host: store.url",
         )
     ]
 
 
-def _store_is_away(problem: str) -> Trouble:
-    return Trouble("store_error", f"the store does not answer, and all runs pause until it does: {problem}")
+def _store_unavailable(problem: str) -> Problem:
+    return Problem("store_error", f"the store does not answer, and all runs pause until it does: {problem}")
 
 
-def _store_errors(reports: Sequence[NodeReport]) -> list[Trouble]:
+def _store_errors(reports: Sequence[NodeReport]) -> list[Problem]:
     return [
-        Trouble("store_error", f"node {report.member.name} cannot use its store: {report.status.store_error}")
+        Problem("store_error", f"node {report.member.name} cannot use its store: {report.status.store_error}")
         for report in reports
         if report.status is not None and report.status.store_error
     ]
 
 
-def _silent_nodes(reports: Sequence[NodeReport]) -> list[Trouble]:
+def _silent_nodes(reports: Sequence[NodeReport]) -> list[Problem]:
     return [
-        Trouble("silent_node", f"node {report.member.name} at {report.member.address} does not answer this client")
+        Problem("silent_node", f"node {report.member.name} at {report.member.address} does not answer this client")
         for report in reports
         if report.state == "silent"
     ]

@@ -20,16 +20,16 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
 
-_EVERY_S = 0.5
+_REFRESH_S = 0.5
 
 _WORK_SHARE = 0.1
 """The part of the time that updates may take. Cells must not become slow because a large run is shown."""
 
-_LIFE_S = 3600.0
+_LIFETIME_S = 3600.0
 
-_MOST_LIVE = 20
+_MAX_LIVE = 20
 
-_LEFT = "no longer updated; show it again to see the present state"
+_STALE_NOTE = "no longer updated; show it again to see the present state"
 
 
 class Bar(Struct):
@@ -44,7 +44,7 @@ class Bar(Struct):
         return f"{self.label}: {self.done:,}/{self.total:,} {self.noun} done"
 
 
-class Picture(Struct):
+class DisplayContent(Struct):
     """The content of a display at one moment."""
 
     title: str
@@ -67,9 +67,9 @@ class Picture(Struct):
 
 
 class _Display(Struct, frozen=False, eq=False):
-    look: Callable[[], Picture]
-    update: Callable[[Picture], None]
-    shown: Picture
+    render: Callable[[], DisplayContent]
+    update: Callable[[DisplayContent], None]
+    current: DisplayContent
     until: float
 
 
@@ -82,10 +82,12 @@ class Displays:
         self._live: list[_Display] = []
         self._has_thread = False
 
-    def add(self, look: Callable[[], Picture], update: Callable[[Picture], None], shown: Picture) -> None:
-        """From now on, call `update` whenever `look` returns another picture than the one that is shown."""
+    def add(
+        self, render: Callable[[], DisplayContent], update: Callable[[DisplayContent], None], current: DisplayContent
+    ) -> None:
+        """From now on, call `update` whenever `render` returns another picture than the one that is shown."""
         with self._lock:
-            self._live.append(_Display(look, update, shown, self._now() + _LIFE_S))
+            self._live.append(_Display(render, update, current, self._now() + _LIFETIME_S))
             if not self._has_thread:
                 self._start(self._serve)
                 self._has_thread = True
@@ -93,17 +95,17 @@ class Displays:
     def _serve(self) -> None:
         took_s = 0.0
         while True:
-            time.sleep(max(_EVERY_S, took_s / _WORK_SHARE))
-            began = time.thread_time()
+            time.sleep(max(_REFRESH_S, took_s / _WORK_SHARE))
+            started_at = time.thread_time()
             if not self.refresh():
                 return
-            took_s = time.thread_time() - began
+            took_s = time.thread_time() - started_at
 
     def refresh(self) -> bool:
         """Update each display once. False: none is left, and the thread must end."""
         with self._lock:
             live = list(self._live)
-        ended = [each for age, each in enumerate(reversed(live)) if not self._refresh(each, age >= _MOST_LIVE)]
+        ended = [each for age, each in enumerate(reversed(live)) if not self._refresh(each, age >= _MAX_LIVE)]
         with self._lock:
             self._live = [each for each in self._live if each not in ended]
             self._has_thread = bool(self._live)
@@ -111,17 +113,17 @@ class Displays:
 
     def _refresh(self, display: _Display, is_surplus: bool) -> bool:
         try:
-            picture = _left(display.shown) if is_surplus or self._now() >= display.until else display.look()
-            if picture != display.shown:
-                display.shown = picture
-                display.update(picture)
+            content = _mark_stale(display.current) if is_surplus or self._now() >= display.until else display.render()
+            if content != display.current:
+                display.current = content
+                display.update(content)
         except Exception:  # The kernel is shutting down, for example. A traceback would land below an unrelated cell.
             return False
-        return not picture.is_last
+        return not content.is_last
 
 
-def _left(picture: Picture) -> Picture:
-    return replace(picture, notes=(*picture.notes, _LEFT), is_last=True)
+def _mark_stale(content: DisplayContent) -> DisplayContent:
+    return replace(content, notes=(*content.notes, _STALE_NOTE), is_last=True)
 
 
 def _start_thread(serve: Callable[[], None]) -> None:
@@ -131,23 +133,23 @@ def _start_thread(serve: Callable[[], None]) -> None:
 _displays = Displays(time.monotonic, _start_thread)
 
 
-def show(look: Callable[[], Picture]) -> None:
-    """Show what `look` returns, and update it until its last picture."""
+def show(render: Callable[[], DisplayContent]) -> None:
+    """Show what `render` returns, and update it until its last picture."""
     from IPython import display
 
-    picture = look()
+    content = render()
     publish: Any = display.display
-    handle = publish(picture.bundle(), raw=True, display_id=True)
-    if handle is not None and not picture.is_last:
-        _displays.add(look, lambda later: handle.update(later.bundle(), raw=True), picture)
+    handle = publish(content.bundle(), raw=True, display_id=True)
+    if handle is not None and not content.is_last:
+        _displays.add(render, lambda later: handle.update(later.bundle(), raw=True), content)
 
 
 def show_call(future: "Future[Any] | asyncio.Future[Any]") -> None:
     """Show the state of a call."""
-    show(lambda: picture_of_call(future))
+    show(lambda: render_call(future))
 
 
-def picture_of_call(future: "Future[Any] | asyncio.Future[Any]") -> Picture:
+def render_call(future: "Future[Any] | asyncio.Future[Any]") -> DisplayContent:
     """A call as it is now."""
     is_done = future.done()  # This comes first, so that the last picture shows the end.
-    return Picture(repr(future), is_last=is_done)
+    return DisplayContent(repr(future), is_last=is_done)

@@ -64,36 +64,36 @@ class _Stream(Struct, frozen=False):
     next_offset: int = 0
     rest: bytes = b""
     at: float = 0.0
-    early: dict[int, WriteOutput] = field(default_factory=dict)
+    pending: dict[int, WriteOutput] = field(default_factory=dict)
 
     def accept(self, chunk: WriteOutput) -> None:
-        known = self.early.get(chunk.offset)
+        known = self.pending.get(chunk.offset)
         is_longer = known is None or len(known.data) < len(chunk.data)
         if is_longer and chunk.offset + len(chunk.data) > self.next_offset:
-            self.early[chunk.offset] = chunk
+            self.pending[chunk.offset] = chunk
             self._advance()
 
     def _advance(self) -> None:
         """Process the chunks that follow without a gap."""
-        for offset in sorted(self.early):
+        for offset in sorted(self.pending):
             if offset > self.next_offset:
                 return
-            self._take(self.early.pop(offset))
+            self._append(self.pending.pop(offset))
 
     def skip_gap(self) -> None:
         """Process all available chunks, even if bytes are missing."""
-        for offset in sorted(self.early):
+        for offset in sorted(self.pending):
             self.next_offset = max(self.next_offset, offset)
-            self._take(self.early.pop(offset))
+            self._append(self.pending.pop(offset))
 
-    def _take(self, chunk: WriteOutput) -> None:
+    def _append(self, chunk: WriteOutput) -> None:
         fresh = chunk.data[self.next_offset - chunk.offset :]
         self.rest += fresh
         self.next_offset += len(fresh)
         self.at = chunk.at
 
 
-class Printed:
+class LineAssembler:
     """Collects the output chunks of one workflow run, and returns lines."""
 
     def __init__(self) -> None:
@@ -115,7 +115,7 @@ class Printed:
     @property
     def has_gaps(self) -> bool:
         """Whether a received chunk must wait because bytes before it are missing."""
-        return any(stream.early for stream in self._streams.values())
+        return any(stream.pending for stream in self._streams.values())
 
     def flush(self) -> list[Line]:
         """Return the rest of all streams, including incomplete lines. Missing bytes are skipped."""
@@ -130,29 +130,29 @@ class Printed:
 
     def _complete_lines(self, key: tuple[RunId, str, int, str]) -> list[Line]:
         stream = self._streams[key]
-        *whole, stream.rest = stream.rest.split(b"\n")
+        *complete, stream.rest = stream.rest.split(b"\n")
         # A progress bar may change for hours. Only its last state is kept.
         stream.rest = stream.rest[max(0, stream.rest.rstrip(b"\r").rfind(b"\r")) :]
         if len(stream.rest) > _MAX_LINE_BYTES:
-            whole.append(stream.rest)
+            complete.append(stream.rest)
             stream.rest = b""
-        return [_line(key, text, stream.at) for text in whole]
+        return [_line(key, text, stream.at) for text in complete]
 
 
-class Texts:
+class ChunkDecoder:
     """Converts chunks to text, for programs that print them as they arrive. If a chunk ends within a character, the
     beginning of this character is kept for the next one."""
 
     def __init__(self) -> None:
-        self._begun: dict[tuple[RunId, str, int, str], codecs.IncrementalDecoder] = {}
+        self._decoders: dict[tuple[RunId, str, int, str], codecs.IncrementalDecoder] = {}
 
     def text_of(self, chunk: WriteOutput) -> str:
         """The text of a chunk, including the beginning of its first character from the previous chunk."""
         key = (chunk.run, chunk.task, chunk.attempt, chunk.stream)
-        decoder = self._begun.pop(key, None) or codecs.getincrementaldecoder("utf-8")("replace")
+        decoder = self._decoders.pop(key, None) or codecs.getincrementaldecoder("utf-8")("replace")
         text = decoder.decode(chunk.data)
         if decoder.getstate()[0]:
-            self._begun[key] = decoder
+            self._decoders[key] = decoder
         return text
 
 

@@ -19,11 +19,11 @@ from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, ta
 
 _GAP = "  "
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
-_MOST_ITEMS = 1000
+_MAX_ITEMS = 1000
 """With a width, longer tables and lists have only their first and last `_END_ITEMS`."""
 _END_ITEMS = 10
-_MOST_SHOWN_BYTES = 100
-_MOST_DEPTH = 50
+_MAX_BYTES = 100
+_MAX_DEPTH = 50
 _DIGITS = 6
 
 
@@ -54,12 +54,12 @@ class _Writer:
         self._is_terminal = is_terminal
 
     def lines(self, value: Any, width: float, depth: int) -> list[str]:
-        if depth > _MOST_DEPTH:
+        if depth > _MAX_DEPTH:
             self.is_whole = False
             return ["..."]
         if isinstance(value, str):
             return [line for each in value.splitlines() for line in _wrapped(_printable(each), width)]
-        if (table := table_of(value) or _of_rows(value)) is not None:
+        if (table := table_of(value) or _table_from_rows(value)) is not None:
             own = len(getattr(value, "columns", [0])) if library_of(value) == "pandas" else len(table.names)
             return self._table(table, width, max(1, len(table.names) - own))
         if isinstance(value, Mapping) and value:
@@ -95,9 +95,9 @@ class _Writer:
         lines = []
         for key, value in self._shortened(list(zip(keys, entries.values(), strict=True)), ("...", "")):
             own = self.lines(value, width - len(_GAP), depth + 1) or [""]
-            beside = f"{_padded(key, key_width)}{_GAP}{own[0]}".rstrip()
-            if len(own) == 1 and _cells(beside) <= width and not isinstance(value, Mapping):
-                lines.append(beside)
+            inline = f"{_padded(key, key_width)}{_GAP}{own[0]}".rstrip()
+            if len(own) == 1 and _cells(inline) <= width and not isinstance(value, Mapping):
+                lines.append(inline)
             else:
                 lines += [key, *(_GAP + line for line in own)]
         return lines
@@ -105,7 +105,7 @@ class _Writer:
     def _table(self, table: Table, width: float, label_count: int) -> list[str]:
         """The first `label_count` columns name the rows."""
         values = [self._shortened(column, "...") for column in table.columns]
-        if self._is_terminal and len(values) > _MOST_ITEMS:
+        if self._is_terminal and len(values) > _MAX_ITEMS:
             values = self._shortened(values, ["..."] * len(values[0]))
         heads = [[_printable(name)] for name in self._shortened(table.names, "...")] or [[]] * len(values)
         columns = [head + [self.cell(cell) for cell in column] for head, column in zip(heads, values, strict=True)]
@@ -125,7 +125,7 @@ class _Writer:
         return [part for line in lines for part in _wrapped(line, width)]
 
     def _shortened(self, items: list[Any], gap: object) -> list[Any]:
-        if not self._is_terminal or len(items) <= _MOST_ITEMS:
+        if not self._is_terminal or len(items) <= _MAX_ITEMS:
             return items
         self.is_whole = False
         return [*items[:_END_ITEMS], gap, *items[-_END_ITEMS:]]
@@ -137,9 +137,9 @@ class _Writer:
         if isinstance(value, str):
             return _printable(value)
         if isinstance(value, bytes):
-            self.is_whole &= len(value) <= _MOST_SHOWN_BYTES
-            return repr(value) if len(value) <= _MOST_SHOWN_BYTES else f"<{len(value)} bytes>"
-        if type(value) is tuple and {int, float, str}.issuperset(map(type, value)) and len(value) <= _MOST_ITEMS:
+            self.is_whole &= len(value) <= _MAX_BYTES
+            return repr(value) if len(value) <= _MAX_BYTES else f"<{len(value)} bytes>"
+        if type(value) is tuple and {int, float, str}.issuperset(map(type, value)) and len(value) <= _MAX_ITEMS:
             return repr(value)
         try:
             plain = jsonable(value, is_exact=True)
@@ -153,7 +153,7 @@ class _Writer:
             return f"[{', '.join(map(self._nested, self._shortened(plain, ...)))}]"
         if isinstance(plain, dict):
             return "{" + ", ".join(f"{key!r}: {self._nested(each)}" for key, each in plain.items()) + "}"
-        if isinstance(plain, str) and len(plain) > _MOST_ITEMS and self._is_terminal:
+        if isinstance(plain, str) and len(plain) > _MAX_ITEMS and self._is_terminal:
             self.is_whole = False
             return f"<{len(plain)} characters>"
         return "..." if plain is ... else repr(plain)
@@ -161,10 +161,10 @@ class _Writer:
 
 def _is_long(item: Any) -> bool:
     """Whether an item of a list needs lines of its own."""
-    return (isinstance(item, bytes) and len(item) > _MOST_SHOWN_BYTES) or table_of(item) is not None
+    return (isinstance(item, bytes) and len(item) > _MAX_BYTES) or table_of(item) is not None
 
 
-def _of_rows(value: Any) -> Table | None:
+def _table_from_rows(value: Any) -> Table | None:
     """The table of a list of dictionaries, or of objects with fields."""
     if not isinstance(value, list | tuple) or not value:
         return None
@@ -220,7 +220,7 @@ def _cells(text: str) -> int:
     """The number of columns in a terminal."""
     if text.isascii():
         return len(text)
-    return sum(0 if combining(sign) else 2 if east_asian_width(sign) in "WF" else 1 for sign in text)
+    return sum(0 if combining(character) else 2 if east_asian_width(character) in "WF" else 1 for character in text)
 
 
 def _printable(text: str) -> str:
@@ -230,5 +230,5 @@ def _printable(text: str) -> str:
 def _wrapped(line: str, width: float) -> list[str]:
     if width == math.inf or _cells(line) <= width:
         return [line]
-    room = max(int(width) - max(0, _cells(line) - len(line)), int(width) // 2, 1)
-    return textwrap.wrap(line, room, break_long_words=False, break_on_hyphens=False)
+    max_width = max(int(width) - max(0, _cells(line) - len(line)), int(width) // 2, 1)
+    return textwrap.wrap(line, max_width, break_long_words=False, break_on_hyphens=False)

@@ -26,6 +26,7 @@ from meshflow.core.run.packs import singly
 from meshflow.core.run.retries import retry_wait_s
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
 from meshflow.labels import without_colors
+from meshflow.moved import former_names
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
@@ -66,7 +67,7 @@ from meshflow.queue.models import (
 )
 from meshflow.views.output import Line
 
-_MOST_NODES = 2
+_MAX_NODES = 2
 
 _END_EVENTS: dict[State, type[JobEvent]] = {
     State.COMPLETED: JobSucceededEvent,
@@ -125,6 +126,7 @@ class TaskView(Struct, frozen=False, gc=False):
         return self.attempt + self.returns
 
 
+@former_names(whole="summarize")
 class DagView(Struct, frozen=False):
     """A dag run. It has tasks after `define` was called."""
 
@@ -140,7 +142,7 @@ class DagView(Struct, frozen=False):
     started_at: float | None = None
     ended_at: float | None = None
     tasks: list[TaskView] = field(default_factory=list)
-    """As the log has them: a mapped task has completed when it was split. `whole` gives what people are shown."""
+    """As the log has them: a mapped task has completed when it was split. `summarize` gives what people are shown."""
     result: str = ""
     """The task whose result is the result of the dag run; empty: there is none, or `define` was not called."""
     spec: DagSpec | None = None
@@ -163,7 +165,7 @@ class DagView(Struct, frozen=False):
         specs = () if self.spec is None else self.spec.tasks
         return task < len(specs) and (specs.shapes if isinstance(specs, Tasks) else specs)[task].splits is not None
 
-    def whole(self, task: TaskView) -> TaskView:
+    def summarize(self, task: TaskView) -> TaskView:
         """A mapped task with the state and the times of its instances; any other task as it is. Reused instances have
         the times of an earlier run, which count only if all are reused."""
         if not task.instances:
@@ -172,15 +174,15 @@ class DagView(Struct, frozen=False):
         states = Counter([each.state._value_ for each in own])
         nodes = sorted({each.node for each in own} - {""})
         state = state_of([*map(State, states)], all_started=all_started(own))
-        is_over, fresh = all(State(each).is_final for each in states), [each for each in own if not each.is_reused]
+        has_ended, fresh = all(State(each).is_final for each in states), [each for each in own if not each.is_reused]
         timed = fresh or own
         return replace(
             task,
             state=state,
-            node=",".join(nodes[:_MOST_NODES]) + ",…" * (len(nodes) > _MOST_NODES) or task.node,
+            node=",".join(nodes[:_MAX_NODES]) + ",…" * (len(nodes) > _MAX_NODES) or task.node,
             reason=task.reason if len(states) == 1 else ", ".join(f"{n} {word}" for word, n in sorted(states.items())),
             started_at=min(filter(None, [each.first_started_at or each.started_at for each in timed]), default=None),
-            ended_at=max(filter(None, [each.ended_at for each in timed]), default=None) if is_over else None,
+            ended_at=max(filter(None, [each.ended_at for each in timed]), default=None) if has_ended else None,
             is_reused=not fresh,
             usage=None,
         )
@@ -197,6 +199,7 @@ class DagView(Struct, frozen=False):
         return specs[task if task < len(specs) else next(owners)]
 
 
+@former_names(counted="renumber", setbacks="failed_attempts", skim="apply_silently")
 class RunView:
     """The state of a workflow run, as far as its logs were applied. `node_name` returns the display name for a node
     id."""
@@ -225,7 +228,7 @@ class RunView:
         """The number of tasks that ended in that run."""
         self.dags: dict[str, DagView] = {}
         """`{dag run name: its view}`, in order of their start."""
-        self.setbacks: list[JobEvent] = []
+        self.failed_attempts: list[JobEvent] = []
         """The ends of all attempts that did not complete, or whose result was lost later. With the completed and
         running tasks, these are all attempts of the run."""
         self._dag_queues: dict[str, str] = {}
@@ -273,9 +276,9 @@ class RunView:
     @property
     def tasks(self) -> list[TaskView]:
         """All tasks of all dag runs, in order of definition. Mapped tasks have the state of their instances."""
-        return [dag.whole(task) if task.instances else task for dag in self.dags.values() for task in dag.tasks]
+        return [dag.summarize(task) if task.instances else task for dag in self.dags.values() for task in dag.tasks]
 
-    def counted(self, line: Line) -> Line:
+    def renumber(self, line: Line) -> Line:
         """A line of output with the attempt as it is counted (invariant 5)."""
         dag = self.dags.get(line.dag) if line.attempt > 1 else None
         returned = () if dag is None else dag.returned.get(line.task, ())
@@ -299,11 +302,11 @@ class RunView:
             return [event for entry in singly(batch.entries) for event in self._apply_to_run(entry, batch.at)]
         dag, events = self.dags[dag_run_name(batch.run)], list[JobEvent]()
         for entry in singly(batch.entries):
-            told = self._apply_to_dag(dag, entry, batch.at)
-            events += told if dag.started_at is not None else []
+            new_events = self._apply_to_dag(dag, entry, batch.at)
+            events += new_events if dag.started_at is not None else []
         return events
 
-    def skim(self, batch: Batch) -> None:
+    def apply_silently(self, batch: Batch) -> None:
         """The same without the events, which take most of the time."""
         if batch.run == self.run:
             self.apply(batch)
@@ -317,7 +320,7 @@ class RunView:
                     _start([dag.tasks[entry.task]], entry.attempt, self._node_name(entry.node), at)
                 case PackStarted(tasks=tasks):
                     _start([dag.tasks[index] for index in tasks], entry.attempt, self._node_name(entry.node), at)
-                case TaskEnded() if not _is_setback(entry) and not entry.retry:
+                case TaskEnded() if not _is_failed_attempt(entry) and not entry.retry:
                     _end(dag, entry, at)
                 case PackEnded():
                     _end_pack(dag, entry, at)
@@ -336,13 +339,13 @@ class RunView:
                 self._ended_dags[name] = entry
                 return []
             case RunEnded(state=state, reason=reason):
-                self.state, self.reason, self.ended_at = state, _shown(reason), at
+                self.state, self.reason, self.ended_at = state, _sanitize(reason), at
                 event = self._of_run(_END_EVENTS[state], at, self.owner)
                 return [replace(event, reason=self.reason, duration=_elapsed(self.started_at, at))]
             case Noted(text=text):
                 return [replace(self._of_run(JobNotedEvent, at), reason=text)]
             case StopAsked(reason=reason):
-                self.stopping = Stopping(_shown(reason), at)
+                self.stopping = Stopping(_sanitize(reason), at)
                 return []
             case DagRefused() | TasksQueued() | TaskStarted() | TaskEnded() | ValuesLost():
                 return []
@@ -367,7 +370,7 @@ class RunView:
             case TaskStarted():
                 return [self._start_task(dag, entry, at)]
             case TaskEnded(state=State.QUEUED) | TaskEnded(state=State.CANCELLED, retry=True):
-                self._give_back(dag, dag.tasks[entry.task], entry.attempt)
+                self._requeue(dag, dag.tasks[entry.task], entry.attempt)
                 return []
             case TaskEnded():
                 return [self._end_task(dag, entry, at)]
@@ -378,7 +381,7 @@ class RunView:
                     return [replace(_of_dag(JobNotedEvent, dag, at, self.run), reason=text)]
                 return [self._of_task(JobNotedEvent, dag, dag.tasks[index], at, reason=text)]
             case ValuesLost(tasks=tasks):
-                return [self._open_again(dag, dag.tasks[index], at) for index in tasks]
+                return [self._reopen(dag, dag.tasks[index], at) for index in tasks]
             case StopAsked() | DagStarted() | DagRefused() | DagEnded():
                 return []
             case _:
@@ -401,18 +404,18 @@ class RunView:
         _start([task], entry.attempt, self._node_name(entry.node), at)
         return self._of_task(JobStartedEvent, dag, task, at)
 
-    def _give_back(self, dag: DagView, task: TaskView, number: int) -> None:
+    def _requeue(self, dag: DagView, task: TaskView, number: int) -> None:
         """A node returned the attempt before it started. The next entry queues the task again, and is reported."""
         task.state, task.node, task.started_at = State.QUEUED, "", None
         task.returns += 1
         task.attempt = max(0, number - task.returns)
         dag.returned.setdefault(task.name, []).append(number)
 
-    def _open_again(self, dag: DagView, task: TaskView, at: float) -> JobEvent:
+    def _reopen(self, dag: DagView, task: TaskView, at: float) -> JobEvent:
         if task.ended_at is not None and not task.is_reused:
             took = _elapsed(task.started_at, task.ended_at)
             event = self._of_task(JobSucceededEvent, dag, task, task.ended_at, duration=took)
-            self.setbacks.append(replace(event, instances=len(task.instances or ())))
+            self.failed_attempts.append(replace(event, instances=len(task.instances or ())))
         if task.state.is_final:
             dag.counts.reopen(has_instances=bool(task.instances))
         task.state, task.ended_at = State.WAITING, None
@@ -433,12 +436,12 @@ class RunView:
         )
         if entry.state is State.COMPLETED and task.instances:
             event = replace(event, instances=len(task.instances))
-        if _is_setback(entry) and not task.is_reused:
-            self.setbacks.append(event)
+        if _is_failed_attempt(entry) and not task.is_reused:
+            self.failed_attempts.append(event)
         return event
 
     def _end_dag(self, dag: DagView, entry: RunEnded, at: float) -> list[JobEvent]:
-        dag.state, dag.reason, dag.ended_at = entry.state, _shown(entry.reason), at
+        dag.state, dag.reason, dag.ended_at = entry.state, _sanitize(entry.reason), at
         event = _of_dag(_END_EVENTS[entry.state], dag, at, self.run)
         return [replace(event, reason=dag.reason, duration=_elapsed(dag.started_at, at))]
 
@@ -484,11 +487,11 @@ class RunView:
         )
 
 
-def _shown(reason: str) -> str:
+def _sanitize(reason: str) -> str:
     return reason and hide_passwords(without_colors(reason))
 
 
-def _is_setback(entry: TaskEnded) -> bool:
+def _is_failed_attempt(entry: TaskEnded) -> bool:
     return entry.state is not State.COMPLETED and (entry.attempt > 0 or entry.state is State.FAILED)
 
 
@@ -517,7 +520,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
     task.attempt, task.node = entry.attempt - task.returns if entry.attempt else task.attempt, entry.node or task.node
     task.started_at = entry.started_at or task.started_at
     task.ended_at = entry.ended_at or at
-    task.reason, task.usage = _shown(entry.reason), entry.usage
+    task.reason, task.usage = _sanitize(entry.reason), entry.usage
     task.state = State.QUEUED if entry.retry else entry.state
     if is_mapped and entry.state is State.COMPLETED and entry.rows is None and task.instances is None:
         task.state, task.reason = State.STOPPED, "no instance was started, because its run was ending"

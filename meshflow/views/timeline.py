@@ -50,7 +50,7 @@ def spans_of(events: Iterable[JobEvent], now: float) -> list[Span]:
 
 def spans_in(view: RunView, now: float) -> list[Span]:
     """The same from the view of a run, which is read much faster than its events."""
-    spans = spans_of(view.setbacks, now)
+    spans = spans_of(view.failed_attempts, now)
     completed, running = State.COMPLETED, State.RUNNING
     for dag in view.dags.values():
         name = dag.name

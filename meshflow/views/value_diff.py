@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 
 from meshflow.jsonable import Table, fields_of, jsonable, library_of, table_of
 
-_FEW = 4
+_MAX_LISTED = 4
 """Of more differing elements, only the count and the largest difference are given."""
-_SHOWN_CHARS = 200
+_MAX_CHARS = 200
 
 
 class Difference(NamedTuple):
@@ -55,25 +55,25 @@ def _differences(first: Any, second: Any, place: str) -> Iterator[Difference]:
         for key in {**dict.fromkeys(first), **dict.fromkeys(second)}:
             yield from differences(first.get(key, ABSENT), second.get(key, ABSENT), _inner(place, key))
     elif type(first).__qualname__ != type(second).__qualname__:  # Each run has its own classes.
-        is_alike = str(_shown(first)) == str(_shown(second))
-        yield _changed(place, first, second, f"{type(first).__name__} and {type(second).__name__}" * is_alike)
+        has_same_text = str(_describe(first)) == str(_describe(second))
+        yield _changed(place, first, second, f"{type(first).__name__} and {type(second).__name__}" * has_same_text)
     elif isinstance(first, str):
-        yield from _of_texts(first, second, place)
+        yield from _compare_texts(first, second, place)
     elif type(first) in (list, tuple) or (isinstance(first, list | tuple) and not fields_of(first)):
-        yield from _of_lists(first, second, place)
+        yield from _compare_lists(first, second, place)
     else:
-        yield from _of_objects(first, second, place)
+        yield from _compare_objects(first, second, place)
 
 
-def _of_objects(first: Any, second: Any, place: str) -> Iterator[Difference]:
+def _compare_objects(first: Any, second: Any, place: str) -> Iterator[Difference]:
     if (one := table_of(first)) is not None and (other := table_of(second)) is not None:
         index_count = len(one.names) - math.prod(first.shape[1:]) if library_of(first) == "pandas" else 0
-        yield from _of_tables(one, other, place, index_count)
+        yield from _compare_tables(one, other, place, index_count)
         yield from differences(getattr(first, "attrs", None), getattr(second, "attrs", None), _inner(place, "attrs"))
     elif type(first).__module__ == "numpy" and hasattr(first, "flat") and first.ndim:
-        yield from _of_arrays(first, second, place)
+        yield from _compare_arrays(first, second, place)
     elif hasattr(first, "detach") and "numpy" in sys.modules:
-        yield from differences(_of_tensor(first), _of_tensor(second), place)
+        yield from differences(_tensor_to_array(first), _tensor_to_array(second), place)
     elif hasattr(first, "savefig"):
         if _pixels(first) != _pixels(second):
             yield Difference(place, "a figure", "another figure")
@@ -87,7 +87,7 @@ def _of_objects(first: Any, second: Any, place: str) -> Iterator[Difference]:
         yield _changed(place, first, second)
 
 
-def _of_tables(first: Table, second: Table, place: str, index_count: int) -> Iterator[Difference]:
+def _compare_tables(first: Table, second: Table, place: str, index_count: int) -> Iterator[Difference]:
     """Rows are paired by the first `index_count` columns, or by a first column of texts, if these tell them apart.
     Otherwise they are paired by their numbers."""
     one, other = (dict(zip(each.names, each.columns, strict=True)) for each in (first, second))
@@ -108,7 +108,7 @@ def _of_tables(first: Table, second: Table, place: str, index_count: int) -> Ite
     for name in {**one, **other}:
         if name in one and name in other:
             cells, other_cells = [one[name][at] for at in places[0]], [other[name][at] for at in places[1]]
-            yield from _of_lists(cells, other_cells, _inner(place, name), labels)
+            yield from _compare_lists(cells, other_cells, _inner(place, name), labels)
         else:
             has = ["a column" if name in each else ABSENT for each in (one, other)]
             yield Difference(_inner(place, name), has[0], has[1])
@@ -127,20 +127,20 @@ def _inner(place: str, key: object) -> str:
     return f"{place}{'.' * bool(place)}{key}" if isinstance(key, str) and key.isidentifier() else f"{place}[{key!r}]"
 
 
-def _of_texts(first: str, second: str, place: str) -> Iterator[Difference]:
+def _compare_texts(first: str, second: str, place: str) -> Iterator[Difference]:
     if first == second:
         return
-    if max(len(first), len(second)) <= _SHOWN_CHARS:
+    if max(len(first), len(second)) <= _MAX_CHARS:
         yield Difference(place, first, second)
         return
     at = next((at for at, (one, other) in enumerate(zip(first, second, strict=False)) if one != other), None)
     at = min(len(first), len(second)) if at is None else at
-    start, line = max(at - _SHOWN_CHARS // 4, first.rfind("\n", 0, at) + 1), first.count("\n", 0, at) + 1
-    one, other = (text[start : start + _SHOWN_CHARS // 2].partition("\n")[0] for text in (first, second))
+    start, line = max(at - _MAX_CHARS // 4, first.rfind("\n", 0, at) + 1), first.count("\n", 0, at) + 1
+    one, other = (text[start : start + _MAX_CHARS // 2].partition("\n")[0] for text in (first, second))
     yield Difference(place, one, other, f"the first difference, in line {line}")
 
 
-def _of_lists(
+def _compare_lists(
     first: Sequence[Any], second: Sequence[Any], place: str, labels: Sequence[str] = ()
 ) -> Iterator[Difference]:
     if len(first) != len(second):
@@ -148,7 +148,7 @@ def _of_lists(
     count = min(len(first), len(second))
     if all(map(_is_number, first[:count])) and all(map(_is_number, second[:count])):
         others = [at for at in range(count) if not _are_equal(first[at], second[at])]
-        if len(others) > _FEW:
+        if len(others) > _MAX_LISTED:
             at = max(others, key=lambda at: _distance(first[at], second[at]))
             yield _changed(
                 f"{place}[{labels[at] if labels else at}]", first[at], second[at], _largest(len(others), count)
@@ -158,7 +158,7 @@ def _of_lists(
         yield from differences(first[at], second[at], f"{place}[{labels[at] if labels else at}]")
 
 
-def _of_arrays(first: Any, second: Any, place: str) -> Iterator[Difference]:
+def _compare_arrays(first: Any, second: Any, place: str) -> Iterator[Difference]:
     numpy = sys.modules["numpy"]
     if first.shape != second.shape or (first.dtype != second.dtype and first.dtype.kind not in "US"):
         yield _changed(place, first, second)
@@ -169,7 +169,7 @@ def _of_arrays(first: Any, second: Any, place: str) -> Iterator[Difference]:
         return
     others = numpy.flatnonzero((first != second) & ((first == first) | (second == second)))
     note = ""
-    if len(others) > _FEW:
+    if len(others) > _MAX_LISTED:
         with numpy.errstate(all="ignore"):
             distances = abs(first.flat[others].astype(complex) - second.flat[others])
         note, others = _largest(len(others), first.size), [others[numpy.argmax(distances)]]
@@ -178,14 +178,14 @@ def _of_arrays(first: Any, second: Any, place: str) -> Iterator[Difference]:
         yield _changed(f"{place}[{index}]", first.flat[at], second.flat[at], note)
 
 
-def _of_tensor(tensor: Any) -> Any:
+def _tensor_to_array(tensor: Any) -> Any:
     tensor = tensor.detach().cpu()
     return (tensor.float() if "bfloat" in str(tensor.dtype) else tensor).numpy()
 
 
 def _pixels(figure: Any) -> bytes:
-    figure.savefig(drawn := io.BytesIO(), format="rgba")
-    return drawn.getvalue()
+    figure.savefig(buffer := io.BytesIO(), format="rgba")
+    return buffer.getvalue()
 
 
 def _largest(count: int, total: int) -> str:
@@ -211,16 +211,16 @@ def _distance(first: Any, second: Any) -> float:
 
 
 def _changed(place: str, first: object, second: object, note: str = "") -> Difference:
-    return Difference(place, _shown(first), _shown(second), note)
+    return Difference(place, _describe(first), _describe(second), note)
 
 
-def _shown(value: Any) -> object:
+def _describe(value: Any) -> object:
     if getattr(value, "shape", None) == ():
         value = _item(value)
     if value is ABSENT or value is None or type(value) in (bool, int, float):
         return value
     if isinstance(getattr(value, "shape", None), tuple) and value.shape:
         return " ".join(f"{type(value).__name__} {tuple(value.shape)} {getattr(value, 'dtype', '')}".split())
-    if isinstance(value, list | tuple | dict | set | bytes) and len(value) > 2 * _FEW:
+    if isinstance(value, list | tuple | dict | set | bytes) and len(value) > 2 * _MAX_LISTED:
         return f"{type(value).__name__} of {len(value):,}"
     return str(value)

@@ -30,8 +30,8 @@ from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import GetBlob, GetField, LoadRun, notebook_key
 from meshflow.session.runs.exports import copy_file, export, format_of
-from meshflow.session.runs.results import Pickle, find_result, kept_results, want_from
-from meshflow.session.runs.return_values import load_result, own_data, size_bytes, split_task
+from meshflow.session.runs.results import Pickle, available_results, find_result, save_requester
+from meshflow.session.runs.return_values import load_result, size_bytes, split_task, user_data
 from meshflow.strict_json import dumps
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
@@ -92,7 +92,7 @@ def download(client: "Client", run: "RunHandle", query: Mapping[str, str], file:
     if "file" in query:
         dag, name = split_task(task)
         view, mesh = run.view(), client.mesh
-        found = find_result(client.ask, view, name, dag, want=want_from(mesh), fetch=mesh.fetch)
+        found = find_result(client.ask, view, name, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
         for each in found if isinstance(found, list) else [found]:
             if (source := _files(load_data(each), name).get(query["file"])) is not None:
                 copy_file(source, file)
@@ -106,7 +106,7 @@ def download(client: "Client", run: "RunHandle", query: Mapping[str, str], file:
         return _notebook_name(content)
     if not re.fullmatch(r"(\d{1,9}(\.\d{1,9})*)?", at, re.ASCII):
         raise UsageError(f"part is {at!r}; expected are positions such as 0.2")
-    whole = _document(client, run.id) if "document" in query else own_data(load_result(run, task))
+    whole = _document(client, run.id) if "document" in query else user_data(load_result(run, task))
     value, name = inner_value(whole, [int(place) for place in at.split(".") if place])
     _write(value, form, file)
     return _file_name("document" if "document" in query else task or run.name, name, form)
@@ -165,8 +165,10 @@ class _Reader:
         if not tasks:
             return
         names = {name for task in tasks for name in _sources(dag, task)}
-        want = want_from(self._client.mesh)
-        pickles = kept_results(self._client.ask, self._view, dag.name, names, want=want)  # Reads the log only once.
+        want = save_requester(self._client.mesh)
+        pickles = available_results(
+            self._client.ask, self._view, dag.name, names, request_save=want
+        )  # Reads the log only once.
         for task in tasks:
             of_flow, of_task = partial(self._flow, dag, task), partial(self._result, dag, task, pickles)
             if parts := self.shown(of_flow if self._run.record.has_parts else of_task):
@@ -269,7 +271,7 @@ class _Reader:
         return parts
 
     def _flow(self, dag: "DagView", task: "TaskView") -> list[Part]:
-        value = own_data(load_result(self._run, name := f"{dag.name}/{task.name}"))
+        value = user_data(load_result(self._run, name := f"{dag.name}/{task.name}"))
         links = partial(self._links, {"task": name}, size_bytes(value) <= MOST_BYTES)
         return [] if value is None else parts_of(value, "", links)
 
@@ -292,7 +294,9 @@ class _Reader:
     def _load(self, dag: "DagView", name: str, pickles: dict[str, Pickle]) -> MultiTaskData:
         found: Pickle | list[Pickle] | None = pickles.get(name)  # It is empty if the task has passed on nothing.
         if found is None:
-            found = find_result(self._client.ask, self._view, name, dag.name, want=want_from(self._client.mesh))
+            found = find_result(
+                self._client.ask, self._view, name, dag.name, request_save=save_requester(self._client.mesh)
+            )
         assert not isinstance(found, list)
         data = load_data(found)
         for file in _files(data, name).values():

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from meshflow.errors import MeshflowError
 from meshflow.ids import workflow_of
 from meshflow.protocol.requests import Answer, ListRuns
-from meshflow.session.connection.subscriptions import Listening, Question
+from meshflow.session.connection.subscriptions import PendingRequest, Subscription
 from meshflow.session.connection.waiters import ALL_RUNS
 from meshflow.strict_json import dumps
 from meshflow.views import follower
@@ -39,7 +39,7 @@ _MOST_RUNS = 1000
 """The number of runs whose last changes are stored. All pages already know older changes."""
 
 
-class Changes(Listening):
+class Changes(Subscription):
     """Calls `note` with the id of each run that has changed."""
 
     def __init__(self, mesh: "Mesh", note: Callable[[str], None]) -> None:
@@ -48,11 +48,11 @@ class Changes(Listening):
         self._records: dict[str, object] = {}
         self._compare_at = 0.0
 
-    def questions(self, now: float) -> list[Question]:
+    def pending_requests(self, now: float) -> list[PendingRequest]:
         """At intervals, the request for the open runs."""
         return [(None, ListRuns(is_open=True, workflows_only=True))] if now >= self._compare_at else []
 
-    def answered(self, asked: Sequence[Question], answers: Sequence[Answer], now: float) -> None:
+    def answered(self, asked: Sequence[PendingRequest], answers: Sequence[Answer], now: float) -> None:
         """Compare the open runs with those of the last answer."""
         assert isinstance(answers[0], tuple)
         before, self._records = self._records, {record.run: record for record in answers[0]}
@@ -68,7 +68,7 @@ class Changes(Listening):
         for chunk in news.output:
             self._note(workflow_of(chunk.run))
 
-    def take(self) -> list[follower.News]:
+    def take(self) -> list[follower.RunUpdate]:
         """Nothing: no log is read."""
         return []
 

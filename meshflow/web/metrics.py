@@ -21,7 +21,7 @@ from meshflow.ids import RunId
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import ListRuns, LoadRun
-from meshflow.views.nodes import NodeReport, find_troubles, waiting_by_queue
+from meshflow.views.nodes import NodeReport, find_problems, waiting_by_queue
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -155,7 +155,7 @@ def _of_jobs(reports: Sequence[NodeReport], jobs: Sequence[RunRecord], now: floa
     yield _family("waiting_jobs", "Jobs that wait, by queue", ["queue"], {(q,): waiting.get(q, 0) for q in queues})
     serving = Counter(queue for member in members if not member.is_draining for queue in member.queues)
     yield _family("queue_nodes", "Nodes that take jobs from a queue", ["queue"], {(q,): serving[q] for q in queues})
-    codes = Counter(trouble.code for trouble in find_troubles(reports, jobs))
+    codes = Counter(trouble.code for trouble in find_problems(reports, jobs))
     yield _family("warnings", "Warnings of meshflow status", ["code"], {(code,): n for code, n in codes.items()})
 
 

@@ -39,7 +39,7 @@ async def stored_events(run: "RunHandle", lines: Iterable[Line]) -> AsyncIterato
 
 async def followed_events(run: "RunHandle", task: str | None, attempt: int | None) -> AsyncIterator[str]:
     """As `stored_events`, until the run ends. No thread waits meanwhile."""
-    with closing(run.session.mesh.another()) as mesh:
+    with closing(run.session.mesh.clone()) as mesh:
         following, sent_at = run.follow(with_events=False, mesh=mesh), 0.0
         try:
             while not following.is_done:

@@ -23,7 +23,7 @@ from meshflow.errors import UsageError
 from meshflow.jsonable import fields_of, library_of, table_of
 from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
-from meshflow.session.runs.exports import as_array, drawn, picture_format
+from meshflow.session.runs.exports import as_array, image_bytes, image_format
 from meshflow.session.runs.return_values import size_bytes
 from meshflow.views.result_text import as_line
 
@@ -57,7 +57,7 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
     def offered(part: Part, *formats: str) -> Part:
         return part | {"downloads": links(value, name, at, formats)} if links and formats else part
 
-    if form := _shown_format(data := drawn(value)):
+    if form := _shown_format(data := image_bytes(value)):
         return [offered(_picture(data, name) or {}, form)]
     if part := _table(value, name):
         return [offered(part, *_formats(value))]
@@ -80,7 +80,7 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
         parts = [part for place, each in shown for part in parts_of(each, f"{name}[{place}]", links, (*at, place))]
         return parts + _rest(len(value) - _MOST_PARTS)
     if isinstance(value, bytes):
-        return [offered(text_part(size(len(value)), name), picture_format(value) or "bin")]
+        return [offered(text_part(size(len(value)), name), image_format(value) or "bin")]
     text = _text(value)
     if len(text) > _MOST_CELL_CHARS or (hasattr(value, "ndim") and value.ndim and ("..." in text or not at)):
         return [offered(text_part(text, name), *_formats(value))]
@@ -126,7 +126,7 @@ def _text(value: Any) -> str:
 
 
 def _has_own_part(value: Any) -> bool:
-    return hasattr(value, "columns") or bool(_shown_format(drawn(value)))
+    return hasattr(value, "columns") or bool(_shown_format(image_bytes(value)))
 
 
 def _formats(value: Any) -> list[str]:
@@ -188,11 +188,11 @@ def _rest(count: int) -> list[Part]:
 
 def _shown_format(data: bytes) -> str:
     """The format of a picture that a browser shows; empty: it is none."""
-    return form if (form := picture_format(data)) in _MEDIA else ""
+    return form if (form := image_format(data)) in _MEDIA else ""
 
 
 def _picture(value: bytes | str, name: str) -> Part | None:
-    if not (form := _shown_format(data := drawn(value))):
+    if not (form := _shown_format(data := image_bytes(value))):
         return None
     if len(data) > MOST_BYTES:
         return text_part(f"a picture of {size(len(data))}, which is too large to show", name)

@@ -30,10 +30,10 @@ from meshflow.errors import UsageError
 from meshflow.ids import dag_run_name, is_calls, workflow_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State, Usage
-from meshflow.session.runs.explanation import TaskFinder, explained, nodes_of, what_tasks_wait_for
+from meshflow.session.runs.explanation import TaskFinder, explain_run, nodes_of, wait_reasons
 from meshflow.session.runs.summary import RunSummary, Summaries
-from meshflow.views.graph import critical, folded, stem, stems
-from meshflow.views.nodes import call_counts, find_troubles, waiting_by_queue
+from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
+from meshflow.views.nodes import call_counts, find_problems, waiting_by_queue
 from meshflow.views.timeline import Span, bars, lanes
 from meshflow.web.sources import sources
 from meshflow.web.views import Seen, Views
@@ -93,7 +93,7 @@ def _limit(asked: Asked, most: int, usual: int) -> int:
 def mesh(site: Site, asked: Asked) -> Document:
     """The nodes, the waiting jobs, and problems that a person must solve."""
     reports, jobs = site.client.nodes(), site.client.open_jobs()
-    troubles, nodes = find_troubles(reports, jobs), [*map(node_document, reports)]
+    troubles, nodes = find_problems(reports, jobs), [*map(node_document, reports)]
     _add_labels(site, [each for node in nodes for each in node["running"] or ()])
     return document(
         "mesh",
@@ -215,7 +215,7 @@ def run(site: Site, asked: Asked) -> Document:
         view = seen.view
         reports = [] if view.state.is_final else site.client.nodes()
         content = view_document(view, with_tasks=False)
-        content["explanation"] = reason_document(explained(seen.run, reports, view=view))
+        content["explanation"] = reason_document(explain_run(seen.run, reports, view=view))
         content["now"] = None if view.state.is_final else summary_document(site.summaries.of_view(view, reports))
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()
@@ -235,7 +235,7 @@ def tasks(site: Site, asked: Asked) -> Document:
         found = [(dag, _fitting(dag, name, words)) for dag in view.dags.values()]
         mapped = sum(bool(task.instances) for _, each in found for task in each)
         shown = islice(((dag, task) for dag, own in found for task in own), offset, None)
-        waits = {} if view.state.is_final else what_tasks_wait_for(view, site.client.nodes())
+        waits = {} if view.state.is_final else wait_reasons(view, site.client.nodes())
         items = [
             (own := task_document(dag, task))
             | {"reason": waits.get((dag.name, task.name)) or own["reason"], "run": view.run}
@@ -260,7 +260,7 @@ def graph(site: Site, asked: Asked) -> Document:
 def _graphs(view: "RunView") -> Iterator[Document]:
     for dag in view.dags.values():
         if dag.spec is not None:
-            drawing = folded(dag.spec, dag.tasks)
+            drawing = draw_folded(dag.spec, dag.tasks)
             boxes = [
                 {
                     "name": box.name,
@@ -345,7 +345,7 @@ def _decisive(view: "RunView") -> set[tuple[str, str]]:
     """The dag runs and names of the tasks on the critical paths. Of a mapped task, this is its last instance."""
     found = set()
     for dag in view.dags.values():
-        for place in critical(dag.spec, dag.tasks) if dag.spec is not None else ():
+        for place in critical_tasks(dag.spec, dag.tasks) if dag.spec is not None else ():
             instances = [dag.tasks[each] for each in dag.tasks[place].instances or () if dag.tasks[each].started_at]
             found.add(
                 (dag.name, max(instances, key=lambda task: task.ended_at or math.inf, default=dag.tasks[place]).name)
@@ -402,8 +402,8 @@ def task_detail(
     """
     started = [event for event in events if event["event"] == "started"]
     finder = finder or TaskFinder(seen.view)
-    explanation = reason_document(explained(seen.run, reports, f"{dag}/{task}", view=seen.view, finder=finder))
-    own = next((view.whole(view.tasks[place]) for view, place in finder.find(f"{dag}/{task}")), None)
+    explanation = reason_document(explain_run(seen.run, reports, f"{dag}/{task}", view=seen.view, finder=finder))
+    own = next((view.summarize(view.tasks[place]) for view, place in finder.find(f"{dag}/{task}")), None)
     events = [] if own and own.instances else events  # Those of its instances count.
     return document(
         "task_detail",

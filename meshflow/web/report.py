@@ -77,7 +77,7 @@ def _answers(site: queries.Site, run: "RunHandle") -> dict[str, Any]:
         kept[f"{address}/code"] = sources(client, seen.view)
         kept[f"{address}/made"] = made(client, seen.view, is_offline=True)
         every = [(dag, task) for dag in seen.view.dags.values() for task in dag.tasks]
-        chosen = sorted(every, key=lambda pair: _interest(pair[0].whole(pair[1])))[:_MOST_TASKS]
+        chosen = sorted(every, key=lambda pair: _interest(pair[0].summarize(pair[1])))[:_MOST_TASKS]
         items, mapped = [task_document(*pair) for pair in chosen], sum(bool(task.instances) for _, task in every)
         kept[f"{address}/tasks"] = listing("tasks", items, total=len(every), mapped=mapped)
         events = seen.attempts([(dag.name, task.name) for dag, task in chosen])

@@ -18,8 +18,8 @@ from meshflow.client.documents import Document, elapsed, instant
 from meshflow.protocol.records import State
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
-from meshflow.session.connection.subscriptions import Following
-from meshflow.views.follower import Follower, News
+from meshflow.session.connection.subscriptions import RunSubscription
+from meshflow.views.follower import Follower, RunUpdate
 from meshflow.views.run import TaskView
 from meshflow.views.timeline import Span, spans_in
 
@@ -61,12 +61,12 @@ class Seen:
         self._events += [news for news in self._news(self._of_events) if isinstance(news, JobEvent)]
         return self._events
 
-    def _news(self, follower: Follower) -> list[News]:
+    def _news(self, follower: Follower) -> list[RunUpdate]:
         if follower.is_done and not follower.is_gone:
             return []
         with self._mesh_lock:
-            follower.look_again()
-            return Following(self._mesh, follower).catch_up()
+            follower.refresh()
+            return RunSubscription(self._mesh, follower).catch_up()
 
     def spans(self) -> list[Span]:
         """All attempts, in the order of their start."""
@@ -120,7 +120,7 @@ class Views:
 
     def __init__(self, client: "Client") -> None:
         self._client = client
-        self._mesh = client.mesh.another()
+        self._mesh = client.mesh.clone()
         self._mesh_lock = threading.Lock()
         self._lock = threading.Lock()
         self._kept: OrderedDict[str, Seen] = OrderedDict()

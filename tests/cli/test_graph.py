@@ -3,13 +3,13 @@
 from xml.etree import ElementTree
 
 from meshflow.cli.commands.graph import as_dot, as_mermaid, as_svg
-from meshflow.views.graph import drawn
+from meshflow.views.graph import draw_dag
 from meshflow.views.run import TaskView
 from tests.cli.conftest import Run
 from tests.core.builders import dag
 
 SPEC = dag("a b", "a>b")
-DRAWINGS = {'my "dag" <1>': drawn(SPEC, [TaskView("a"), TaskView('b"<&')])}
+DRAWINGS = {'my "dag" <1>': draw_dag(SPEC, [TaskView("a"), TaskView('b"<&')])}
 
 
 def test_a_workflow_is_shown_with_what_waits_for_what(run: Run) -> None:

@@ -10,7 +10,7 @@ import pytest
 from meshflow.cli.progress import Progress
 from meshflow.core.reasons import Node, Reason, of_run
 from meshflow.protocol.records import Batch, Claimed, RunEnded, State, TaskEnded, TasksQueued, TaskStarted, ValuesLost
-from meshflow.views.follower import News
+from meshflow.views.follower import RunUpdate
 from meshflow.views.output import Line
 from meshflow.views.run import RunView
 from tests.client.run_stories import (
@@ -54,7 +54,7 @@ class Watching:
     def _why(self, problem: str) -> Reason | None:
         return of_run(self.view, self.nodes, 100.0, problem) if self.nodes else None
 
-    def _tell(self, news: Sequence[News], now: float) -> None:
+    def _tell(self, news: Sequence[RunUpdate], now: float) -> None:
         for each in news:
             self.progress.tell(each, now)
 

@@ -35,7 +35,7 @@ from meshflow.protocol.records import (
 )
 from meshflow.protocol.requests import Append, CreateRun, LoadRun, UpdateRun, WriteOutput
 from meshflow.session.runs.explanation import Explainer
-from meshflow.session.runs.notebook import RunLook
+from meshflow.session.runs.notebook import RunRenderer
 from meshflow.session.runs.summary import Summaries
 from meshflow.views.run import RunView
 from meshflow.web.server import application
@@ -119,7 +119,7 @@ def test_all_views_have_the_same_state_reason_and_counts(
             text
         )
     assert ("sample=LaB6" in row, "sample=LaB6" in top) == (True, True)
-    cell = RunLook(handle)()
+    cell = RunRenderer(handle)()
     assert (cell.title.endswith(f": {state}>"), str(cell.bars[0])) == (True, f"simple: {done}/4 tasks done")
     assert all(note in run("explain", RUN).stdout for note in cell.notes)
     [of_status] = document(run("status", "-o", "json"))["runs"]["items"]
@@ -129,7 +129,7 @@ def test_all_views_have_the_same_state_reason_and_counts(
         assert reason in (content["now"]["text"] if content["now"] else content["reason"] or "")
         assert "hunter2" not in json.dumps(content)
     assert reason in run("explain", RUN).stdout
-    why = Explainer(view := handle.view(), client.nodes, first_ask_s=0.0).reason
+    why = Explainer(view := handle.view(), client.nodes, first_poll_s=0.0).reason
     assert f"{done}/4 done" in Progress(view, io.StringIO(), io.StringIO(), started_at=0.0, why=why).summary(1.0)
 
     boxes = api.get(f"runs/{RUN}/graph").json()["items"][0]["boxes"]

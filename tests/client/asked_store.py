@@ -6,7 +6,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.effects import Send
 from meshflow.protocol.member import Member, Status
-from meshflow.session.connection.store_requests import StoreAsks
+from meshflow.session.connection.store_requests import StoreRequests
 from meshflow.store.memory import MemoryStore
 
 ALICE, BOB = NodeId("a" * 16), NodeId("b" * 16)
@@ -22,7 +22,7 @@ class AskedStore:
     def __init__(self) -> None:
         self.now = 1000.0
         self.store = MemoryStore()
-        self.asks = StoreAsks(NodeId("c" * 16))
+        self.asks = StoreRequests(NodeId("c" * 16))
         self.asks.set_members([member(ALICE), member(BOB)])
         self.asked: list[StoreAsk] = []
         self.refuse: Callable[[StoreAsk], str] = lambda ask: ""

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.client.alerts import Outlook
+from meshflow.client.alerts import RunPoller
 from meshflow.client.client import Client
 from meshflow.core.notices import Notice
 from meshflow.errors import StoreUnavailable, UsageError
@@ -31,7 +31,7 @@ def numbered(number: int, state: State = State.FAILED, name: str = "simple") -> 
 def test_each_new_end_is_found_once_however_many_come_between_two_looks(mesh: FakeMesh) -> None:
     old = numbered(1, State.RUNNING)
     mesh.store.perform([creation(old), *(creation(numbered(each)) for each in range(2, 50))])
-    outlook = Outlook(mesh.connect(), Notices())
+    outlook = RunPoller(mesh.connect(), Notices())
     assert outlook.ends() == []
     new = [numbered(each) for each in range(50, 200)]
     mesh.store.perform([*map(creation, new), UpdateRun(old.run, 1, State.CANCELLED)])
@@ -42,7 +42,7 @@ def test_each_new_end_is_found_once_however_many_come_between_two_looks(mesh: Fa
 
 
 def test_an_end_is_found_after_the_store_was_away(mesh: FakeMesh) -> None:
-    outlook = Outlook(mesh.connect(), Notices())
+    outlook = RunPoller(mesh.connect(), Notices())
     mesh.store.perform([creation(numbered(1))])
     mesh.alice.store_error = mesh.bob.store_error = "away"
     with pytest.raises(StoreUnavailable):
@@ -53,14 +53,14 @@ def test_an_end_is_found_after_the_store_was_away(mesh: FakeMesh) -> None:
 
 def test_a_wait_is_found_once(mesh: FakeMesh) -> None:
     mesh.store.perform([creation(UNSERVED)])
-    outlook = Outlook(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
+    outlook = RunPoller(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
     assert [len(outlook.waits(now)) for now in (700.0, 701.0, 9000.0)] == [0, 1, 0]
 
 
 def test_a_wait_is_the_same_when_another_owner_queues_its_task_again(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, queues=("other",))
     mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
-    outlook = Outlook(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
+    outlook = RunPoller(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
     assert [notice.code for notice in outlook.waits(703.0)] == ["no_node_for_queue"]
     mesh.store.perform([Append(batch(DAG, 1, Claimed(WORKER, 2), TasksQueued((0,)), at=800.0))])
     assert outlook.waits(9000.0) == []

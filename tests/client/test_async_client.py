@@ -23,7 +23,7 @@ from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs import notebook
 from meshflow.system import linux
-from meshflow.views.notebook import Picture
+from meshflow.views.notebook import DisplayContent
 from meshflow.views.references import WaitTimeout
 from tests.patience import PATIENCE_S, promised
 
@@ -110,7 +110,7 @@ def test_clients_and_futures_show_what_they_do(run: Run) -> None:
 
 
 def test_a_notebook_shows_clients_futures_and_runs_until_they_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    looks: list[Callable[[], Picture]] = []
+    looks: list[Callable[[], DisplayContent]] = []
     monkeypatch.setattr(notebook, "show", looks.append)
 
     async def act(client: AsyncClient) -> None:

@@ -32,7 +32,7 @@ from meshflow.protocol.requests import (
     UpdateRun,
 )
 from meshflow.session.calls.calls import CallOptions
-from meshflow.session.runs.creation import creation
+from meshflow.session.runs.creation import creation_requests
 from meshflow.store.memory import MemoryStore
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.references import NotFound, WaitTimeout
@@ -140,8 +140,8 @@ def test_large_payloads_go_ahead_of_the_run_one_by_one(script: Path, monkeypatch
     workflow = Workflow()
     workflow.load(str(script))
     submission = pack(workflow)
-    monkeypatch.setattr("meshflow.session.runs.creation._MAX_TOGETHER_BYTES", 10)
-    _, requests = creation(submission, RUN, 1.0)
+    monkeypatch.setattr("meshflow.session.runs.creation._MAX_INLINE_BYTES", 10)
+    _, requests = creation_requests(submission, RUN, 1.0)
     assert [type(request).__name__ for request in requests] == ["PutBlob", "CreateRun"]
 
 

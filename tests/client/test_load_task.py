@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.client.load_task import LOADER, LoadTask, with_loader
-from meshflow.client.offline import StoreAlone
+from meshflow.client.offline import OfflineMesh
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows.shipped_flow import ShippedFlow
@@ -50,7 +50,7 @@ def loader_of(submission: Submission) -> LoadTask:
 
 @pytest.fixture
 def client() -> Iterator[Session]:
-    with Session(Config(), mesh=StoreAlone(MemoryStore())) as session:
+    with Session(Config(), mesh=OfflineMesh(MemoryStore())) as session:
         yield session
 
 

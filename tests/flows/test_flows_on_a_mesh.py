@@ -56,7 +56,7 @@ CHAIN = (
 def test_flows_may_start_later(client: Client, composed: Composer, config: Config) -> None:
     at = datetime(2100, 1, 1, tzinfo=UTC)
     later = FlowRunConfig(scheduled_start_time=at)
-    with Client(config, mesh=client.mesh.another()) as own:
+    with Client(config, mesh=client.mesh.clone()) as own:
         for flow in (composed("acquire"), Flow("acquire")):
             run = flow.run(client=own, run_config=later)
             assert run.record.start_at == at.timestamp()
@@ -263,7 +263,7 @@ def test_flows_start_in_the_mesh_that_their_node_was_told_by_an_option(make_mesh
 
 def test_a_flow_runs_by_itself_too(client: Client, config: Config) -> None:
     acquire = Flow("acquire")
-    with Client(config, mesh=client.mesh.another()) as own:
+    with Client(config, mesh=client.mesh.clone()) as own:
         assert acquire.run_and_return({"count": "3"}, client=own, task_name="frame") == {"outputs": {"mean": [30, 7]}}
         with pytest.raises(ParameterNotInFlowError):
             acquire.run({"cont": 3}, client=own)
@@ -289,7 +289,7 @@ def test_a_flow_has_an_environment(client: Client, config: Config, tmp_path: Pat
     """Its executors go before it, its tasks before these; and the next flow does not see it."""
     (tmp_path / "environment.py").write_text(ENVIRONMENT)
     env = dict.fromkeys(("BEAM", "EXECUTOR", "TASK"), "flow")
-    with Client(config, mesh=client.mesh.another()) as own:
+    with Client(config, mesh=client.mesh.clone()) as own:
         for flow_config, said, seen in (
             (FlowConfig(env=env), "flow executor task", "flow"),
             (FlowConfig(), "executor task", None),

@@ -14,7 +14,7 @@ from meshflow.models.wiring import recording
 from meshflow.packing import datasets
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling import buffers, pickler, random_streams
-from meshflow.session.calls.calls import CallOptions, Prepared
+from meshflow.session.calls.calls import CallOptions, PreparedFunction
 
 pytestmark = pytest.mark.parametrize(
     "make", [random.Random, np.random.default_rng, np.random.PCG64, np.random.SeedSequence]
@@ -39,7 +39,7 @@ def draw(source: Any, _: object = None) -> float:
 
 def test_calls_that_share_an_argument(make: Make) -> None:
     def drawn(count: int) -> list[float]:
-        prepared, shared = Prepared(CallOptions(), draw), make(1)
+        prepared, shared = PreparedFunction(CallOptions(), draw), make(1)
         calls = [prepared.call(([{"rng": shared}],)) for _ in range(count)]
         assert draw(shared) == draw(make(1))
         return [draw(buffers.load(call.data)[0][0][0]["rng"]) for call in calls]
@@ -50,7 +50,7 @@ def test_calls_that_share_an_argument(make: Make) -> None:
 
 
 def test_such_calls_do_not_share_a_stored_result(make: Make) -> None:
-    prepared, shared = Prepared(CallOptions(cache=True), draw), make(1)
+    prepared, shared = PreparedFunction(CallOptions(cache=True), draw), make(1)
     calls: list[Any] = [prepared.call((each,)) for each in (shared, shared, make(1))]
     assert calls[0].key == calls[2].key != calls[1].key
 

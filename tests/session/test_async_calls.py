@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.session.calls.async_calls import AsyncCalling, AsyncFuture, Bridge, as_completed, gather
+from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture, Bridge, as_completed, gather
 from meshflow.session.calls.calls import CallOptions
 
 
@@ -50,7 +50,7 @@ def settle(call: Call, outcome: Any) -> None:
         mark.set_result(outcome)
 
 
-Act = Callable[[AsyncCalling, FakeMaker], Awaitable[None]]
+Act = Callable[[AsyncCallScope, FakeMaker], Awaitable[None]]
 
 
 def run(act: Act) -> list[dict[str, Any]]:
@@ -62,7 +62,7 @@ def run(act: Act) -> list[dict[str, Any]]:
         loop.set_exception_handler(lambda _, context: complaints.append(context))
         maker = FakeMaker()
         bridge = Bridge(loop, maker)
-        await act(AsyncCalling(bridge, CallOptions()), maker)
+        await act(AsyncCallScope(bridge, CallOptions()), maker)
         bridge.close()
         await asyncio.sleep(0)
 
@@ -71,7 +71,7 @@ def run(act: Act) -> list[dict[str, Any]]:
 
 
 def test_calls_of_one_turn_go_together_but_for_the_first_which_goes_at_once() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         futures = [calling.submit(abs, number) for number in range(300)]
         assert [len(calls) for calls in maker.made] == [1, 128, 128]
         await asyncio.sleep(0)
@@ -86,7 +86,7 @@ def test_calls_of_one_turn_go_together_but_for_the_first_which_goes_at_once() ->
 
 
 def test_what_goes_together_is_of_one_function_and_in_order() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         for function in (abs, abs, abs, len, len, abs):
             calling.submit(function, ())  # type: ignore[arg-type]
         await asyncio.sleep(0)
@@ -97,7 +97,7 @@ def test_what_goes_together_is_of_one_function_and_in_order() -> None:
 
 
 def test_a_call_that_becomes_ready_while_the_client_is_being_closed_ends_like_all_others() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         argument = asyncio.get_running_loop().create_future()
         future = calling.submit(abs, argument)
         loop, close = asyncio.get_running_loop(), maker.close
@@ -116,7 +116,7 @@ def test_a_call_that_becomes_ready_while_the_client_is_being_closed_ends_like_al
 
 
 def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         first, second = calling.submit(abs, 1), calling.submit(abs, 2)
         calling._bridge.close()
         with pytest.raises(RuntimeError, match="closed"):
@@ -129,7 +129,7 @@ def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
 
 
 def test_the_first_error_is_raised_at_once_and_of_others_nobody_complains() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         long, bad, worse = (calling.submit(abs, number) for number in range(3))
         gathering = asyncio.ensure_future(gather([long, bad, worse]))
         await asyncio.sleep(0)
@@ -145,7 +145,7 @@ def test_the_first_error_is_raised_at_once_and_of_others_nobody_complains() -> N
 
 
 def test_of_several_that_have_failed_before_the_first_is_raised_and_of_others_nobody_complains() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         futures = [calling.submit(abs, number) for number in range(3)]
         await asyncio.sleep(0)
         for number, call in enumerate(maker.calls):
@@ -160,7 +160,7 @@ def test_of_several_that_have_failed_before_the_first_is_raised_and_of_others_no
 
 
 def test_errors_stand_in_the_place_of_results_if_that_is_wanted() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         futures = [calling.submit(abs, number) for number in range(3)]
         gathering = asyncio.ensure_future(gather([*futures, futures[0]], return_exceptions=True))
         await asyncio.sleep(0)
@@ -177,7 +177,7 @@ def test_errors_stand_in_the_place_of_results_if_that_is_wanted() -> None:
 
 
 def test_one_that_is_cancelled_cancels_who_gathers_and_not_the_others() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         first, second = (calling.submit(abs, number) for number in range(2))
         gathering = asyncio.ensure_future(gather([first, second]))
         await asyncio.sleep(0)
@@ -190,7 +190,7 @@ def test_one_that_is_cancelled_cancels_who_gathers_and_not_the_others() -> None:
 
 
 def test_other_awaitables_are_gathered_too() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         future = calling.submit(abs, 1)
         settle(maker.calls[0], 1)
         assert await gather([future, asyncio.sleep(0, 2)]) == [1, 2]
@@ -202,7 +202,7 @@ def test_other_awaitables_are_gathered_too() -> None:
 
 
 def test_futures_come_as_they_end_those_that_have_ended_first() -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         futures: list[AsyncFuture[int]] = [calling.submit(abs, number) for number in range(4)]
         await asyncio.sleep(0)
         settle(maker.calls[2], 2)

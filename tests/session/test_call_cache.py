@@ -13,7 +13,7 @@ from meshflow.core.upkeep.result_generations import PERIOD_S, generation, keep, 
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dumps
 from meshflow.protocol.requests import PutBlob
-from meshflow.session.calls.calls import Calling, CallOptions, Calls, Prepared
+from meshflow.session.calls.calls import CallOptions, Calls, CallScope, PreparedFunction
 from meshflow.session.connection.call_cache import MAX_BYTES, CallCache, KeyedCall
 from tests.client.asked_store import AskedStore
 
@@ -67,7 +67,7 @@ class Maker(AskedStore):
 
 def key_of_magnitude(number: int) -> str:
     """What names the result of that call."""
-    call = Prepared(CallOptions(cache=True), MAGNITUDE).call((number,))
+    call = PreparedFunction(CallOptions(cache=True), MAGNITUDE).call((number,))
     assert isinstance(call, KeyedCall)
     return call.key
 
@@ -78,12 +78,12 @@ def maker() -> Maker:
 
 
 @pytest.fixture
-def calling(maker: Maker) -> Iterator[Calling]:
+def calling(maker: Maker) -> Iterator[CallScope]:
     with closing(Calls(lambda: maker)) as calls:
-        yield Calling(calls, CallOptions(cache=True))
+        yield CallScope(calls, CallOptions(cache=True))
 
 
-def test_what_was_called_before_is_not_called_again(calling: Calling, maker: Maker) -> None:
+def test_what_was_called_before_is_not_called_again(calling: CallScope, maker: Maker) -> None:
     first = calling.map(MAGNITUDE, [-1, -2])
     again = calling.map(MAGNITUDE, [-2, -3, -1])
     assert [future.result() for future in first] == [[1], [2]]
@@ -95,18 +95,18 @@ def test_what_was_called_before_is_not_called_again(calling: Calling, maker: Mak
 def test_another_client_finds_it_too(maker: Maker) -> None:
     for is_cached in (False, True):
         with closing(Calls(lambda: maker)) as calls:
-            future = Calling(calls, CallOptions(cache=True)).submit(MAGNITUDE, -5)
+            future = CallScope(calls, CallOptions(cache=True)).submit(MAGNITUDE, -5)
             assert (future.result(), future.is_cached, future.done()) == ([5], is_cached, True)
 
 
-def test_without_the_option_nothing_is_kept_or_found(calling: Calling, maker: Maker) -> None:
+def test_without_the_option_nothing_is_kept_or_found(calling: CallScope, maker: Maker) -> None:
     plain = calling.options(cache=False)
     for each in (plain, calling, plain):
         each.submit(MAGNITUDE, -1).result()
     assert len(maker.made) == 3
 
 
-def test_a_call_that_raises_is_made_again(calling: Calling, maker: Maker) -> None:
+def test_a_call_that_raises_is_made_again(calling: CallScope, maker: Maker) -> None:
     def fail(_: object) -> int:
         raise ValueError("broken")
 
@@ -117,13 +117,13 @@ def test_a_call_that_raises_is_made_again(calling: Calling, maker: Maker) -> Non
     assert len(maker.made) == 2
 
 
-def test_what_is_kept_is_what_was_returned_before_anybody_could_change_it(calling: Calling) -> None:
+def test_what_is_kept_is_what_was_returned_before_anybody_could_change_it(calling: CallScope) -> None:
     first = calling.submit(MAGNITUDE, -1)
     first.result().append(99)
     assert calling.submit(MAGNITUDE, -1).result() == [1]
 
 
-def test_what_cannot_be_pickled_is_not_kept(calling: Calling, maker: Maker) -> None:
+def test_what_cannot_be_pickled_is_not_kept(calling: CallScope, maker: Maker) -> None:
     maker.function = lambda _: threading.Lock()
     for _ in range(2):
         future = calling.submit(MAGNITUDE, -1)
@@ -131,14 +131,14 @@ def test_what_cannot_be_pickled_is_not_kept(calling: Calling, maker: Maker) -> N
         assert not future.is_cached
 
 
-def test_what_is_too_large_for_a_message_is_kept_in_parts(calling: Calling, maker: Maker) -> None:
+def test_what_is_too_large_for_a_message_is_kept_in_parts(calling: CallScope, maker: Maker) -> None:
     maker.function = lambda _: b"x" * (MAX_BYTES + 1)
     for is_cached in (False, True):
         future = calling.submit(MAGNITUDE, -1)
         assert (future.result(), future.is_cached) == ([b"x" * (MAX_BYTES + 1)], is_cached)
 
 
-def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(calling: Calling, maker: Maker) -> None:
+def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(calling: CallScope, maker: Maker) -> None:
     maker.function = lambda _: bytes(MAX_BYTES + 1)
     maker.refuse = lambda ask: "away" if isinstance(ask.requests[0], PutBlob) else ""
     for _ in range(2):
@@ -146,7 +146,7 @@ def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(calling: C
         assert (future.result(), future.is_cached) == ([bytes(MAX_BYTES + 1)], False)
 
 
-def test_what_cannot_be_named_is_called(calling: Calling) -> None:
+def test_what_cannot_be_named_is_called(calling: CallScope) -> None:
     class Odd:
         def __reduce__(self) -> tuple[object, ...]:
             if threading.current_thread() is threading.main_thread() and self.count:
@@ -158,14 +158,14 @@ def test_what_cannot_be_named_is_called(calling: Calling) -> None:
     assert calling.submit(MAGNITUDE, Odd()).result() == [0]
 
 
-def test_what_cannot_be_read_back_is_called(calling: Calling, maker: Maker) -> None:
+def test_what_cannot_be_read_back_is_called(calling: CallScope, maker: Maker) -> None:
     key = key_of_magnitude(-1)
     maker.store.perform(keep(key, b"nonsense", time.time()))
     assert calling.submit(MAGNITUDE, -1).result() == [1]
     assert len(maker.made) == 1
 
 
-def test_what_was_used_is_kept_for_another_period(calling: Calling, maker: Maker) -> None:
+def test_what_was_used_is_kept_for_another_period(calling: CallScope, maker: Maker) -> None:
     key = key_of_magnitude(-1)
     now = time.time()
     maker.store.perform([PutBlob(generation(now - PERIOD_S), key, dumps("before"))])
@@ -174,7 +174,7 @@ def test_what_was_used_is_kept_for_another_period(calling: Calling, maker: Maker
     assert maker.store.perform(look_up(key, now))[0] == dumps("before")
 
 
-def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(calling: Calling, maker: Maker) -> None:
+def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(calling: CallScope, maker: Maker) -> None:
     maker.is_silent = True
     first = calling.submit(MAGNITUDE, -1)
     assert not first.done()
@@ -186,7 +186,7 @@ def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(cal
 
 
 def test_results_are_kept_in_parts_that_fit_into_a_message_and_not_without_end(
-    calling: Calling, maker: Maker, monkeypatch: pytest.MonkeyPatch
+    calling: CallScope, maker: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshflow.session.connection.call_cache._WAITING_BYTES", 25_000)
     maker.cache = CallCache(maker.asks, maker.call, 10_000)
@@ -194,11 +194,11 @@ def test_results_are_kept_in_parts_that_fit_into_a_message_and_not_without_end(
     calling.map(MAGNITUDE, range(10))
     kept = [ask for ask in maker.asked if any(isinstance(each, PutBlob) for each in ask.requests)]
     assert [len(ask.requests) // 2 for ask in kept] == [2, 2, 2]
-    assert not maker.cache.is_keeping
+    assert not maker.cache.is_saving
 
 
 def test_what_is_looked_for_when_the_client_is_closed_is_not_lost(
-    calling: Calling, maker: Maker, monkeypatch: pytest.MonkeyPatch
+    calling: CallScope, maker: Maker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     maker.is_silent = True
     asked = calling.submit(MAGNITUDE, -1)

@@ -34,7 +34,7 @@ class Maker:
     def end(self, calls: Sequence[Call]) -> None:
         for call in calls:
             outcome: Any = call.mark
-            outcome.give_up()
+            outcome.abandon()
 
     def close(self) -> None:
         for call in self.made:

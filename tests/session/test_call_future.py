@@ -55,7 +55,7 @@ def test_one_that_is_cancelled_again_says_nothing(caplog: pytest.LogCaptureFixtu
     one = future()
     assert one.cancel()
     assert one.cancel()
-    assert one.give_up()
+    assert one.abandon()
     assert caplog.messages == []
 
 

@@ -10,8 +10,8 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from meshflow.session.calls.async_calls import AsyncCalling
-from meshflow.session.calls.calls import Calling, CallMaker, CallOptions, Calls
+from meshflow.session.calls.async_calls import AsyncCallScope
+from meshflow.session.calls.calls import CallOptions, Calls, CallScope, CallSender
 from tests.session.test_async_calls import FakeMaker, run, settle
 
 
@@ -33,7 +33,7 @@ def told(exported: InMemorySpanExporter) -> list[tuple[str, dict[str, Any], str 
 
 def test_a_call_or_a_map_is_a_span_until_its_last_result(exported: InMemorySpanExporter) -> None:
     maker = FakeMaker()
-    calling = Calling(Calls(lambda: cast(CallMaker, maker)), CallOptions())
+    calling = CallScope(Calls(lambda: cast(CallSender, maker)), CallOptions())
     calling.submit(abs, 0)
     with trace.get_tracer("program").start_as_current_span("request"):
         calling.submit(abs, 1)
@@ -49,7 +49,7 @@ def test_a_call_or_a_map_is_a_span_until_its_last_result(exported: InMemorySpanE
 
 
 def test_so_it_is_in_an_event_loop(exported: InMemorySpanExporter) -> None:
-    async def act(calling: AsyncCalling, maker: FakeMaker) -> None:
+    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
         with trace.get_tracer("program").start_as_current_span("request"):
             futures = [calling.submit(abs, 1), *await calling.map(abs, [2, 3])]
         for call in maker.calls:

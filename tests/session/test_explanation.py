@@ -2,7 +2,7 @@
 
 from meshflow.client.client import Client
 from meshflow.protocol.requests import Append
-from meshflow.session.runs.explanation import Explainer, what_tasks_wait_for
+from meshflow.session.runs.explanation import Explainer, wait_reasons
 from meshflow.views.nodes import NodeReport
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log
@@ -42,6 +42,6 @@ def test_tasks_that_their_owner_holds_back_have_reached_a_limit(client: Client, 
     own = run.explain("put")
     assert (own.code, own.text, own.since) == ("limit_reached", text, 102.0)
     assert (run.explain().code, run.explain().because, run.explain("print").because) == (own.code, (own,), (own,))
-    assert what_tasks_wait_for(run.view(), client.nodes())["main_dag:1", "put"] == text
+    assert wait_reasons(run.view(), client.nodes())["main_dag:1", "put"] == text
     run.pause()
     assert run.explain("put").code == "paused_run"

@@ -132,7 +132,7 @@ def test_a_callback_that_calls_again_when_all_is_over_is_refused(start: Callable
 
     future.add_done_callback(again)
     thread.make([made], b"")
-    thread._leave(PATIENCE_S)
+    thread._stop(PATIENCE_S)
     refused.result(0.0)
 
 
@@ -155,7 +155,7 @@ def test_a_program_whose_mesh_does_not_answer_is_told_once(
     start: Callable[..., ClientLoop], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loop, "_WARN_AFTER", 2)
-    monkeypatch.setattr(loop, "_ASK_S", 0.01)
+    monkeypatch.setattr(loop, "_STATUS_S", 0.01)
     asked = threading.Semaphore(0)
 
     def seeds() -> list[str]:
@@ -234,8 +234,8 @@ def test_what_a_lease_cannot_be_fed_does_not_end_the_thread(
     def refuse(*_: object) -> None:
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr(thread._door, "feed", refuse)
-    monkeypatch.setattr(thread._door, "hang_up", told.append)
+    monkeypatch.setattr(thread._lease_socket, "feed", refuse)
+    monkeypatch.setattr(thread._lease_socket, "hang_up", told.append)
     monkeypatch.setattr(thread._caller.leasing, "broke", told.append)
     thread._perform([Feed(5, 1, (made,), b"")])
     assert told == [5, 5]

@@ -9,7 +9,7 @@ from meshflow.ids import RunId
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Append, CreateRun
-from meshflow.session.connection.waiters import ALL_RUNS, QUIET_S, WATCH_S, Waits
+from meshflow.session.connection.waiters import ALL_RUNS, QUIET_S, WATCH_S, RunWaiters
 from meshflow.views.references import NotFound
 from tests.client.asked_store import AskedStore
 from tests.client.run_stories import RECORD, workflow_log
@@ -20,7 +20,7 @@ class Waiting(AskedStore):
 
     def __init__(self):
         super().__init__()
-        self.waits = Waits(self.asks)
+        self.waits = RunWaiters(self.asks)
         self.watched = []
 
     def wait(self, run):

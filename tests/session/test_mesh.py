@@ -128,15 +128,15 @@ def test_news_that_come_while_an_answer_is_awaited_are_kept(mesh: FakeMesh) -> N
     connected.hint(Watch(RUN, 10.0))
     mesh.push(Watched(None))
     connected.perform([LoadRun(RUN)])
-    assert connected.news(0.0) == Watched(None)
-    assert connected.news(0.0) is None
+    assert connected.next_push(0.0) == Watched(None)
+    assert connected.next_push(0.0) is None
 
 
 def test_news_are_awaited_for_the_time_given(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.hint(Watch(RUN, 10.0))
     before = mesh.clock.now
-    assert connected.news(0.5) is None
+    assert connected.next_push(0.5) is None
     assert mesh.clock.now - before == pytest.approx(0.5)
 
 

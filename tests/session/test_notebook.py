@@ -5,14 +5,14 @@ from itertools import count
 
 from meshflow.client.client import Client
 from meshflow.protocol.requests import Append
-from meshflow.session.runs.notebook import RunLook, picture_of_client
-from meshflow.views.notebook import Bar, Displays, Picture
+from meshflow.session.runs.notebook import RunRenderer, render_client
+from meshflow.views.notebook import Bar, DisplayContent, Displays
 from tests.client.fake_mesh import FakeClock, FakeMesh
 from tests.client.run_stories import RECORD, RUN, creation, dag_log, workflow_log
 
 
 def test_texts_are_escaped_and_there_is_a_plain_text() -> None:
-    bundle = Picture("<Run>", (Bar("<i>", 1, 2),), ("<script>",)).bundle()
+    bundle = DisplayContent("<Run>", (Bar("<i>", 1, 2),), ("<script>",)).bundle()
     assert bundle["text/plain"] == "<Run>\n<i>: 1/2 tasks done\n<script>"
     assert '<progress value="1" max="2">' in bundle["text/html"]
     assert not any(text in bundle["text/html"] for text in ("<Run>", "<i>", "<script>"))
@@ -20,30 +20,30 @@ def test_texts_are_escaped_and_there_is_a_plain_text() -> None:
 
 def test_a_run_is_shown_with_its_progress_and_reasons_until_its_end(client: Client, mesh: FakeMesh) -> None:
     mesh.store.perform([creation(), Append(workflow_log()[0]), *map(Append, dag_log()[:2])])
-    look = RunLook(client.run(RUN))
+    look = RunRenderer(client.run(RUN))
     title = f"<RunHandle {RUN} of 'simple': running>"
-    assert look() == Picture(title, (Bar("simple", 0, 2),), ("task 'put' runs on bob",))
+    assert look() == DisplayContent(title, (Bar("simple", 0, 2),), ("task 'put' runs on bob",))
     mesh.alice.store_error = mesh.bob.store_error = "disk full"
     assert look().notes == ("run of 'simple' pauses: the store does not answer: disk full",)
     mesh.alice.store_error = mesh.bob.store_error = ""
     mesh.store.perform([*map(Append, dag_log()[2:]), Append(workflow_log()[1])])
-    assert look() == Picture(title.replace("running", "completed"), (Bar("simple", 2, 2),), is_last=True)
+    assert look() == DisplayContent(title.replace("running", "completed"), (Bar("simple", 2, 2),), is_last=True)
 
 
 def test_a_client_is_shown_with_the_open_runs_and_closing_it_ends_its_displays(client: Client, mesh: FakeMesh) -> None:
     mesh.store.perform([creation(replace(RECORD, name="scan"))])
-    look = RunLook(client.run(RUN))
-    assert picture_of_client(client) == Picture(repr(client), (Bar(f"scan {RUN[:8]}", 0, 0),))
+    look = RunRenderer(client.run(RUN))
+    assert render_client(client) == DisplayContent(repr(client), (Bar(f"scan {RUN[:8]}", 0, 0),))
     client.close()
-    assert picture_of_client(client).is_last
+    assert render_client(client).is_last
     assert look().is_last
 
 
 def test_one_thread_sends_only_changes_and_ends_with_the_last_display() -> None:
     threads: list[object] = []
-    shown: list[Picture] = []
+    shown: list[DisplayContent] = []
     displays = Displays(FakeClock(), threads.append)
-    pictures = [Picture("a"), Picture("b"), Picture("c", is_last=True)]
+    pictures = [DisplayContent("a"), DisplayContent("b"), DisplayContent("c", is_last=True)]
     displays.add(iter(pictures).__next__, shown.append, pictures[0])
     displays.add(iter([]).__next__, shown.append, pictures[0])  # It raises.
     assert [displays.refresh() for _ in pictures] == [True, True, False]
@@ -54,10 +54,10 @@ def test_one_thread_sends_only_changes_and_ends_with_the_last_display() -> None:
 
 def test_old_and_surplus_displays_are_left_and_say_so() -> None:
     clock, looks = FakeClock(), count()
-    shown: list[Picture] = []
+    shown: list[DisplayContent] = []
     displays = Displays(clock, lambda _: None)
     for number in range(21):
-        displays.add(lambda: Picture(f"look {next(looks)}"), shown.append, Picture(str(number)))
+        displays.add(lambda: DisplayContent(f"look {next(looks)}"), shown.append, DisplayContent(str(number)))
     assert displays.refresh()
     assert [each.title for each in shown if each.is_last] == ["0"]
     clock.sleep(3600)

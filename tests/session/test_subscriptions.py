@@ -8,7 +8,7 @@ import pytest
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.requests import Append
 from meshflow.session.connection import subscriptions
-from meshflow.session.connection.subscriptions import Following, HostedListeners
+from meshflow.session.connection.subscriptions import HostedSubscriptions, RunSubscription
 from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
 from tests.client.asked_store import AskedStore
@@ -20,7 +20,7 @@ class Hosting(AskedStore):
 
     def __init__(self):
         super().__init__()
-        self.listeners = HostedListeners(self.asks)
+        self.listeners = HostedSubscriptions(self.asks)
         self.watched = []
         self.node_name = node_name
 
@@ -28,7 +28,7 @@ class Hosting(AskedStore):
         return ()
 
     def follow(self):
-        return Following(self, Follower(RUN, node_name=node_name))
+        return RunSubscription(self, Follower(RUN, node_name=node_name))
 
     def step(self, listening):
         future = Future()
@@ -47,13 +47,13 @@ class Hosting(AskedStore):
             self.rest()
         return step.result(0)
 
-    def news(self, listening):
+    def next_push(self, listening):
         """All until the end."""
         told, is_done = [], False
         while not is_done:
             news, is_done = self.next(listening)
             told += news
-        self.listeners.leave(listening)
+        self.listeners.unsubscribe(listening)
         return told
 
 
@@ -62,7 +62,7 @@ def whole():
     """What there is to tell."""
     mesh = Hosting()
     mesh.store.perform(whole_run())
-    return mesh.news(mesh.follow())
+    return mesh.next_push(mesh.follow())
 
 
 def test_what_has_happened_is_read_and_what_happens_is_pushed(whole):
@@ -77,14 +77,14 @@ def test_what_has_happened_is_read_and_what_happens_is_pushed(whole):
         mesh.listeners.receive(Watched(batch), mesh.now)
     mesh.store.perform([chunk := printed("print", "The value is: 5\n")])
     mesh.listeners.receive(Watched(None, (chunk,)), mesh.now)
-    told += mesh.news(listening)
+    told += mesh.next_push(listening)
     assert sorted(map(str, told)) == sorted(map(str, whole))
     assert mesh.listeners.is_idle
     assert mesh.listeners.deadline() == math.inf
 
 
 def test_who_is_busy_reads_what_was_too_much_to_keep(whole, monkeypatch):
-    monkeypatch.setattr(subscriptions, "_MAX_UNHEARD_COUNT", 1)
+    monkeypatch.setattr(subscriptions, "_MAX_BUFFERED_COUNT", 1)
     mesh = Hosting()
     mesh.store.perform([creation()])
     listening = mesh.follow()
@@ -93,7 +93,7 @@ def test_who_is_busy_reads_what_was_too_much_to_keep(whole, monkeypatch):
         mesh.store.perform([Append(batch)])
         mesh.listeners.receive(Watched(batch), mesh.now)
     mesh.store.perform([printed("print", "The value is: 5\n")])
-    told += mesh.news(listening)
+    told += mesh.next_push(listening)
     assert sorted(map(str, told)) == sorted(map(str, whole))
 
 
@@ -102,13 +102,13 @@ def test_a_store_that_is_away_is_asked_again(whole):
     mesh.store.perform(whole_run())
     refusals = iter(["away", "away"])
     mesh.refuse = lambda ask: next(refusals, "")
-    assert mesh.news(mesh.follow()) == whole
+    assert mesh.next_push(mesh.follow()) == whole
 
 
 def test_a_run_that_is_not_there_is_told():
     mesh = Hosting()
     with pytest.raises(NotFound, match=RUN):
-        mesh.news(mesh.follow())
+        mesh.next_push(mesh.follow())
 
 
 def test_who_listens_hears_why_it_is_in_vain():

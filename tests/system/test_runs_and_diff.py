@@ -9,7 +9,7 @@ import pytest
 from meshflow.client.run_diff import diff_runs
 from meshflow.client.run_search import FileUse, RunSearch
 from meshflow.protocol.records import State
-from meshflow.session.runs.results import kept_results
+from meshflow.session.runs.results import available_results
 from tests.system.real_mesh import RealMesh, finish
 
 pytestmark = pytest.mark.system
@@ -112,4 +112,4 @@ def test_the_command_lists_matches_and_names_a_mistyped_argument(calm, runs):
 
 def test_a_result_that_is_gone_does_not_hide_the_others(calm, runs):
     view = calm.client().run(runs[0].run).view()
-    assert list(kept_results(calm.client().ask, view, "peaks:1", {"frame", "merge"})) == ["merge"]
+    assert list(available_results(calm.client().ask, view, "peaks:1", {"frame", "merge"})) == ["merge"]

@@ -2,7 +2,7 @@
 
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import State
-from meshflow.views.graph import drawn, folded
+from meshflow.views.graph import draw_dag, draw_folded
 from meshflow.views.run import TaskView
 from meshflow.views.timeline import Span, bars
 
@@ -13,8 +13,8 @@ def test_a_large_dag_has_the_same_boxes_as_without_folding() -> None:
     spec = DagSpec("wide", True, "dag", tuple(TaskSpec(name, "task", "") for name in names), tuple(edges))
     tasks = [TaskView(name) for name in (*names, "last[0]")]
     tasks[1500].state, tasks[2001].instances = State.FAILED, range(2002, 2003)
-    drawing = folded(spec, tasks)
-    assert drawing == drawn(spec, tasks)
+    drawing = draw_folded(spec, tasks)
+    assert drawing == draw_dag(spec, tasks)
     assert drawing.boxes[1].states == {"waiting": 1999, "failed": 1}
 
 

@@ -20,7 +20,7 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.store.memory import MemoryStore
-from meshflow.views.follower import Follower, News
+from meshflow.views.follower import Follower, RunUpdate
 from meshflow.views.output import Line
 from tests.client.run_stories import (
     DAG,
@@ -51,7 +51,7 @@ def ask(follower: Follower, store: MemoryStore, now: float) -> list[Request]:
     return asked
 
 
-def told(news: list[News]) -> list[str]:
+def told(news: list[RunUpdate]) -> list[str]:
     return [each.text if isinstance(each, Line) else f"{each.word} {each.name}" for each in news]
 
 

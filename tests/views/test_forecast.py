@@ -8,8 +8,8 @@ import pytest
 import meshflow
 from meshflow.protocol.graph import DagSpec, Edge, TaskSpec
 from meshflow.protocol.records import Claimed, DagStarted, RunRecord, State, TaskEnded, Value
-from meshflow.session.calls.progress import CallsLook
-from meshflow.views.forecast import History, likely_end
+from meshflow.session.calls.progress import ProgressRenderer
+from meshflow.views.forecast import History, estimate_end
 from meshflow.views.run import RunView
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch
 
@@ -34,13 +34,13 @@ def earlier(*took_s: float, **more: object) -> list[RunRecord]:
 
 
 def test_the_instances_that_have_ended_tell_when_the_others_will() -> None:
-    assert likely_end(fitting(6), History(earlier(999)), 133.0) == 200.0
-    assert likely_end(fitting(6), History((), {"fit": 1.0, "sum": 60.0}), 133.0) == 260.0
+    assert estimate_end(fitting(6), History(earlier(999)), 133.0) == 200.0
+    assert estimate_end(fitting(6), History((), {"fit": 1.0, "sum": 60.0}), 133.0) == 260.0
 
 
 def test_earlier_runs_that_agree_tell_before_any_has_ended() -> None:
-    assert likely_end(fitting(0), History(earlier(95, 100, 400)), 101.0) == 200.0
-    assert likely_end(fitting(0), History([*earlier(7, 7, arguments={"quick": True}), *earlier(100)]), 101.0) == 200.0
+    assert estimate_end(fitting(0), History(earlier(95, 100, 400)), 101.0) == 200.0
+    assert estimate_end(fitting(0), History([*earlier(7, 7, arguments={"quick": True}), *earlier(100)]), 101.0) == 200.0
 
 
 @pytest.mark.parametrize(
@@ -57,12 +57,12 @@ def test_earlier_runs_that_agree_tell_before_any_has_ended() -> None:
     ids=["too few", "stalled", "disagreeing", "overdue", "larger", "a retry", "failed"],
 )
 def test_nothing_is_better_than_a_guess(ended_count: int, runs: list[RunRecord], now: float) -> None:
-    assert likely_end(fitting(ended_count), History(runs), now) is None
+    assert estimate_end(fitting(ended_count), History(runs), now) is None
 
 
 def test_calls_are_counted_with_their_failures_and_their_likely_end() -> None:
     futures, clock = [Future[int]() for _ in range(20)], [0.0]
-    look = CallsLook(futures, lambda: clock[0])
+    look = ProgressRenderer(futures, lambda: clock[0])
     futures[0].set_exception(ValueError())
     look()
     clock[0] = 8.0

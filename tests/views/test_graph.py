@@ -1,7 +1,7 @@
 """Dags as drawings."""
 
 from meshflow.protocol.records import State
-from meshflow.views.graph import Drawing, critical, drawn
+from meshflow.views.graph import Drawing, critical_tasks, draw_dag
 from meshflow.views.run import TaskView
 from tests.core.builders import dag
 
@@ -9,7 +9,7 @@ from tests.core.builders import dag
 def draw(names: str, edges: str) -> Drawing:
     """The drawing of such a dag, of which no task has begun."""
     spec = dag(names, edges)
-    return drawn(spec, [TaskView(each.name) for each in spec.tasks])
+    return draw_dag(spec, [TaskView(each.name) for each in spec.tasks])
 
 
 def test_arrows_lead_to_later_layers_and_what_waits_for_nothing_stands_before_what_waits_for_it() -> None:
@@ -38,7 +38,7 @@ def test_the_states_of_the_tasks_and_of_their_instances_are_counted() -> None:
     spec = dag("a", "")
     instances = [TaskView("a[0]", state=State.COMPLETED), TaskView("a[1]", state=State.RUNNING)]
     tasks = [TaskView("a", state=State.COMPLETED, instances=range(1, 3)), *instances]
-    [box] = drawn(spec, tasks).boxes
+    [box] = draw_dag(spec, tasks).boxes
     assert (dict(box.states), box.tasks) == ({"completed": 1, "running": 1}, ["a[0]", "a[1]"])
 
 
@@ -47,4 +47,4 @@ def test_a_large_dag_has_a_critical_path_too() -> None:
     spec = dag(f"s {' '.join(names)} e", " ".join(f"s>{name} {name}>e" for name in names))
     tasks = [TaskView(each.name, started_at=1.0, ended_at=2.0) for each in spec.tasks]
     tasks[1500].ended_at = 3.0
-    assert critical(spec, tasks) == {0, 1500, 3002}
+    assert critical_tasks(spec, tasks) == {0, 1500, 3002}

@@ -5,7 +5,7 @@ from dataclasses import replace
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import State
-from meshflow.views.nodes import NodeReport, find_troubles, waiting_by_queue
+from meshflow.views.nodes import NodeReport, find_problems, waiting_by_queue
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import RECORD
 
@@ -15,7 +15,7 @@ def reports(mesh: FakeMesh) -> list[NodeReport]:
 
 
 def codes(mesh: FakeMesh, *jobs: object) -> list[str]:
-    return [trouble.code for trouble in find_troubles(reports(mesh), jobs)]  # type: ignore[arg-type]
+    return [trouble.code for trouble in find_problems(reports(mesh), jobs)]  # type: ignore[arg-type]
 
 
 def test_a_healthy_mesh_has_none(mesh: FakeMesh) -> None:
@@ -24,7 +24,7 @@ def test_a_healthy_mesh_has_none(mesh: FakeMesh) -> None:
 
 def test_jobs_on_a_queue_that_nobody_serves_are_told_with_the_command(mesh: FakeMesh) -> None:
     mesh.alice.waiting = {"gpu": 3, "task": 1}
-    [trouble] = find_troubles(reports(mesh), [])
+    [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "no_node_for_queue"
     assert trouble.text == "3 jobs wait on queue 'gpu', which no node serves"
     assert trouble.fix == "meshflow node --queues gpu"
@@ -47,14 +47,14 @@ def test_runs_that_wait_to_be_claimed_count_with_the_tasks(mesh: FakeMesh) -> No
 
 def test_hosts_that_hang_on_the_store_of_another_are_told(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, host="lab2", store="", has_store=False)
-    [trouble] = find_troubles(reports(mesh), [])
+    [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "one_store_host"
     assert "host lab1 keeps the embedded store of this mesh for lab2" in trouble.text
 
 
 def test_a_node_of_an_earlier_build_is_told(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, build=1)
-    [trouble] = find_troubles(reports(mesh), [])
+    [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"
     assert trouble.text.startswith("node alice has an older build")
 
@@ -63,7 +63,7 @@ def test_clocks_that_differ_by_more_than_seconds_are_told(mesh: FakeMesh) -> Non
     mesh.alice.wall_at, mesh.bob.wall_at = 1000.0, 1004.0
     assert codes(mesh) == []
     mesh.bob.wall_at = 1090.0
-    [trouble] = find_troubles(reports(mesh), [])
+    [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "clocks_differ"
     assert trouble.text.startswith("the clock of node bob is 90 s ahead of node alice")
 
@@ -81,5 +81,5 @@ def test_a_store_in_trouble_and_a_silent_node_are_told(mesh: FakeMesh) -> None:
 
 def test_a_mesh_of_which_no_store_host_is_up_says_so() -> None:
     lonely = Member(NodeId("ab" * 8), "tcp://192.0.2.1:1", name="a", host="lab1", has_store=False)
-    [first, *_] = find_troubles([NodeReport(lonely, None)], [])
+    [first, *_] = find_problems([NodeReport(lonely, None)], [])
     assert "no host that is up keeps" in first.text

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.protocol.requests import WriteOutput
-from meshflow.views.output import Line, Printed, Texts
+from meshflow.views.output import ChunkDecoder, Line, LineAssembler
 from tests.client.run_stories import DAG, printed
 
 
@@ -15,20 +15,20 @@ def texts(lines: list[Line]) -> list[str]:
 
 
 def test_a_line_is_given_out_when_it_is_complete() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     assert collected.accept([printed("put", "one\ntw")]) == [Line("main_dag:1", "put", 1, "stdout", "one", 104.0)]
     assert texts(collected.accept([printed("put", "o\n", 6)])) == ["two"]
 
 
 def test_a_chunk_that_comes_twice_is_printed_once() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     collected.accept([printed("put", "one\n")])
     assert collected.accept([printed("put", "one\n")]) == []
     assert collected.flush() == []
 
 
 def test_a_chunk_that_comes_early_waits_for_those_before_it() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     assert collected.accept([printed("put", "two\n", 4)]) == []
     assert collected.has_gaps
     assert texts(collected.accept([printed("put", "one\n")])) == ["one", "two"]
@@ -36,14 +36,14 @@ def test_a_chunk_that_comes_early_waits_for_those_before_it() -> None:
 
 
 def test_flush_passes_over_bytes_that_never_came() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     collected.accept([printed("put", "three", 8)])
     assert texts(collected.flush()) == ["three"]
     assert collected.flush() == []
 
 
 def test_tasks_attempts_and_streams_do_not_mix() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     error = WriteOutput(DAG, "put", 1, "stderr", 0, b"oops\n", 104.0)
     lines = collected.accept([printed("put", "a"), printed("print", "b\n"), printed("put", "c\n", attempt=2), error])
     assert [(line.task, line.attempt, line.stream, line.text) for line in lines] == [
@@ -54,7 +54,7 @@ def test_tasks_attempts_and_streams_do_not_mix() -> None:
 
 
 def test_of_a_progress_bar_the_last_state_is_left_and_the_present_one_can_be_seen() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     assert collected.accept([printed("put", "\r 0%|  |\r50%|# |")]) == []
     assert texts(collected.bars()) == ["50%|# |"]
     assert collected.accept([printed("put", "\r99%|##|\r", 16)]) == []
@@ -65,13 +65,13 @@ def test_of_a_progress_bar_the_last_state_is_left_and_the_present_one_can_be_see
 
 def test_bytes_that_are_no_text_can_be_had() -> None:
     chunk = WriteOutput(DAG, "put", 1, "stdout", 0, b"Probe\xe4\nr\xc3\xa9\n", 104.0)
-    first, second = Printed().accept([chunk])
+    first, second = LineAssembler().accept([chunk])
     assert (first.text, first.exact) == ("Probe\ufffd", "Probe\udce4")
     assert (second.text, second.exact) == ("ré", "")
 
 
 def test_an_endless_line_is_given_out_in_pieces() -> None:
-    collected = Printed()
+    collected = LineAssembler()
     [piece] = collected.accept([printed("put", "x" * 70_000)])
     assert len(piece.text) == 70_000
     assert collected.flush() == []
@@ -85,7 +85,7 @@ def test_any_overlapping_chunks_in_any_order_give_the_same_lines(
     pieces = [(0, data[:30]), (min(30, len(data)), data[30:])]
     pieces += [(min(a, b, len(data)), data[min(a, b) : max(a, b)]) for a, b in cuts]
     rng.shuffle(pieces)  # type: ignore[attr-defined]
-    collected = Printed()
+    collected = LineAssembler()
     lines = collected.accept(WriteOutput(DAG, "put", 1, "stdout", offset, piece) for offset, piece in pieces)
     lines += collected.flush()
     expected = data.split(b"\n")
@@ -103,6 +103,6 @@ def test_a_line_of_a_flow_names_it_once() -> None:
 
 
 def test_a_sign_that_two_chunks_share_is_told_whole() -> None:
-    told, arrow = Texts(), "→".encode()
+    told, arrow = ChunkDecoder(), "→".encode()
     chunks = [replace(printed("put", ""), data=data) for data in (b"a" + arrow[:1], arrow[1:] + b"\xff")]
     assert [told.text_of(each) for each in chunks] == ["a", "→\N{REPLACEMENT CHARACTER}"]

@@ -217,9 +217,9 @@ def test_skimming_gives_the_same_view_as_applying() -> None:
     ]
     applied, skimmed = RunView(RUN, node_name), RunView(RUN, node_name)
     for view in (applied, skimmed):
-        view.skim(workflow_log()[0])
+        view.apply_silently(workflow_log()[0])
         view.dags["main_dag:1"].define(DEFINITION.spec)
     for each in logs:
         applied.apply(each)
-        skimmed.skim(each)
+        skimmed.apply_silently(each)
         assert skimmed.dags == applied.dags

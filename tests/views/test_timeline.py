@@ -74,6 +74,6 @@ def test_the_view_of_a_run_has_the_same_attempts_as_its_events() -> None:
         view.dags["main_dag:1"].define(DEFINITION.spec)
     events = [event for each in logs for event in applied.apply(each)]
     for each in logs:
-        skimmed.skim(each)
+        skimmed.apply_silently(each)
     assert [span.state for span in spans_in(skimmed, 110.0)] == ["failed", "succeeded", "succeeded", "running"]
     assert spans_in(skimmed, 110.0) == spans_of(events, 110.0)

@@ -16,7 +16,7 @@ def test_a_pause_is_told_although_it_is_in_no_log(client: Client) -> None:
 
     def look(now: float) -> list[str]:
         told.clear()
-        asked = changes.questions(now)
+        asked = changes.pending_requests(now)
         changes.answered(asked, client.mesh.perform([request for _, request in asked]), now)
         return told
 

@@ -68,7 +68,7 @@ def gc(
     No node needs to be up. If the command is interrupted, the next gc removes the rest.
     """
     from meshflow.core.upkeep.cleaner import Rule
-    from meshflow.session.runs.gc import clean, reach_store
+    from meshflow.session.runs.gc import clean, connect_store
 
     if older_than is None and keep is None and (workflow is not None or states or output_only or dry_run or results):
         raise click.UsageError(f"say which {'results' if results else 'runs'}: --older-than AGE, --keep N, or both")
@@ -82,7 +82,7 @@ def gc(
     rule = Rule(ended_before, keep, workflow, states, output_only)
     is_told = dry_run or output == "json"
     going: list[RunRecord] = []
-    with reach_store(load_config()) as (perform, node_name):
+    with connect_store(load_config()) as (perform, node_name):
         hear = going.extend if is_told else lambda _: None
         cleaning = clean(perform, [rule], now, hear, is_dry=dry_run, clears_cache=cache)
     if output == "json":
@@ -103,10 +103,10 @@ def gc(
 
 def _remove_results(flow: str | None, older_than: float | None, keep: int | None, output: str, *, is_dry: bool) -> None:
     from meshflow.flows.result_removal import take_out_results
-    from meshflow.session.runs.gc import clean, reach_store
+    from meshflow.session.runs.gc import clean, connect_store
 
     now = time.time()
-    with reach_store(load_config()) as (perform, _):
+    with connect_store(load_config()) as (perform, _):
         saved_before = None if older_than is None else now - older_than
         gone = take_out_results(perform, flow, saved_before, keep, now, is_dry=is_dry)
         cleaning = clean(perform, [], now, lambda _: None, is_dry=is_dry)

@@ -15,7 +15,7 @@ from meshflow.cli.submission import load_submission
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowNotFound
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.views.graph import Box, Drawing, folded
+from meshflow.views.graph import Box, Drawing, draw_folded
 from meshflow.views.references import LAST, NotFound
 from meshflow.views.run import TaskView
 
@@ -74,9 +74,9 @@ def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str,
             if len(reference) < _CLEAR_ID and not reference.startswith("@"):
                 raise missing from None
             raise
-        return {dag.name: folded(dag.spec, dag.tasks) for dag in dags if dag.spec is not None}
+        return {dag.name: draw_folded(dag.spec, dag.tasks) for dag in dags if dag.spec is not None}
     specs = {name: definition.spec for name, definition in submission.dags.items()}
-    return {name: folded(spec, [TaskView(task.name) for task in spec.tasks]) for name, spec in specs.items()}
+    return {name: draw_folded(spec, [TaskView(task.name) for task in spec.tasks]) for name, spec in specs.items()}
 
 
 def _label(box: Box) -> str:

@@ -16,8 +16,8 @@ from meshflow.cli.output import colored, print_json
 from meshflow.client.documents import event_document, line_document, listing
 from meshflow.client.exit_codes import of_state
 from meshflow.protocol.records import RunRecord, State
-from meshflow.session.runs.explanation import last_words
-from meshflow.session.runs.logs import is_part_of, is_wanted, stored_lines
+from meshflow.session.runs.explanation import last_output
+from meshflow.session.runs.logs import is_part_of, is_selected, stored_lines
 from meshflow.views.output import Line
 from meshflow.views.references import LAST, check_task
 
@@ -90,7 +90,7 @@ def _nodes_of(run: "RunHandle") -> dict[tuple[str, str, int], str]:
     """The node of each attempt."""
     view = run.view()
     nodes = {(dag.name, task.name, task.attempt): task.node for dag in view.dags.values() for task in dag.tasks}
-    return nodes | {(event.dag, event.name, event.attempt): event.hostname for event in view.setbacks}
+    return nodes | {(event.dag, event.name, event.attempt): event.hostname for event in view.failed_attempts}
 
 
 def _stamp(line: Line, nodes: Mapping[tuple[str, str, int], str]) -> str:
@@ -100,7 +100,7 @@ def _stamp(line: Line, nodes: Mapping[tuple[str, str, int], str]) -> str:
 
 def _failures(run: "RunHandle", task: str | None, attempt: int | None) -> "Iterator[tuple[RunHandle, JobEvent]]":
     """The failed attempts of a run and of its flows, each with its run."""
-    for event in run.view().setbacks:
+    for event in run.view().failed_attempts:
         is_named = task in (None, event.name, f"{event.dag}/{event.name}") or is_part_of(task, event.dag, event.name)
         if is_named and event.word in ("failed", "aborted", "lost") and attempt in (None, event.attempt):
             yield run, event
@@ -114,7 +114,7 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
     failed = [event for _, event in found]
     if task is not None and not failed:
         _check(run, task)
-    words = (last_words(own, f"{event.dag}/{event.name}", event.attempt) for own, event in found)
+    words = (last_output(own, f"{event.dag}/{event.name}", event.attempt) for own, event in found)
     if output == "json":
         items = [
             event_document(event) | {"traceback": event.reason.partition("\n")[2] or crash or None, "last_output": last}
@@ -147,7 +147,7 @@ def _followed(
                 if not isinstance(news, Line):
                     if news.word == "started":
                         nodes[news.dag, news.name, news.attempt] = news.hostname
-                elif is_wanted(news, task, attempt):
+                elif is_selected(news, task, attempt):
                     shown.make_room(time.monotonic())
                     yield news
             if output == "json" or following.is_done:
@@ -155,7 +155,7 @@ def _followed(
             if bool(following.problem) != bool(problem):
                 problem = following.problem
                 shown.trouble(problem, time.monotonic())
-            shown.tick(time.monotonic(), [bar for bar in following.bars() if is_wanted(bar, task, attempt)])
+            shown.tick(time.monotonic(), [bar for bar in following.bars() if is_selected(bar, task, attempt)])
     finally:
         shown.clear()
     run.ended_as(following.view)

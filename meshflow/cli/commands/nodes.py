@@ -21,10 +21,10 @@ def nodes(output: str) -> None:
     if output == "json":
         print_json(listing("nodes", map(node_document, reports)))
     else:
-        from meshflow.views.nodes import node_troubles
+        from meshflow.views.nodes import node_problems
 
         node_table(reports)
-        for each in node_troubles(reports):
+        for each in node_problems(reports):
             hint(f"! {each.text}      {each.fix}")
 
 

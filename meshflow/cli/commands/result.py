@@ -38,7 +38,7 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
     the end of the run, and prints what its last task returned.
     """
     from meshflow.models.task_data import MultiTaskData
-    from meshflow.session.runs.return_values import load_result, own_data
+    from meshflow.session.runs.return_values import load_result, user_data
     from meshflow.sources.import_guard import printing
 
     name, _, task = reference.partition("/")
@@ -50,27 +50,27 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
         with printing():  # Modules of users may print when they are imported.
             value = load_result(run, task)
     for key in keys:
-        value = _entry(own_data(value), key)
+        value = _entry(user_data(value), key)
     if output_file is not None:
         write(value, output_file)
         if output == "json":
             print_json(document("file", str(output_file), size_bytes=output_file.stat().st_size))
     elif output == "json":
         print_json(result_document(run.id, task, value))
-    elif isinstance(value, MultiTaskData) and not own_data(value):
+    elif isinstance(value, MultiTaskData) and not user_data(value):
         hint("the task has passed on no data")
     elif isinstance(value, bytes) and not sys.stdout.isatty():
         click.echo(value, nl=False)
-    elif not show(own_data(value)):
+    elif not show(user_data(value)):
         hint("this is not all of it; to get it whole, add -O FILE (.csv, .npy, .pkl, ...)")
 
 
 def result_document(run: str, task: str, value: Any) -> Document:
     """The result of a run, or of its task `[DAG/]NAME`."""
-    from meshflow.session.runs.return_values import own_data, split_task
+    from meshflow.session.runs.return_values import split_task, user_data
 
     shown = f"{run}/{split_task(task)[1]}" if task else run
-    return document("result", shown, type=type(value).__name__, value=jsonable(own_data(value)))
+    return document("result", shown, type=type(value).__name__, value=jsonable(user_data(value)))
 
 
 def show(value: Any) -> bool:
@@ -89,9 +89,9 @@ def write(value: Any, path: Path) -> None:
         UsageError: see `exports.save`.
     """
     from meshflow.session.runs.exports import save
-    from meshflow.session.runs.return_values import file_for, own_data
+    from meshflow.session.runs.return_values import file_for, user_data
 
-    value = file_for(value, path) or own_data(value)
+    value = file_for(value, path) or user_data(value)
     try:
         save(value, path)
     except UsageError as problem:

@@ -74,7 +74,7 @@ def runs(
         )
         found = search.first(limit + 1 if limit else None)
         shown = found[: limit or None]
-        records = client._counted([each.record for each in shown])
+        records = client.with_current_counts([each.record for each in shown])
         is_any_open = any(not record.state.is_final for record in records)
         summaries = Summaries(client).of_records(records, client.nodes() if is_any_open else ())
         if output == "json":
@@ -99,12 +99,12 @@ def runs(
 
 def _moment(text: str | None) -> float | None:
     from meshflow.config.durations import seconds_of
-    from meshflow.session.runs.start_times import read_moment
+    from meshflow.session.runs.start_times import parse_time
 
     if text is None:
         return None
     try:
-        return read_moment(text).timestamp()
+        return parse_time(text).timestamp()
     except (UsageError, ValueError, OverflowError):
         if (age_s := seconds_of(text)) is not None:
             return time.time() - age_s

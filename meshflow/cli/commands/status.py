@@ -28,7 +28,7 @@ from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.session.runs.explanation import explained, store_error_of, what_tasks_wait_for
+from meshflow.session.runs.explanation import explain_run, store_error_of, wait_reasons
 from meshflow.session.runs.summary import RunSummary, Summaries, summary_of_record
 from meshflow.views.forecast import time_left
 from meshflow.views.nodes import call_counts
@@ -71,7 +71,7 @@ def status(run: str | None, limit: int, shows_all: bool, output: str) -> None:
 
 
 def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> None:
-    from meshflow.views.nodes import find_troubles, waiting_by_queue
+    from meshflow.views.nodes import find_problems, waiting_by_queue
 
     reports = client.nodes()
     open_jobs, open_runs, ended = [], [], []
@@ -84,7 +84,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
             ended = client.runs(is_open=False, limit=limit)
     except (StoreUnavailable, NoMesh) as problem:
         store_error = store_error_of(reports, problem)
-    troubles = find_troubles(reports, open_jobs, store_error)
+    troubles = find_problems(reports, open_jobs, store_error)
     records, calls, node_name = open_runs + ended, call_counts(reports), client.mesh.node_name
     summaries = Summaries(client).of_records(records, reports)
     if output == "json":
@@ -186,8 +186,8 @@ def show_run(
     _show_head(view, summary, now, time_format)
     waits = {}
     if not view.state.is_final:
-        show_reason(explained(run, reports, view=view), now, with_details=False)
-        waits = what_tasks_wait_for(view, reports)
+        show_reason(explain_run(run, reports, view=view), now, with_details=False)
+        waits = wait_reasons(view, reports)
     is_cut = not shows_all and terminal_width() < math.inf and view.task_count > _MOST_SHOWN
     chosen = _most_urgent([task for dag in view.dags.values() for task in dag.tasks]) if is_cut else None
     rows = []
@@ -249,7 +249,7 @@ def _rows(
     took = None if dag.started_at is None else max(0.0, (dag.ended_at or now) - dag.started_at)
     rows: list[tuple[str, ...]] = [(dag.name, dag.state.value, dag.owner, "", dag.queue, seconds(took), "", dag.reason)]
     for own in tasks:
-        task = dag.whole(own) if own.instances else own
+        task = dag.summarize(own) if own.instances else own
         took = None if task.started_at is None else max(0.0, (task.ended_at or now) - task.started_at)
         reason = (waits and waits.get((dag.name, task.name))) or task.reason or ("reused" if task.is_reused else "")
         state = task.state._value_  # `value` is a property, which large runs would feel.

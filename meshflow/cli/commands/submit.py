@@ -44,13 +44,13 @@ def submit(
     With --in or --at, the run waits in the mesh until this time. If no node is up then, it starts with the next node.
     `meshflow cancel` cancels it.
     """
-    from meshflow.session.runs.start_times import read_delay, read_moment
+    from meshflow.session.runs.start_times import parse_delay, parse_time
 
     if delay is not None and moment is not None:
         raise click.UsageError("a run starts once: give --in or --at, not both")
-    at = None if moment is None else read_moment(moment)
+    at = None if moment is None else parse_time(moment)
     if delay is not None:
-        at = datetime.now(UTC) + read_delay(delay)
+        at = datetime.now(UTC) + parse_delay(delay)
     config = load_config()
     submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
     with open_client(config) as client:

@@ -24,7 +24,7 @@ from meshflow.packing.calls import ArgumentsAwaited
 from meshflow.packing.placeholders import taken_apart
 from meshflow.pickling.kept_value import StandIn
 from meshflow.pickling.random_streams import Stream
-from meshflow.session.calls.calls import CallMaker, CallOptions, Options, Prepared, told
+from meshflow.session.calls.calls import CallOptions, CallSender, Options, PreparedFunction, describe_counts
 from meshflow.session.calls.dependencies import AwaitedCall, AwaitedCalls, PickledCall
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.calls.tracing import trace_calls, traced_since
@@ -110,7 +110,7 @@ def _twin_of(future: "asyncio.Future[Any]") -> Any:
 def _end_twin(twin: CallFuture[Any], future: "asyncio.Future[Any]") -> None:
     with suppress(InvalidStateError):  # It has its result.
         if future.cancelled():
-            twin.give_up()
+            twin.abandon()
         elif (error := future.exception()) is not None:
             twin.set_exception(error)
         else:
@@ -132,7 +132,7 @@ class _Far:
             with suppress(InvalidStateError):  # It was cancelled, or the loop was faster.
                 self.near.twin.set_result(result)
 
-    def set_kept(self, result: Any) -> None:
+    def set_cached(self, result: Any) -> None:
         """Pass on the result of an earlier call."""
         self.near.is_cached = True
         self.set_result(result)
@@ -141,14 +141,14 @@ class _Far:
         """Pass the error on."""
         self.near.bridge.bring(self.near, exception, None)
 
-    def give_up(self) -> None:
+    def abandon(self) -> None:
         """Do nothing: the code that gives up a call has cancelled its future before."""
 
 
 class Bridge:
     """Connects the event loop and `maker`, which makes calls in its own thread. `program` is that of `Calls`."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, maker: CallMaker, program: ProgramCode | None = None) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, maker: CallSender, program: ProgramCode | None = None) -> None:
         self.loop = loop
         self._maker = maker
         self._program = program
@@ -165,7 +165,7 @@ class Bridge:
 
     def told(self) -> str:
         """The number of running and waiting calls, in words."""
-        return told(*self._maker.counts())
+        return describe_counts(*self._maker.counts())
 
     def close(self) -> None:
         """End all calls. Code that awaits one of them gets an error. asyncio prints no warnings about the others."""
@@ -181,13 +181,14 @@ class Bridge:
         call.mark = _Far(near)
         return near
 
-    def prepare(self, options: CallOptions, function: Callable[..., object]) -> tuple[Prepared, Trailer | None]:
+    def prepare(self, options: CallOptions, function: Callable[..., object]) -> tuple[PreparedFunction, Trailer | None]:
         """A function that is ready for calls, and a future if the mesh does not have its files yet. A thread reads and
-        sends these files. The result of the future must be passed to `Prepared.bring`. Raises as `Prepared`."""
+        sends these files. The result of the future must be passed to `PreparedFunction.bring`. Raises as
+        `PreparedFunction`."""
         if self._program is None:
-            return Prepared(options, function), None
+            return PreparedFunction(options, function), None
         count, known = self._program.module_count(), self._program.known_trailer(function)
-        prepared = Prepared(options, function, known or b"", count, self.profile(function), self.generators())
+        prepared = PreparedFunction(options, function, known or b"", count, self.profile(function), self.generators())
         return prepared, self._trailer(function) if known is None else None
 
     def profile(self, function: object) -> bytes:
@@ -198,7 +199,7 @@ class Bridge:
         """The random generators in the modules of the program."""
         return () if self._program is None else self._program.values.generators
 
-    def lacking(self, prepared: Prepared) -> Trailer | None:
+    def lacking(self, prepared: PreparedFunction) -> Trailer | None:
         """The modules that the latest call must bring with it, if one of its arguments belongs to a module that was not
         sent before."""
         if self._program is None or prepared.module_count == (count := self._program.module_count()):
@@ -232,7 +233,7 @@ class Bridge:
 
     def submit_later(
         self,
-        prepared: Prepared,
+        prepared: PreparedFunction,
         arguments: tuple[Any, ...],
         keywords: Mapping[str, Any],
         trailer: Trailer | None,
@@ -312,16 +313,16 @@ class Bridge:
                 listener(future)
 
 
-class AsyncCalling:
+class AsyncCallScope:
     """Submits functions with certain options; `AsyncClient.options` makes one."""
 
     def __init__(self, bridge: Bridge, options: CallOptions) -> None:
         self._bridge = bridge
         self._options = options
 
-    def options(self, **changes: Unpack[Options]) -> "AsyncCalling":
+    def options(self, **changes: Unpack[Options]) -> "AsyncCallScope":
         """The same object with other options; see `CallOptions`."""
-        return AsyncCalling(self._bridge, self._options.changed(changes))
+        return AsyncCallScope(self._bridge, self._options.changed(changes))
 
     @overload
     def submit(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> AsyncFuture[T]: ...
@@ -347,7 +348,7 @@ class AsyncCalling:
 
     def _submit(
         self,
-        prepared: Prepared,
+        prepared: PreparedFunction,
         arguments: tuple[Any, ...],
         keywords: Mapping[str, Any],
         trailer: Trailer | None = None,
@@ -369,7 +370,7 @@ class AsyncCalling:
         since_ns = traced_since()
         prepared, trailer = self._bridge.prepare(self._options, function)
         if trailer is not None:
-            prepared = Prepared(
+            prepared = PreparedFunction(
                 self._options,
                 function,
                 await trailer,
@@ -388,9 +389,9 @@ class AsyncCalling:
                 else:
                     made += futures
                     if (trailer := self._bridge.lacking(prepared)) is not None:
-                        told = await trailer
+                        describe_counts = await trailer
                         for future in futures:
-                            prepared.bring(told, future._call)
+                            prepared.bring(describe_counts, future._call)
                     self._bridge.make(futures, prepared.code)
                 await asyncio.sleep(0)
         except BaseException:

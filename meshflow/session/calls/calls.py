@@ -103,7 +103,7 @@ class Options(TypedDict, total=False):
     cache: bool
 
 
-class Prepared:
+class PreparedFunction:
     """A function that is ready to be called on the mesh."""
 
     __slots__ = ("_copies_generators", "_function", "_held", "_key", "_numbers", "_streams", "code", "module_count")
@@ -221,7 +221,7 @@ def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
     return ProgramCode(store)
 
 
-class CallMaker(Protocol):
+class CallSender(Protocol):
     """Makes calls in its own thread; `client_loop.ClientLoop` is one."""
 
     def make(self, calls: Sequence[Call], code: bytes) -> None:
@@ -244,7 +244,7 @@ class Calls:
 
     def __init__(
         self,
-        hire: Callable[[], CallMaker],
+        hire: Callable[[], CallSender],
         outcome: Callable[[Call], "CallFuture[Any]"] | None = None,
         *,
         program: ProgramCode | None = None,
@@ -254,7 +254,7 @@ class Calls:
         self._program = program
         self._outcome = outcome or CallFuture
         self._lock = threading.Lock()
-        self._maker: CallMaker | None = None
+        self._maker: CallSender | None = None
         self._expect = expect
         self._awaited = AwaitedCalls()
         self._is_closed = False
@@ -315,7 +315,7 @@ class Calls:
 
     def cancel(self, ended: Iterable[CallFuture[Any]]) -> None:
         """End these calls, even if they are running."""
-        end_all(ended)
+        cancel_all(ended)
 
     def end(self, calls: Sequence[Call]) -> None:
         """End calls. Their futures are cancelled where possible."""
@@ -337,9 +337,9 @@ class Calls:
         """The number of running and waiting calls, in words."""
         with self._lock:
             maker = self._maker
-        return told(*((0, 0) if maker is None else maker.counts()))
+        return describe_counts(*((0, 0) if maker is None else maker.counts()))
 
-    def start(self) -> CallMaker:
+    def start(self) -> CallSender:
         """The object that makes calls. It is started if necessary.
 
         Raises:
@@ -352,14 +352,14 @@ class Calls:
                 self._maker = self._hire()
             return self._maker
 
-    def _prepared(self, options: CallOptions, function: Callable[..., object]) -> Prepared:
+    def _prepared(self, options: CallOptions, function: Callable[..., object]) -> PreparedFunction:
         if self._program is None:
-            return Prepared(options, function)
+            return PreparedFunction(options, function)
         count = self._program.module_count()
         trailer, profile = self._program.trailer(function), self._program.profile(function)
-        return Prepared(options, function, trailer, count, profile, self._program.values.generators)
+        return PreparedFunction(options, function, trailer, count, profile, self._program.values.generators)
 
-    def _complete(self, prepared: Prepared, call: Call) -> Call:
+    def _complete(self, prepared: PreparedFunction, call: Call) -> Call:
         """Add modules to a call, if one of its arguments belongs to a module that was not sent before. Returns the
         call."""
         if self._program is not None and prepared.module_count != (count := self._program.module_count()):
@@ -368,7 +368,7 @@ class Calls:
         return call
 
     def _submit_later(
-        self, maker: CallMaker, prepared: Prepared, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
+        self, maker: CallSender, prepared: PreparedFunction, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
     ) -> CallFuture[Any]:
         """Submit a call as soon as the futures among its arguments have results."""
         awaited = AwaitedCall(prepared, arguments, keywords)
@@ -390,16 +390,16 @@ class Calls:
         return future
 
 
-class Calling:
+class CallScope:
     """Submits functions with certain options; `Client.options` makes one."""
 
     def __init__(self, calls: Calls, options: CallOptions) -> None:
         self._calls = calls
         self._options = options
 
-    def options(self, **changes: Unpack[Options]) -> "Calling":
+    def options(self, **changes: Unpack[Options]) -> "CallScope":
         """The same object with other options; see `CallOptions`."""
-        return Calling(self._calls, self._options.changed(changes))
+        return CallScope(self._calls, self._options.changed(changes))
 
     @overload
     def submit(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> CallFuture[T]: ...
@@ -433,12 +433,12 @@ class Calling:
         return made
 
 
-def told(out_count: int, waiting_count: int) -> str:
+def describe_counts(out_count: int, waiting_count: int) -> str:
     """The number of running and waiting calls, in words. Calls that are about to start count as running."""
     return f"{out_count:,} calls run, {waiting_count:,} wait"
 
 
-def end_all(ended: Iterable[CallFuture[Any]]) -> None:
+def cancel_all(ended: Iterable[CallFuture[Any]]) -> None:
     """End calls of any clients, even if they are running."""
     calls: dict[Calls, list[Call]] = {}
     for future in ended:
@@ -489,7 +489,7 @@ def gather(waited: Any, *, return_exceptions: bool = False) -> Any:
             return put_together(list(map(methodcaller("result"), waited)))
         futures.wait(waited)
     except KeyboardInterrupt:
-        end_all(future for future in waited if isinstance(future, CallFuture))
+        cancel_all(future for future in waited if isinstance(future, CallFuture))
         raise
     return put_together([future.result() if (error := _error_of(future)) is None else error for future in waited])
 
@@ -511,7 +511,7 @@ def _ending_if_interrupted(
     try:
         yield from completed
     except KeyboardInterrupt:
-        end_all(future for future in waited if isinstance(future, CallFuture))
+        cancel_all(future for future in waited if isinstance(future, CallFuture))
         raise
 
 

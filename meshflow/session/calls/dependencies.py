@@ -26,13 +26,13 @@ from meshflow.protocol.structs import replace
 from meshflow.session.connection.call_results import CallFailed
 
 if TYPE_CHECKING:
-    from meshflow.session.calls.calls import Prepared
+    from meshflow.session.calls.calls import PreparedFunction
 
 
 class AwaitedCall:
     """A call that waits for `futures`."""
 
-    def __init__(self, prepared: "Prepared", arguments: tuple[Any, ...], keywords: Any) -> None:
+    def __init__(self, prepared: "PreparedFunction", arguments: tuple[Any, ...], keywords: Any) -> None:
         """Raises PickleFailed: something else among its arguments cannot be pickled."""
         self.futures: list[Any] = []
         self.call = prepared.blank()

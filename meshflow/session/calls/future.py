@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_making = threading.Lock()
+_lock = threading.Lock()
 
 
 class CallFuture(Future[T], Generic[T]):
@@ -47,7 +47,7 @@ class CallFuture(Future[T], Generic[T]):
         @property
         def _condition(self) -> threading.Condition:
             if self._lazy_condition is None:
-                with _making:
+                with _lock:
                     if self._lazy_condition is None:
                         self._waiters: list[Any] = []
                         self._done_callbacks: list[Any] = []
@@ -58,7 +58,7 @@ class CallFuture(Future[T], Generic[T]):
         raise TypeError("the future of a call cannot be sent to another process; send its result()")
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self.call.function.name!r}: {self.told()}>"
+        return f"<{type(self).__name__} of {self.call.function.name!r}: {self.describe()}>"
 
     def _ipython_display_(self) -> None:
         """In a notebook: the state of the call, which is updated in place until its end."""
@@ -66,7 +66,7 @@ class CallFuture(Future[T], Generic[T]):
 
         show_call(self)
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """The state of the call, in a word or two."""
         if not self.done():
             return "runs, or is about to" if self.running() else "waits"
@@ -82,9 +82,9 @@ class CallFuture(Future[T], Generic[T]):
 
     def cancel(self) -> bool:
         """Cancel the call if it is still waiting here. False: it is not; `Client.cancel` also ends running calls."""
-        return not (self.call.batch and not self.cancelled()) and self.give_up()
+        return not (self.call.batch and not self.cancelled()) and self.abandon()
 
-    def give_up(self) -> bool:
+    def abandon(self) -> bool:
         """Cancel the future although the call may be running; for code that ends the call itself. False: the call has
         already ended."""
         if not super().cancel():
@@ -116,22 +116,22 @@ class CallFuture(Future[T], Generic[T]):
 
     def set_result(self, result: T) -> None:
         """The call returned."""
-        if not self._end_unseen(result, None):
+        if not self._finish_unobserved(result, None):
             super().set_result(result)
 
-    def set_kept(self, result: T) -> None:
+    def set_cached(self, result: T) -> None:
         """The call was not made: this is the stored result of an earlier call."""
         self.is_cached = True
         self.set_result(result)
 
     def set_exception(self, exception: BaseException | None) -> None:
         """The call raised an exception, or has failed."""
-        if not self._end_unseen(None, exception):
+        if not self._finish_unobserved(None, exception):
             super().set_exception(exception)
 
-    def _end_unseen(self, result: Any, exception: BaseException | None) -> bool:
+    def _finish_unobserved(self, result: Any, exception: BaseException | None) -> bool:
         """End the future quickly, if no thread waits for it. False: this is not possible."""
-        with _making:
+        with _lock:
             if self._lazy_condition is not None or self._state == FINISHED:
                 return False
             self._result, self._exception = result, exception

@@ -32,7 +32,7 @@ from meshflow.pickling.pickler import dump_parts, dumps
 from meshflow.protocol import parts
 from meshflow.protocol.requests import Answer, Request
 from meshflow.session.connection.call_results import Outcome
-from meshflow.session.connection.store_requests import StoreAsks
+from meshflow.session.connection.store_requests import StoreRequests
 from meshflow.sources import program
 from meshflow.sources.state import settings
 from meshflow.system.memory_file import MemoryFile, filed
@@ -43,10 +43,10 @@ MAX_BYTES = 16 * 1024 * 1024
 _WAITING_BYTES = 64 * 1024 * 1024
 """The maximum size of the results that wait to be stored. Further results are not stored."""
 
-_AT_ONCE = 256
+_BATCH_COUNT = 256
 """The number of results that one commit looks up or stores."""
 
-_AWAY_S = 10.0
+_BACKOFF_S = 10.0
 """After the store has not answered, no results are looked up for this time, in seconds."""
 
 
@@ -62,9 +62,11 @@ class KeyedCall(Call, frozen=False, eq=False):
 def function_key(function: Callable[..., object]) -> str:
     """The fingerprint of a function that this program calls; empty if there is none."""
     with suppress(Exception):  # A user's __reduce__ may raise anything.
-        made = {name: value for name, value in program.library_settings().items() if not settings.is_seed(name)}
+        library_settings = {
+            name: value for name, value in program.library_settings().items() if not settings.is_seed(name)
+        }
         return fingerprint.of_function(
-            function, {**fingerprint.of_variables(process_environment.set_by_program()), **made}
+            function, {**fingerprint.of_variables(process_environment.set_by_program()), **library_settings}
         )
     return ""
 
@@ -81,48 +83,48 @@ class CallCache:
     are stored in parts."""
 
     def __init__(
-        self, asks: StoreAsks, make: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
+        self, store: StoreRequests, make: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
     ) -> None:
-        self._asks = asks
+        self._store = store
         self._make = make
         self._max_bytes = min(max_bytes, MAX_BYTES)
         self.is_due = False
         """Whether `flush` must be called."""
-        self._to_find: list[tuple[Sequence[Call], bytes]] = []
-        self._to_keep: deque[tuple[str, bytes]] = deque()
-        self._to_begin: list[Callable[[float], None]] = []
+        self._lookups: list[tuple[Sequence[Call], bytes]] = []
+        self._writes: deque[tuple[str, bytes]] = deque()
+        self._large_writes: list[Callable[[float], None]] = []
         """Starts the saving of results in parts."""
         self._waiting_bytes = 0
-        self._away_until = -math.inf
+        self._backoff_until = -math.inf
 
     @property
-    def is_keeping(self) -> bool:
+    def is_saving(self) -> bool:
         """Whether there are results that the store may not have yet."""
         return self._waiting_bytes > 0
 
     def add(self, calls: Sequence[Call], code: bytes) -> None:
         """Make calls of one function, or pass their stored results to their futures."""
         self.is_due = True
-        self._to_find += [(calls[start : start + _AT_ONCE], code) for start in range(0, len(calls), _AT_ONCE)]
+        self._lookups += [(calls[start : start + _BATCH_COUNT], code) for start in range(0, len(calls), _BATCH_COUNT)]
 
-    def keep(self, key: str, result: object, then: Callable[[], object] = lambda: None) -> None:
-        """Store a result, if that is possible. `then` is called when the result may be changed."""
+    def keep(self, key: str, result: object, on_done: Callable[[], object] = lambda: None) -> None:
+        """Store a result, if that is possible. `on_done` is called when the result may be changed."""
         with suppress(MeshflowError):
             pickled, large = dump_parts(result, buffers.LARGE_BYTES)
             if sum(map(len, (*pickled, *large))) <= self._max_bytes:
-                self._keep(key, dumps(result) if large else b"".join(pickled))
+                self._queue_write(key, dumps(result) if large else b"".join(pickled))
             elif key:
                 self.is_due = True
-                self._to_begin.append(
-                    partial(self._perform, _written(key, buffers.Unwritten(pickled, large)), lambda _: then(), None)
+                self._large_writes.append(
+                    partial(self._perform, _write(key, buffers.Unwritten(pickled, large)), lambda _: on_done(), None)
                 )
                 return
-        then()
+        on_done()
 
     def _perform(
         self,
         steps: parts.Steps[parts.T],
-        then: Callable[[parts.T], object],
+        on_done: Callable[[parts.T], object],
         answers: Sequence[Answer] | None,
         now: float,
     ) -> None:
@@ -130,60 +132,60 @@ class CallCache:
         try:
             requests = next(steps) if answers is None else steps.send(answers)
         except StopIteration as end:
-            then(end.value)
+            on_done(end.value)
             return
 
         def reply(answers: Sequence[Answer] | None, now: float) -> None:
-            self._perform(steps, then, answers or [None] * len(requests), now)
+            self._perform(steps, on_done, answers or [None] * len(requests), now)
 
-        self._asks.ask(requests, reply, now)
+        self._store.ask(requests, reply, now)
 
-    def _keep(self, key: str, data: bytes) -> None:
+    def _queue_write(self, key: str, data: bytes) -> None:
         if key and len(data) <= self._max_bytes and self._waiting_bytes + len(data) <= _WAITING_BYTES:
             self.is_due = True
-            self._to_keep.append((key, data))
+            self._writes.append((key, data))
             self._waiting_bytes += len(data)
 
     def flush(self, now: float) -> None:
         """Send the waiting requests to the store."""
         self.is_due = False
-        while self._to_keep:
+        while self._writes:
             requests: list[Request] = []
             size_bytes = 0
-            while self._to_keep and len(requests) < 2 * _AT_ONCE:
-                key, data = self._to_keep[0]
+            while self._writes and len(requests) < 2 * _BATCH_COUNT:
+                key, data = self._writes[0]
                 if size_bytes + len(data) > self._max_bytes:
                     break
-                self._to_keep.popleft()
+                self._writes.popleft()
                 requests += keep(key, data, time.time())
                 size_bytes += len(data)
-            self._asks.ask(requests, partial(self._kept, size_bytes), now)
-        while self._to_begin:
-            self._to_begin.pop()(now)
-        to_find, self._to_find = self._to_find, []
-        for calls, code in to_find:
+            self._store.ask(requests, partial(self._on_saved, size_bytes), now)
+        while self._large_writes:
+            self._large_writes.pop()(now)
+        lookups, self._lookups = self._lookups, []
+        for calls, code in lookups:
             keys = [call.key if isinstance(call, KeyedCall) else "" for call in calls]
-            find = partial(self._found, calls, keys, code)
-            if now < self._away_until or not any(keys):
+            find = partial(self._on_lookup, calls, keys, code)
+            if now < self._backoff_until or not any(keys):
                 find([None] * (2 * len(keys)), now)
             else:
-                self._asks.ask([request for key in keys for request in look_up(key, time.time())], find, now)
+                self._store.ask([request for key in keys for request in look_up(key, time.time())], find, now)
 
     def close(self) -> None:
         """Look up no more results. The waiting calls are made without the store."""
-        self._away_until = math.inf
+        self._backoff_until = math.inf
         self.flush(0.0)
 
-    def _kept(self, size_bytes: int, answers: Sequence[Answer] | None, now: float) -> None:
+    def _on_saved(self, size_bytes: int, answers: Sequence[Answer] | None, now: float) -> None:
         self._waiting_bytes -= size_bytes
 
-    def _found(
+    def _on_lookup(
         self, calls: Sequence[Call], keys: Sequence[str], code: bytes, answers: Sequence[Answer] | None, now: float
     ) -> None:
         if answers is None:
-            self._away_until = now + _AWAY_S
+            self._backoff_until = now + _BACKOFF_S
             answers = [None] * (2 * len(keys))
-        left: list[Call] = []
+        missed: list[Call] = []
         for call, key, new, old in zip(calls, keys, answers[::2], answers[1::2], strict=True):
             outcome: Any = call.mark
             if outcome is None:  # The call has already ended.
@@ -191,37 +193,37 @@ class CallCache:
             is_old = isinstance(old, bytes) and not isinstance(new, bytes)
             if head := parts.head_in(old if is_old else new):
                 run = look_up(key, time.time())[is_old].run
-                self._perform(_read(run, head), partial(self._came, call, key, code, is_old), None, now)
+                self._perform(_read(run, head), partial(self._on_parts, call, key, code, is_old), None, now)
                 continue
             if is_old and isinstance(old, bytes):
-                self._keep(key, old)
+                self._queue_write(key, old)
                 new = old
-            if isinstance(new, bytes) and _tell(call, new, code):
+            if isinstance(new, bytes) and _deliver(call, new, code):
                 call.mark, call.data, call.held = None, b"", None  # as after a call was made
             else:
-                call.mark = _Keeping(self, key, outcome)
-                left.append(call)
-        if left:
-            self._make(left, code)
+                call.mark = _CachingOutcome(self, key, outcome)
+                missed.append(call)
+        if missed:
+            self._make(missed, code)
 
-    def _came(self, call: Call, key: str, code: bytes, is_old: bool, found: list[object]) -> None:
+    def _on_parts(self, call: Call, key: str, code: bytes, is_old: bool, found: list[object]) -> None:
         """A result in parts was read; empty: it could not be read."""
         outcome: Any = call.mark
         if outcome is None:
             return
-        if not found or not _holds(found[0], call, code):
-            call.mark = _Keeping(self, key, outcome)
+        if not found or not _is_valid(found[0], call, code):
+            call.mark = _CachingOutcome(self, key, outcome)
             self._make([call], code)
             return
         call.mark, call.data, call.held = None, b"", None
-        tell = partial(_end, outcome.set_kept, found[0])
+        deliver = partial(_complete, outcome.set_cached, found[0])
         if is_old:
-            self.keep(key, found[0], tell)
+            self.keep(key, found[0], deliver)
         else:
-            tell()
+            deliver()
 
 
-def _written(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
+def _write(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
     wall_at = time.time()
     yield keep(key, b"", wall_at)[:1]
     head = parts.Head(parts_name(key, os.urandom(8)), len(content))
@@ -231,51 +233,51 @@ def _written(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
 def _read(run: RunId, head: parts.Head) -> parts.Steps[list[object]]:
     """The result in these parts, in a list; empty if it cannot be read here."""
     with suppress(OSError):
-        parcel = filed([])
-        if (yield from parts.read(run, head, parcel.append)):
-            return _loaded(parcel)
+        file = filed([])
+        if (yield from parts.read(run, head, file.append)):
+            return _load(file)
     return []
 
 
-def _loaded(data: bytes | MemoryFile) -> list[object]:
+def _load(data: bytes | MemoryFile) -> list[object]:
     try:
         return [buffers.load(data, is_own=True)]
     except BaseException:  # Unpickling runs the user's code.
         return []
 
 
-def _end(set_result: Callable[[Any], None], result: object) -> None:
+def _complete(set_result: Callable[[Any], None], result: object) -> None:
     with suppress(InvalidStateError):  # It was cancelled.
         set_result(result.result if isinstance(result, RecordedResult) else result)
 
 
-def _holds(result: object, call: Call, code: bytes) -> bool:
+def _is_valid(result: object, call: Call, code: bytes) -> bool:
     with suppress(Exception):  # The values that the program has set may be anything.
         return not isinstance(result, RecordedResult) or result.holds(code, getattr(call, "stream", ""))
     return False
 
 
-def _tell(call: Call, data: bytes, code: bytes) -> bool:
+def _deliver(call: Call, data: bytes, code: bytes) -> bool:
     """Pass the stored result to the future of a call. False: it cannot be read here, or no longer holds."""
-    found = [each for each in _loaded(data) if _holds(each, call, code)]
+    found = [each for each in _load(data) if _is_valid(each, call, code)]
     outcome: Any = call.mark
     if found:
-        _end(outcome.set_kept, found[0])
+        _complete(outcome.set_cached, found[0])
     return bool(found)
 
 
-class _Keeping:
+class _CachingOutcome:
     """Receives the result of a call, stores it in the cache, and passes it on."""
 
-    __slots__ = ("_cache", "_key", "_outcome", "give_up", "set_exception")
+    __slots__ = ("_cache", "_key", "_outcome", "abandon", "set_exception")
 
     def __init__(self, cache: CallCache, key: str, outcome: Outcome) -> None:
         self._cache = cache
         self._key = key
         self._outcome = outcome
-        self.give_up = outcome.give_up
+        self.abandon = outcome.abandon
         self.set_exception = outcome.set_exception
 
     def set_result(self, result: object) -> None:
         """The call returned."""
-        self._cache.keep(self._key, result, partial(_end, self._outcome.set_result, result))
+        self._cache.keep(self._key, result, partial(_complete, self._outcome.set_result, result))

@@ -15,13 +15,13 @@ class Outcome(Protocol):
     def set_result(self, result: Any, /) -> None:
         """The call returned."""
 
-    def set_kept(self, result: Any, /) -> None:
+    def set_cached(self, result: Any, /) -> None:
         """The call was not made: this is the stored result of an earlier call."""
 
     def set_exception(self, exception: BaseException, /) -> None:
         """The call raised an exception, or has failed."""
 
-    def give_up(self) -> object:
+    def abandon(self) -> object:
         """The call was cancelled by the program."""
 
 
@@ -31,19 +31,19 @@ class CallFailed(UsageError):
 
 def settle_batch(ended: Ended) -> int:
     """Pass the results of a batch to its calls. Returns the number of calls that were made."""
-    made = 0
+    count = 0
     try:
         results = load_results(ended.results or unpack_flat(ended.value))
         for call, (is_result, value) in zip(ended.calls, results, strict=False):
             settle(call, is_result, value)
-            made += 1
-        if not made:
+            count += 1
+        if not count:
             raise ValueError("there is none")
     except Exception as exc:  # Task processes run other people's code, and may send anything.
         for call in ended.calls:
             settle(call, False, CallFailed(f"call of {call.function.name!r} failed: its result is damaged: {exc!r}"))
         return len(ended.calls)
-    return made
+    return count
 
 
 def settle(call: Call, is_result: bool, value: Any) -> None:

@@ -35,11 +35,11 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
     mesh = settings.mesh
     runtime = runtime_folder(mesh.name, environ)
     ring = KeyRing(runtime, state_path(mesh.name, environ), mesh.key_file)
-    asked = connect or mesh.connect
-    given = [str(parse_address(text)) for text in ([asked] if asked else mesh.join)]
+    requested = connect or mesh.connect
+    given = [str(parse_address(text)) for text in ([requested] if requested else mesh.join)]
 
     def addresses() -> list[str]:
-        return given if asked else [*(peer.address for peer in runtime.peers()), *given]
+        return given if requested else [*(peer.address for peer in runtime.peers()), *given]
 
     def keys() -> tuple[MeshKey, ...]:
         with suppress(UsageError):  # The last keys are still the best guess.
@@ -57,7 +57,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
         key, *others = keys()
         return Line(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
 
-    def call(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
+    def start_loop(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
         from meshflow.session.connection.loop import ClientLoop
 
         me = new_node_id(random.SystemRandom())
@@ -69,12 +69,12 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
         with closing(Mesh(dial, lambda: [each.address for each in members], timeout_s=mesh.timeout_s)) as store:
             return Fetcher(dial, members, store).fetch(run, value)
 
-    return Mesh(dial, addresses, call, timeout_s=mesh.timeout_s)
+    return Mesh(dial, addresses, start_loop, timeout_s=mesh.timeout_s)
 
 
-def own_store(config: "Config", environ: Mapping[str, str], *, makes_it: bool) -> "Store | None":
+def local_store(config: "Config", environ: Mapping[str, str], *, create: bool) -> "Store | None":
     """The store that a node started here would use. None: the store belongs to another host, or it does not exist yet
-    and `makes_it` is false."""
+    and `create` is false."""
     from meshflow.config.config import store_url
     from meshflow.network.folder import state_folder
     from meshflow.store.open import open_store
@@ -85,7 +85,7 @@ def own_store(config: "Config", environ: Mapping[str, str], *, makes_it: bool) -
         return None
     embedded = state_path(settings.mesh.name, environ) / "store.sqlite"
     if not url and not embedded.exists():
-        if not makes_it:
+        if not create:
             return None
         state_folder(settings.mesh.name, environ)
     return open_store(url, embedded)

@@ -28,10 +28,10 @@ from meshflow.values.transfer import Way
 if TYPE_CHECKING:
     from meshflow.session.connection.mesh import Dial
 
-_LOOK_S = 0.005
+_POLL_S = 0.005
 """The pause between two looks at the socket for files."""
 
-_AGAIN_S = 1.0
+_RESEND_S = 1.0
 _SILENT_S = 10.0
 """A node that sends nothing for this time is given up. As long as it answers, it may take any time."""
 
@@ -44,8 +44,8 @@ class Fetcher:
         self._members = members
         self._store = store
 
-    def fetch(self, run: RunId, value: Value, maker: str = "") -> bytes | MemoryFile | None:
-        """A value of this run; None: it no longer exists. `maker` is the name of the node that has made it, and may
+    def fetch(self, run: RunId, value: Value, producer: str = "") -> bytes | MemoryFile | None:
+        """A value of this run; None: it no longer exists. `producer` is the name of the node that has made it, and may
         still have it in memory.
 
         Raises:
@@ -53,16 +53,16 @@ class Fetcher:
             StoreError, NoMesh: the store does not answer.
         """
         members, host = self._members, socket.gethostname()
-        first = [each for each in members if each.id == value.holder or (each.name, each.host) == (maker, host)]
-        keepers = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
-        for member in dict.fromkeys(first + keepers[:1]):
-            answer = self._ask(member, AskBlob(1, run, value.blob, is_for_store=False))
+        first = [each for each in members if each.id == value.holder or (each.name, each.host) == (producer, host)]
+        store_nodes = sorted((each for each in members if each.has_store), key=lambda each: each.host != host)
+        for member in dict.fromkeys(first + store_nodes[:1]):
+            answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
             found = _receive(member, answer) if isinstance(answer, BlobAt) else answer
             # A node of an earlier build sends the head of a value in parts.
             if found is not None and len(found) == value.size_bytes:
                 return found
             if member.id == value.holder and answer is not None:
-                self._ask(member, AskBlob(1, run, value.blob, is_for_store=True))
+                self._request(member, AskBlob(1, run, value.blob, is_for_store=True))
         return self._read(workflow_of(run), value.blob)
 
     def _read(self, run: RunId, key: str) -> bytes | MemoryFile | None:
@@ -70,38 +70,38 @@ class Fetcher:
         if (head := parts.head_in(answer)) is None:
             return answer if isinstance(answer, bytes) else None
         try:
-            parcel = filed([])
-            return parcel if perform_steps(self._store, parts.read(run, head, parcel.append)) else None
+            file = filed([])
+            return file if perform_steps(self._store, parts.read(run, head, file.append)) else None
         except OSError as problem:
             raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
 
-    def _ask(self, member: Member, ask: AskBlob) -> MemoryFile | BlobAt | None:
+    def _request(self, member: Member, request: AskBlob) -> MemoryFile | BlobAt | None:
         """The file or the answer of a node; None: the node is gone."""
-        with ExitStack() as opened, suppress(Unreachable, PeerError):
-            link, door = opened.enter_context(closing(self._dial(member.address))), None
+        with ExitStack() as stack, suppress(Unreachable, PeerError):
+            link, listener = stack.enter_context(closing(self._dial(member.address))), None
             with suppress(OSError):  # Without the socket, the value arrives as from another host.
-                door = opened.enter_context(handover.open_door(link.me))
-            heard_at = ask_at = time.monotonic()
-            while (now := time.monotonic()) - heard_at < _SILENT_S:
-                if now >= ask_at:
-                    link.send(ask)
+                listener = stack.enter_context(handover.open_door(link.me))
+            received_at = send_at = time.monotonic()
+            while (now := time.monotonic()) - received_at < _SILENT_S:
+                if now >= send_at:
+                    link.send(request)
                     link.send(AskStatus(0))
-                    ask_at = now + _AGAIN_S
-                message = link.receive(_LOOK_S)
+                    send_at = now + _RESEND_S
+                message = link.receive(_POLL_S)
                 if isinstance(message, BlobAt):
                     return message
-                heard_at = heard_at if message is None else now
-                if door is not None and (peer := handover.accept(door)) is not None:
+                received_at = received_at if message is None else now
+                if listener is not None and (peer := handover.accept(listener)) is not None:
                     peer.setblocking(True)
-                    if (taken := handover.take(peer)) is not None:
-                        return taken[1]
+                    if (received := handover.take(peer)) is not None:
+                        return received[1]
         return None
 
 
 def _receive(member: Member, answer: BlobAt) -> MemoryFile | None:
     with suppress(OSError, ValueError, OverflowError):
         if answer.size_bytes:
-            parcel, host = filed([]), parse_address(member.address).host
-            Way().receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, parcel)
-            return parcel
+            file, host = filed([]), parse_address(member.address).host
+            Way().receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, file)
+            return file
     return None

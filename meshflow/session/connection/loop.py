@@ -1,10 +1,11 @@
 """The event loop of a client, in its own thread. It makes calls on the mesh and waits for runs.
 
 It hosts several machines, as `node/loop.py` does for a node: `Caller` (calls), `CallCache` (their kept results),
-`Waits` (ends of runs), `HostedListeners` (followers of runs) and `StoreAsks` (requests of these to the store). Threads
-of the program put their requests into its inbox. The loop communicates directly with each node, processes all available
-input, and completes futures. Callbacks of futures run in this thread. If a thread sends a single request itself, it
-uses its own connection (`mesh.py`), because waking two more threads would take half as long again.
+`RunWaiters` (ends of runs), `HostedSubscriptions` (followers of runs) and `StoreRequests` (requests of these to the
+store). Threads of the program put their requests into its inbox. The loop communicates directly with each node,
+processes all available input, and completes futures. Callbacks of futures run in this thread. If a thread sends a
+single request itself, it uses its own connection (`mesh.py`), because waking two more threads would take half as long
+again.
 
 Invariants:
 1. Every future is completed, even if the client is closed at this moment, the program ends, or this thread fails. Only
@@ -55,16 +56,16 @@ from meshflow.session.connection.call_cache import CallCache, KeyedCall
 from meshflow.session.connection.call_results import CallFailed, settle, settle_batch
 from meshflow.session.connection.lease_socket import LeaseSocket
 from meshflow.session.connection.mesh import SHORT_ID, NoMesh
-from meshflow.session.connection.store_requests import ANSWER_S, StoreAsks
-from meshflow.session.connection.subscriptions import HostedListeners, Listening, Step
-from meshflow.session.connection.task_slot import OwnSlot
-from meshflow.session.connection.waiters import Waits
+from meshflow.session.connection.store_requests import ANSWER_S, StoreRequests
+from meshflow.session.connection.subscriptions import HostedSubscriptions, Step, Subscription
+from meshflow.session.connection.task_slot import TaskSlot
+from meshflow.session.connection.waiters import RunWaiters
 from meshflow.sources import notebook
-from meshflow.views.output import Texts
+from meshflow.views.output import ChunkDecoder
 
 
-class Alarm:
-    """A descriptor that becomes readable when `ring` is called. Any thread may call it at any time, even after the
+class Wakeup:
+    """A descriptor that becomes readable when `set` is called. Any thread may call it at any time, even after the
     alarm was closed: another file may have the same descriptor number by then, and is not touched."""
 
     def __init__(self) -> None:
@@ -76,14 +77,14 @@ class Alarm:
         """The descriptor to wait for; -1 once closed."""
         return self._fileno
 
-    def ring(self) -> None:
+    def set(self) -> None:
         """Wake the waiting thread. If no thread is waiting, the next wait ends at once."""
         with self._lock:
             if self._fileno >= 0:
                 os.eventfd_write(self._fileno, 1)
 
-    def quiet(self) -> None:
-        """Make the descriptor unreadable until the next `ring`."""
+    def clear(self) -> None:
+        """Make the descriptor unreadable until the next `set`."""
         with suppress(BlockingIOError):
             os.eventfd_read(self._fileno)
 
@@ -95,7 +96,7 @@ class Alarm:
                 self._fileno = -1
 
 
-_ASK_S = 1.0
+_STATUS_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are
 checked."""
 
@@ -106,12 +107,12 @@ _EXIT_S = 5.0
 """The maximum time, in seconds, that the end of the program or of a notebook cell waits for this thread. The thread may
 be in a callback of the program."""
 
-_LAST_WORDS_S = 1.0
+_LAST_OUTPUT_S = 1.0
 """The maximum time, in seconds, that a closing client waits for the last output of its calls."""
 
-_LAST_LOOK_MS = 20
+_LAST_POLL_MS = 20
 
-_PRINTED_S = 0.1
+_OUTPUT_DELAY_S = 0.1
 """The maximum time until a node has sent the output of a call."""
 
 _RECEIVE_LIMIT = 256
@@ -139,13 +140,13 @@ class ClientLoop:
     ) -> None:
         caller_settings = CallerSettings(max_message_bytes=settings.max_message_bytes, max_out=max_out, report_s=1.0)
         self._poll = select.poll()
-        self._door = LeaseSocket(me, self._poll)
-        self._caller = Caller(me, caller_settings, self._door.name, self._door)
-        self._asks = StoreAsks(me)
-        self._waits = Waits(self._asks)
-        self._listeners = HostedListeners(self._asks)
-        self._cache = CallCache(self._asks, self._caller.add, settings.max_message_bytes - MARGIN_BYTES)
-        self._asks_store = False
+        self._lease_socket = LeaseSocket(me, self._poll)
+        self._caller = Caller(me, caller_settings, self._lease_socket.name, self._lease_socket)
+        self._requests = StoreRequests(me)
+        self._waiters = RunWaiters(self._requests)
+        self._subscriptions = HostedSubscriptions(self._requests)
+        self._cache = CallCache(self._requests, self._caller.add, settings.max_message_bytes - MARGIN_BYTES)
+        self._needs_store = False
         """Whether the waits, listeners or cache need the store. Most programs only make calls."""
         self._find_keys, self._keys = keys, tuple(keys())
         self._seeds = seeds
@@ -159,13 +160,13 @@ class ClientLoop:
             me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames
         )
         self._inbox: deque[Callable[[], Sequence[Effect | HangUp]]] = deque()
-        self._heard: list[tuple[NodeId, Message]] = []
+        self._received: list[tuple[NodeId, Message]] = []
         """The messages from nodes in this turn."""
-        self._texts = Texts()
-        self._alarm = Alarm()
-        self._slot = OwnSlot()
-        self._is_asleep = self._is_closing = self._is_over = False
-        self._over_lock = threading.Lock()
+        self._decoder = ChunkDecoder()
+        self._wakeup = Wakeup()
+        self._slot = TaskSlot()
+        self._is_asleep = self._is_closing = self._has_ended = False
+        self._end_lock = threading.Lock()
         self._last_thread = 0
         """The id of the thread that completes the remaining futures at the end."""
         self._pid = os.getpid()
@@ -174,22 +175,22 @@ class ClientLoop:
         self._names = dict(names)
         """The names of nodes."""
         self._addresses: dict[NodeId, str] = {}
-        self._asked_at = -math.inf
-        self._asked: NodeId | None = None
-        self._looked_at = self._swept_at = time.monotonic()
+        self._status_requested_at = -math.inf
+        self._status_node: NodeId | None = None
+        self._keys_checked_at = self._swept_at = time.monotonic()
         self._unanswered_count = 0
         """The number of checks since the last message from a node."""
         self._answered_at = -math.inf
         """The time at which a process last sent results while it had further calls."""
-        self._hearing_out: list[threading.Event] = []
+        self._flush_events: list[threading.Event] = []
         """These events are set when all idle leases have ended."""
         self._unserved: dict[str, int] = {}
         """The number of consecutive checks at which no node served a queue."""
-        self._learn(members)
+        self._update_members(members)
         self._thread = threading.Thread(target=self._run, name="meshflow-client", daemon=True)
         self._thread.start()
-        atexit.register(self._leave)
-        self._leave_cells = notebook.watch(self.hear_out)
+        atexit.register(self._stop)
+        self._unwatch_cells = notebook.watch(self.flush_output)
 
     # --- for the threads of the program ---
 
@@ -209,7 +210,7 @@ class ClientLoop:
                 self._caller.add(calls, code)
             return ()
 
-        self._do(add)
+        self._post(add)
 
     def wait(self, run: RunId) -> Future[RunRecord]:
         """The record of a run, as a future that completes when the run has ended. The future may be cancelled. It
@@ -217,11 +218,11 @@ class ClientLoop:
         future: Future[RunRecord] = Future()
 
         def add() -> Sequence[Effect]:
-            self._asks_store = True
-            self._waits.add(run, future)
+            self._needs_store = True
+            self._waiters.add(run, future)
             return ()
 
-        self._do(add)
+        self._post(add)
         return future
 
     def end(self, calls: Sequence[Call]) -> None:
@@ -229,34 +230,35 @@ class ClientLoop:
 
         def cancel() -> Sequence[Effect]:
             for call in calls:
-                outcome: Any = call.mark
+                future: Any = call.mark
                 call.mark = None
-                if outcome is not None:
-                    outcome.give_up()
+                if future is not None:
+                    future.abandon()
             return self._caller.cancel(calls)
 
-        self._do(cancel)
+        self._post(cancel)
 
-    def step(self, listening: Listening) -> "Future[Step]":
-        """The next news for a listener. The listener uses this loop as its mesh, and must call `leave` at the end."""
+    def step(self, subscription: Subscription) -> "Future[Step]":
+        """The next news for a listener. The listener uses this loop as its mesh, and must call `unsubscribe` at the
+        end."""
         future: Future[Step] = Future()
 
         def add() -> Sequence[Effect]:
-            self._asks_store = True
-            self._listeners.step(listening, future)
+            self._needs_store = True
+            self._subscriptions.step(subscription, future)
             return ()
 
-        self._do(add)
+        self._post(add)
         return future
 
-    def leave(self, listening: Listening) -> None:
+    def unsubscribe(self, subscription: Subscription) -> None:
         """Remove a listener."""
 
-        def forget() -> Sequence[Effect]:
-            self._listeners.leave(listening)
+        def remove() -> Sequence[Effect]:
+            self._subscriptions.unsubscribe(subscription)
             return ()
 
-        self._do(forget)
+        self._post(remove)
 
     def living(self) -> tuple[Member, ...]:
         """As `Mesh.living`."""
@@ -272,110 +274,110 @@ class ClientLoop:
 
     def close(self) -> None:
         """End all running calls, and the thread."""
-        atexit.unregister(self._leave)
-        self._leave_cells()
-        self._leave(None)
+        atexit.unregister(self._stop)
+        self._unwatch_cells()
+        self._stop(None)
 
-    def hear_out(self, *_: object) -> None:
+    def flush_output(self, *_: object) -> None:
         """Wait until the output of all ended calls has been printed, because a cell of a notebook is about to end."""
-        if self._is_over or os.getpid() != self._pid:
+        if self._has_ended or os.getpid() != self._pid:
             return
         heard = threading.Event()
 
-        def let_go() -> Sequence[HangUp]:
-            self._hearing_out.append(heard)
+        def release_leases() -> Sequence[HangUp]:
+            self._flush_events.append(heard)
             return self._caller.leasing.let_go()
 
-        self._do(let_go)
+        self._post(release_leases)
         heard.wait(_EXIT_S)
         # Processes with further calls continue, and their nodes will soon send the output.
-        time.sleep(max(0.0, self._answered_at + _PRINTED_S - time.monotonic()))
+        time.sleep(max(0.0, self._answered_at + _OUTPUT_DELAY_S - time.monotonic()))
 
-    def _leave(self, patience_s: float | None = _EXIT_S) -> None:
+    def _stop(self, timeout_s: float | None = _EXIT_S) -> None:
         if os.getpid() != self._pid:
             return  # A fork does not have this thread, and the calls do not belong to it.
         self._is_closing = True
-        self._do(lambda: ())
+        self._post(lambda: ())
         if threading.current_thread() is not self._thread:
-            self._thread.join(patience_s)
+            self._thread.join(timeout_s)
 
-    def _do(self, act: Callable[[], Sequence[Effect | HangUp]]) -> None:
+    def _post(self, action: Callable[[], Sequence[Effect | HangUp]]) -> None:
         if os.getpid() != self._pid:
             raise UsageError("a client cannot make calls in a process forked from the one that made it; make a new one")
-        self._inbox.append(act)
-        if self._is_over:
+        self._inbox.append(action)
+        if self._has_ended:
             if self._last_thread != threading.get_ident():
                 self._settle_all()
         elif self._is_asleep:
-            self._alarm.ring()
+            self._wakeup.set()
 
     # --- the thread ---
 
     def _run(self) -> None:
         poll = self._poll
-        poll.register(self._alarm, select.POLLIN)
+        poll.register(self._wakeup, select.POLLIN)
         poll.register(self._wakeups.fileno(), select.POLLIN)
         ready: Container[int] = ()
         try:
             while not self._is_closing:
-                self._turn(ready)
+                self._run_once(ready)
                 self._is_asleep = True
                 is_awaited = self._is_closing or bool(self._inbox)
-                ready = self._await_news(0 if is_awaited else self._patience_ms())
+                ready = self._poll_descriptors(0 if is_awaited else self._timeout_ms())
                 self._is_asleep = False
-                if self._alarm.fileno() in ready:
-                    self._alarm.quiet()
-            self._hear_the_last()
+                if self._wakeup.fileno() in ready:
+                    self._wakeup.clear()
+            self._drain_output()
         finally:
-            self._is_over = True
+            self._has_ended = True
             self._perform(self._settle_all())
             self._slot.lend(False)
             self._connections.close_all(self._settings.linger_s)
             self._wakeups.close()
-            self._door.close()
+            self._lease_socket.close()
             self._context.term()
-            self._alarm.close()
+            self._wakeup.close()
 
-    def _hear_the_last(self) -> None:
+    def _drain_output(self) -> None:
         """The output of leased processes comes from their nodes, later than their results. If the output should be
         kept, wait for it."""
         self._perform(self._caller.leasing.let_go())
         began_at = time.monotonic()
         while (waited_s := time.monotonic() - began_at) < ANSWER_S and (
-            self._cache.is_keeping or (self._caller.leasing.leases.are_ending and waited_s < _LAST_WORDS_S)
+            self._cache.is_saving or (self._caller.leasing.leases.are_ending and waited_s < _LAST_OUTPUT_S)
         ):
-            self._turn(self._await_news(_LAST_LOOK_MS))
+            self._run_once(self._poll_descriptors(_LAST_POLL_MS))
 
-    def _await_news(self, patience_ms: int) -> set[int]:
+    def _poll_descriptors(self, timeout_ms: int) -> set[int]:
         """Wait for at most this time. Returns the descriptors that are readable."""
         has_more = self._wakeups.has_more()
-        ready = {fileno for fileno, _ in self._poll.poll(0 if has_more else patience_ms)}
+        ready = {fileno for fileno, _ in self._poll.poll(0 if has_more else timeout_ms)}
         if has_more:
             ready.add(self._wakeups.fileno())
         return ready
 
     def _settle_all(self) -> Sequence[Effect]:
         """End all calls, including those that callbacks submit in the meantime. Returns the last messages to nodes."""
-        with self._over_lock:
+        with self._end_lock:
             self._last_thread = threading.get_ident()
             while self._inbox:
                 self._inbox.popleft()()
             self._deliver()
             self._cache.close()  # Calls that still wait for the cache end now.
-            self._asks.close(0.0)
-            goodbyes = self._caller.close()
+            self._requests.close(0.0)
+            last_messages = self._caller.close()
             self._deliver()
             if threading.main_thread().is_alive():  # Otherwise, waiting threads end with the program.
-                self._give_up(RuntimeError("the client was closed"))
+                self._fail_waiters(RuntimeError("the client was closed"))
             self._last_thread = 0
-            return goodbyes
+            return last_messages
 
-    def _give_up(self, problem: Exception) -> None:
+    def _fail_waiters(self, problem: Exception) -> None:
         """Report an error to all threads that wait for runs or listen."""
-        self._waits.close(problem)
-        self._listeners.close(problem)
+        self._waiters.close(problem)
+        self._subscriptions.close(problem)
 
-    def _turn(self, ready: Container[int]) -> None:
+    def _run_once(self, ready: Container[int]) -> None:
         self._read_inbox()
         if self._wakeups.fileno() in ready:
             self._wakeups.run(_RECEIVE_LIMIT)
@@ -383,84 +385,84 @@ class ClientLoop:
         now = time.monotonic()
         # This comes before messages from nodes, which may report the end of a process. So no answer of this process is
         # lost.
-        self._serve_door(ready, now)
-        heard, self._heard = self._heard, []
-        answers = [effect for sender, message in heard for effect in self._hear(sender, message, now)]
+        self._serve_leases(ready, now)
+        heard, self._received = self._received, []
+        answers = [effect for sender, message in heard for effect in self._handle(sender, message, now)]
         self._deliver()  # The program waits for the results, so they come before all messages.
         self._read_inbox()  # The calls that take these results go before those that would make more.
         if self._connections.disconnected():
-            self._asked_at = self._looked_at = -math.inf
-        if now - self._looked_at >= _ASK_S:
-            self._look_at_keys(now)  # This comes first, because it may close sockets with unsent messages.
+            self._status_requested_at = self._keys_checked_at = -math.inf
+        if now - self._keys_checked_at >= _STATUS_S:
+            self._check_keys(now)  # This comes first, because it may close sockets with unsent messages.
         for node in self._connections.broken():
             self._perform(self._caller.broke(node))
-            self._asks.broke(node)
-        asked = self._ask_store(now) if self._asks_store or self._cache.is_due else ()
+            self._requests.broke(node)
+        asked = self._flush_requests(now) if self._needs_store or self._cache.is_due else ()
         self._perform([*answers, *asked, *self._caller.flush(now)])
         self._deliver()
-        if self._hearing_out and not self._caller.leasing.leases.are_ending:
-            for heard_out in self._hearing_out:
-                heard_out.set()
-            self._hearing_out.clear()
-        self._look_around(now)
-        is_awaited = self._asks_store and not (self._waits.is_idle and self._listeners.is_idle)
+        if self._flush_events and not self._caller.leasing.leases.are_ending:
+            for flushed in self._flush_events:
+                flushed.set()
+            self._flush_events.clear()
+        self._check_members(now)
+        is_awaited = self._needs_store and not (self._waiters.is_idle and self._subscriptions.is_idle)
         self._slot.lend(is_awaited or not self._caller.is_idle)
 
     def _read_inbox(self) -> None:
         while self._inbox:
             self._perform(self._inbox.popleft()())
 
-    def _ask_store(self, now: float) -> Sequence[Effect]:
+    def _flush_requests(self, now: float) -> Sequence[Effect]:
         self._cache.flush(now)
         # Request the pushes first, so that no event is lost between the read data and the first push.
-        asked = [*self._waits.flush(now), *self._listeners.flush(now), *self._asks.flush(now)]
-        self._asks_store = not (self._waits.is_idle and self._listeners.is_idle and self._asks.is_idle)
+        asked = [*self._waiters.flush(now), *self._subscriptions.flush(now), *self._requests.flush(now)]
+        self._needs_store = not (self._waiters.is_idle and self._subscriptions.is_idle and self._requests.is_idle)
         return asked
 
     @property
     def _is_idle(self) -> bool:
         """Whether the client needs nothing from the mesh."""
-        return self._caller.is_idle and not self._asks_store
+        return self._caller.is_idle and not self._needs_store
 
-    def _patience_ms(self) -> int:
-        due = min(self._caller.deadline(), self._asked_at + _ASK_S if not self._is_idle else math.inf)
+    def _timeout_ms(self) -> int:
+        due = min(self._caller.deadline(), self._status_requested_at + _STATUS_S if not self._is_idle else math.inf)
         due = min(due, self._swept_at + self._settings.idle_s / SWEEPS)
-        if self._asks_store:
-            due = min(due, self._waits.deadline(), self._listeners.deadline(), self._asks.deadline())
+        if self._needs_store:
+            due = min(due, self._waiters.deadline(), self._subscriptions.deadline(), self._requests.deadline())
         if self._cache.is_due:
             return 0
         return max(0, math.ceil((due - time.monotonic()) * 1000))
 
-    def _serve_door(self, ready: Container[int], now: float) -> None:
+    def _serve_leases(self, ready: Container[int], now: float) -> None:
         """Read the messages from the processes of leases."""
-        for lease in self._door.welcome(ready):
+        for lease in self._lease_socket.accept(ready):
             if self._caller.lease_opened(lease, now):
-                self._door.admit(lease)
+                self._lease_socket.admit(lease)
             else:
-                self._door.close_line(lease)
-        answers, gone = self._door.answers(ready)
+                self._lease_socket.disconnect(lease)
+        answers, closed = self._lease_socket.answers(ready)
         for answer in answers:
             self._caller.lease_answered(answer.lease, answer.packet, answer.seconds, answer.results, now)
             if self._caller.leasing.leases.is_busy(answer.lease):
                 self._answered_at = now
-        for lease in gone:
+        for lease in closed:
             self._caller.leasing.broke(lease)
-            self._door.close_line(lease)
+            self._lease_socket.disconnect(lease)
 
     def _feed(self, feed: Feed) -> None:
         arguments = [call.data for call in feed.calls]
         try:
-            self._door.feed(feed.lease, feed.packet, feed.calls[0].function.digest, feed.code, arguments)
+            self._lease_socket.feed(feed.lease, feed.packet, feed.calls[0].function.digest, feed.code, arguments)
         except OSError:  # This is like a closed connection: after the report of its node, its calls are made again.
             self._caller.leasing.broke(feed.lease)
-            self._door.hang_up(feed.lease)
+            self._lease_socket.hang_up(feed.lease)
 
     def _perform(self, effects: Sequence[Effect | Feed | HangUp]) -> None:
         for effect in effects:
             if isinstance(effect, Feed):
                 self._feed(effect)
             elif isinstance(effect, HangUp):
-                self._door.hang_up(effect.lease)
+                self._lease_socket.hang_up(effect.lease)
             elif isinstance(effect, Send) and effect.to in self._addresses:
                 data = encode_message(effect.message)
                 self._connections.send(Target(self._addresses[effect.to], effect.to), data, is_urgent=False)
@@ -473,18 +475,18 @@ class ClientLoop:
         except (PeerError, UnicodeDecodeError):
             return
         self._unanswered_count = 0
-        self._heard.append((sender, message))
+        self._received.append((sender, message))
 
-    def _hear(self, sender: NodeId, message: Message, now: float) -> Sequence[Effect]:
+    def _handle(self, sender: NodeId, message: Message, now: float) -> Sequence[Effect]:
         if isinstance(message, NodeStatus):
-            self._asked = sender
+            self._status_node = sender
             self._names |= message.names | {member.id: member.name for member in message.members}
-            self._learn((*message.members, message.member))
+            self._update_members((*message.members, message.member))
         elif isinstance(message, StoreAnswers):
-            self._asks.answered(message, now)
+            self._requests.answered(message, now)
         elif isinstance(message, Watched):
-            self._waits.receive(message, now)
-            self._listeners.receive(message, now)
+            self._waiters.receive(message, now)
+            self._subscriptions.receive(message, now)
         else:
             return self._caller.handle(sender, message, now)
         return ()
@@ -495,11 +497,11 @@ class ClientLoop:
         for chunk in caller.printed:
             stream = sys.stderr if chunk.stream == "stderr" else sys.stdout
             with suppress(Exception):  # The program may have replaced them by anything.
-                notebook.write(stream, self._texts.text_of(chunk))
+                notebook.write(stream, self._decoder.text_of(chunk))
         caller.printed.clear()
         while caller.to_fetch:
             threading.Thread(
-                target=self._bring, args=(caller.to_fetch.pop(),), name="meshflow-fetch", daemon=True
+                target=self._fetch_result, args=(caller.to_fetch.pop(),), name="meshflow-fetch", daemon=True
             ).start()
         ended, caller.ended = caller.ended, []
         for each in ended:
@@ -507,10 +509,10 @@ class ClientLoop:
                 for call in each.calls:
                     settle(call, False, CallFailed(f"call of {call.function.name!r} failed: {each.reason}"))
                 continue
-            if (made_count := settle_batch(each)) < len(each.calls):
-                caller.cut_short(each.calls, made_count)
+            if (completed_count := settle_batch(each)) < len(each.calls):
+                caller.cut_short(each.calls, completed_count)
 
-    def _bring(self, held: Held) -> None:
+    def _fetch_result(self, held: Held) -> None:
         """Fetch a large result, in a thread of its own."""
         results: list[object] = []
         problem = ""
@@ -521,11 +523,11 @@ class ClientLoop:
             pass
         except Exception as exc:  # Whatever happens, the calls must end.
             problem = f"its result of {held.value.size_bytes} bytes cannot be fetched: {exc}"
-        self._do(lambda: self._caller.fetched(held, results, problem))
+        self._post(lambda: self._caller.fetched(held, results, problem))
 
     # --- who is there ---
 
-    def _look_around(self, now: float) -> None:
+    def _check_members(self, now: float) -> None:
         if now - self._swept_at >= self._settings.idle_s / SWEEPS:
             self._swept_at = now
             self._connections.close_idle()
@@ -534,9 +536,9 @@ class ClientLoop:
             self._unanswered_count = 0
             self._unserved.clear()
             return
-        if now - self._asked_at < _ASK_S:
+        if now - self._status_requested_at < _STATUS_S:
             return
-        self._asked_at = now
+        self._status_requested_at = now
         self._warn()
         if not self._addresses or self._unanswered_count > 1:
             seeds: Sequence[str] = ()
@@ -545,15 +547,15 @@ class ClientLoop:
             for address in seeds:
                 self._connections.send(Target(address, None), encode_message(AskStatus(0)), is_urgent=False)
         self._unanswered_count += 1
-        if self._asked not in self._addresses:
-            self._asked = next(iter(self._addresses), None)
-        if self._asked is not None:
-            self._perform([Send(self._asked, AskStatus(0))])
+        if self._status_node not in self._addresses:
+            self._status_node = next(iter(self._addresses), None)
+        if self._status_node is not None:
+            self._perform([Send(self._status_node, AskStatus(0))])
             # A node that does not answer is asked last from now on.
-            self._addresses[self._asked] = self._addresses.pop(self._asked)
-            self._asked = None
+            self._addresses[self._status_node] = self._addresses.pop(self._status_node)
+            self._status_node = None
 
-    def _learn(self, members: Sequence[Member]) -> None:
+    def _update_members(self, members: Sequence[Member]) -> None:
         alive = {member.id: member for member in members if member.status in (Status.ALIVE, Status.SUSPECT)}
         self._members = list(alive.values())
         for node in [node for node in self._addresses if node not in alive]:
@@ -562,10 +564,10 @@ class ClientLoop:
         host = socket.gethostname()
         self._caller.leasing.set_near([member.id for member in self._members if member.host == host])
         self._caller.set_members(self._members)
-        self._asks.set_members(self._members)
+        self._requests.set_members(self._members)
 
-    def _look_at_keys(self, now: float) -> None:
-        self._looked_at = now
+    def _check_keys(self, now: float) -> None:
+        self._keys_checked_at = now
         keys = tuple(self._find_keys())
         if keys != self._keys:
             self._keys = keys
@@ -580,10 +582,10 @@ class ClientLoop:
             )
             for problem in problems:
                 if isinstance(problem, WrongKey):
-                    self._give_up(problem)
+                    self._fail_waiters(problem)
         unserved = self._caller.unserved
         self._unserved = {queue: self._unserved.get(queue, 0) + 1 for queue in unserved}
-        for queue in [queue for queue, looks in self._unserved.items() if looks == _WARN_AFTER]:
+        for queue in [queue for queue, count in self._unserved.items() if count == _WARN_AFTER]:
             served = "; ".join(f"{member.name} serves {', '.join(member.queues)}" for member in self._members)
             _LOG.warning(
                 "no node serves the queue %r (calls that wait for one: %d); of those that are there, %s",

@@ -5,7 +5,7 @@ Invariants:
    request is repeated. All requests to a store may be repeated.
 2. A client waits at most `timeout_s` for any message of a node. If no node answers, it raises `NoMesh`. If a node is
    there but its store is busy, the client waits up to `_STORE_S`.
-3. News that arrive while the client waits for an answer are kept, up to `_MAX_NEWS_COUNT`. Followers read missing ones
+3. News that arrive while the client waits for an answer are kept, up to `_MAX_PUSH_COUNT`. Followers read missing ones
    from the store.
 """
 
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from meshflow.errors import PeerError, StoreUnavailable, UsageError
 from meshflow.ids import NodeId, RunId
+from meshflow.moved import former_names
 from meshflow.network.problems import MessageTooLarge, Unreachable, WrongKey
 from meshflow.protocol.client_messages import AskStatus, Drain, Draining, NodeStatus, StoreAnswers, StoreAsk, Watched
 from meshflow.protocol.member import Member, Status
@@ -30,7 +31,8 @@ if TYPE_CHECKING:
     from meshflow.session.connection.loop import ClientLoop
     from meshflow.system.memory_file import MemoryFile
 
-_TURN_S = 0.02
+
+_POLL_S = 0.02
 """The time for which each of several nodes is listened to in turn. The first node usually answers within this time."""
 
 _QUEUE = "workflow"
@@ -39,7 +41,7 @@ _QUEUE = "workflow"
 _STORE_S = 30.0
 """The maximum time for an answer of the store, for a store with many writers or a slow disk."""
 
-_MAX_NEWS_COUNT = 10_000
+_MAX_PUSH_COUNT = 10_000
 
 SHORT_ID = 8
 """The number of digits of a node id that are displayed if the name of the node is unknown."""
@@ -79,11 +81,12 @@ class Link(Protocol):
 Dial = Callable[[str], Link]
 """Creates a link to an address, without connecting yet."""
 
-Hire = Callable[[Sequence[Member], int | None, Mapping[str, str]], "ClientLoop"]
+StartLoop = Callable[[Sequence[Member], int | None, Mapping[str, str]], "ClientLoop"]
 """Starts the loop of a client. Arguments: the living members, the maximum number of running calls, and the names of
 nodes."""
 
 
+@former_names(another="clone", hire="start_loop", news="next_push")
 class Mesh:
     """The connection to the mesh through one of the nodes at `addresses()`. It is also a `Store`: the store of the
     mesh. Only one thread may use it."""
@@ -92,7 +95,7 @@ class Mesh:
         self,
         dial: Dial,
         addresses: Callable[[], Sequence[str]],
-        hire: Hire | None = None,
+        start_loop: StartLoop | None = None,
         *,
         timeout_s: float,
         now: Callable[[], float] = time.monotonic,
@@ -107,9 +110,9 @@ class Mesh:
         again."""
         self._dial = dial
         self._addresses = addresses
-        self._hire = hire
+        self._start_loop = start_loop
         self._timeout_s = timeout_s
-        self._give_up_at = 0.0
+        self._store_deadline = 0.0
         """The time until which the client waits for busy stores."""
         self._has_node = False
         """Whether a node has answered during the last batch, if only to say that its store does not."""
@@ -118,9 +121,9 @@ class Mesh:
         self._number = 0
         self._members: dict[NodeId, Member] = {}
         self._names: dict[str, str] = {}
-        self._asked_about: dict[NodeId, None] = {}
-        self._news: deque[Watched] = deque(maxlen=_MAX_NEWS_COUNT)
-        self._store = RemoteStore(_Call(self), self._holders)
+        self._looked_up: dict[NodeId, None] = {}
+        self._pushes: deque[Watched] = deque(maxlen=_MAX_PUSH_COUNT)
+        self._store = RemoteStore(_StoreCall(self), self._store_addresses)
 
     def connect(self) -> None:
         """Find a node that answers, unless the current node still does.
@@ -130,7 +133,7 @@ class Mesh:
             WrongKey: there are nodes, but they do not accept the key of this client.
         """
         if isinstance(message := self._receive(self._current(), 0.0), Watched):
-            self._news.append(message)
+            self._pushes.append(message)
         self._current()
 
     def close(self) -> None:
@@ -140,31 +143,31 @@ class Mesh:
         self._link = None
         self._address = ""
 
-    def hire(self, max_out: int | None = None) -> "ClientLoop":
+    def start_loop(self, max_out: int | None = None) -> "ClientLoop":
         """Start the loop that makes calls and waits for runs. At most `max_out` calls run at the same time; None: as
         many as the mesh accepts.
 
         Raises:
             NoMesh: no node answers.
         """
-        assert self._hire is not None, "this mesh was made without"
+        assert self._start_loop is not None, "this mesh was made without"
         self._current()
-        return self._hire(self.living(), max_out, self._names)
+        return self._start_loop(self.living(), max_out, self._names)
 
-    def another(self) -> "Mesh":
+    def clone(self) -> "Mesh":
         """A new connection to the same mesh, for another thread."""
         known = self._known_addresses()
-        made = Mesh(
+        mesh = Mesh(
             self._dial,
             lambda: [*known, *self._addresses()],
-            self._hire,
+            self._start_loop,
             timeout_s=self._timeout_s,
             now=self.now,
             sleep=self.sleep,
         )
-        made._members |= self._members
-        made._names |= self._names
-        return made
+        mesh._members |= self._members
+        mesh._names |= self._names
+        return mesh
 
     def living(self) -> tuple[Member, ...]:
         """The members that are not known to be gone, according to the latest messages."""
@@ -174,27 +177,27 @@ class Mesh:
 
     def node_name(self, node: NodeId) -> str:
         """The name of a node, or the beginning of its id if nobody knows the name; empty for no node."""
-        if node and node not in self._names and node not in self._asked_about and self._link is not None:
-            self._asked_about[node] = None
+        if node and node not in self._names and node not in self._looked_up and self._link is not None:
+            self._looked_up[node] = None
             with suppress(NoMesh, StoreUnavailable):
-                self._ask_name(node)
+                self._look_up_name(node)
         return self._names.get(node) or node[:SHORT_ID]
 
-    def _ask_name(self, node: NodeId) -> None:
+    def _look_up_name(self, node: NodeId) -> None:
         """Ask the current node, and then the store, in which a new node is before all members have heard of it."""
-        self._ask_status()
+        self._request_status()
         if node not in self._names:
             [listed] = self.perform([ListNodes()])
             assert isinstance(listed, tuple)
             self._names |= {each.node: each.name for each in listed if isinstance(each, RegisterNode) and each.name}
 
-    def _ask_status(self) -> bool:
+    def _request_status(self) -> bool:
         """Learn the members and names that the current node knows. Returns whether it has answered."""
         number, link = self._next_number(), self._current()
         link.send(AskStatus(number))
         status = self._answer(link, number)
         if isinstance(status, NodeStatus):
-            self._learn(status)
+            self._update_members(status)
         return isinstance(status, NodeStatus)
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
@@ -205,7 +208,7 @@ class Mesh:
             StoreUnavailable: nodes answer, and say that their store does not.
         """
         self._current()
-        self._give_up_at, self._has_node = self.now() + _STORE_S, False
+        self._store_deadline, self._has_node = self.now() + _STORE_S, False
         try:
             return self._store.perform(requests)
         except StoreUnavailable as problem:
@@ -221,14 +224,14 @@ class Mesh:
         """
         self._current().send(message)
 
-    def news(self, timeout_s: float) -> Watched | None:
+    def next_push(self, timeout_s: float) -> Watched | None:
         """The next pushed news; None if none arrive in time.
 
         Raises:
             NoMesh: no node answers.
         """
-        if self._news:
-            return self._news.popleft()
+        if self._pushes:
+            return self._pushes.popleft()
         link = self._current()
         until = self.now() + timeout_s
         while True:
@@ -236,7 +239,7 @@ class Mesh:
             if isinstance(message, Watched):
                 return message
             if isinstance(message, NodeStatus):
-                self._learn(message)
+                self._update_members(message)
             if message is None or self.now() >= until:
                 return None
 
@@ -246,7 +249,7 @@ class Mesh:
         Raises:
             NoMesh: no node answers.
         """
-        if not self._ask_status():
+        if not self._request_status():
             self.close()
             self._current()  # This updates the members from another node.
         answers = self.ask_each(self.living(), lambda _, number: AskStatus(number))
@@ -333,7 +336,7 @@ class Mesh:
         known = [self._address, *(member.address for member in self.living()), *self._addresses()]
         return list(dict.fromkeys(address for address in known if address))
 
-    def _holders(self) -> Iterator[str]:
+    def _store_addresses(self) -> Iterator[str]:
         """The same addresses for requests to the store. The current node comes first, because looking for others takes
         as long as a request to it."""
         if in_use := self._address:
@@ -345,7 +348,7 @@ class Mesh:
         links = {address: self._dial(address) for address in self._known_addresses()}
         waiting = dict(links)
         problems: dict[str, Exception] = {}
-        taken = ""
+        chosen = ""
         try:
             for link in links.values():
                 link.send(AskStatus(self._next_number()))
@@ -353,34 +356,34 @@ class Mesh:
             while waiting and self.now() < until:
                 for address, link in list(waiting.items()):
                     try:
-                        status = link.receive(_TURN_S)
+                        status = link.receive(_POLL_S)
                     except (Unreachable, PeerError) as problem:
                         problems[address] = problem
                         del waiting[address]
                         continue
                     if isinstance(status, NodeStatus):
-                        self._learn(status)
-                        taken = self._driver(address, waiting)
-                        return taken, links[taken]
-            raise _refusal(list(links), problems, self._timeout_s)
+                        self._update_members(status)
+                        chosen = self._prefer_manager(address, waiting)
+                        return chosen, links[chosen]
+            raise _connection_error(list(links), problems, self._timeout_s)
         finally:
             for address, link in links.items():
-                if address != taken:
+                if address != chosen:
                     link.close()
 
-    def _driver(self, first: str, links: Mapping[str, Link]) -> str:
+    def _prefer_manager(self, first: str, links: Mapping[str, Link]) -> str:
         """The address of a node that manages runs, so that submitted runs start at once. If the first answering node
         does not manage runs, another one that was asked may do so."""
-        drivers = [member.address for member in self.living() if _QUEUE in member.queues]
-        others = [address for address in links if address in drivers]
-        if first not in drivers and others and isinstance(status := self._heard(links[others[0]]), NodeStatus):
-            self._learn(status)
+        managers = [member.address for member in self.living() if _QUEUE in member.queues]
+        others = [address for address in links if address in managers]
+        if first not in managers and others and isinstance(status := self._poll(links[others[0]]), NodeStatus):
+            self._update_members(status)
             return others[0]
         return first
 
-    def _heard(self, link: Link) -> Message | None:
+    def _poll(self, link: Link) -> Message | None:
         with suppress(Unreachable, PeerError):
-            return link.receive(_TURN_S)
+            return link.receive(_POLL_S)
         return None
 
     def _receive(self, link: Link, timeout_s: float) -> Message | None:
@@ -395,12 +398,12 @@ class Mesh:
     def _answer(self, link: Link, number: int) -> Message | None:
         """The answer with this number; None if it does not arrive in time."""
         until = self.now() + self._timeout_s
-        while (rest := until - self.now()) > 0:
-            message = self._receive(link, rest)
+        while (remaining_s := until - self.now()) > 0:
+            message = self._receive(link, remaining_s)
             if message is None:
                 return None
             if isinstance(message, Watched):
-                self._news.append(message)
+                self._pushes.append(message)
             elif getattr(message, "number", None) == number:
                 return message
         return None
@@ -411,27 +414,27 @@ class Mesh:
         Raises:
             StoreUnavailable: the node answers, but its store does not.
         """
-        heard_at = self.now()
-        give_up_at = max(self._give_up_at, heard_at + self._timeout_s)
+        received_at = self.now()
+        deadline = max(self._store_deadline, received_at + self._timeout_s)
         has_asked = False
-        while self.now() < give_up_at:
-            silent_at = heard_at + self._timeout_s * (1.0 if has_asked else 0.5)
+        while self.now() < deadline:
+            silent_at = received_at + self._timeout_s * (1.0 if has_asked else 0.5)
             message = self._receive(link, max(0.0, silent_at - self.now()))
             if isinstance(message, StoreAnswers) and message.number == number:
                 return message
             if message is not None:
-                heard_at, has_asked = self.now(), False
+                received_at, has_asked = self.now(), False
             elif has_asked or link is not self._link:
                 return None
             else:
                 link.send(AskStatus(self._next_number()))
                 has_asked = True
             if isinstance(message, Watched):
-                self._news.append(message)
+                self._pushes.append(message)
         self._has_node = True
         raise StoreUnavailable(f"the node at '{self._address}' is there, but its store does not answer")
 
-    def _learn(self, status: NodeStatus) -> None:
+    def _update_members(self, status: NodeStatus) -> None:
         self._members.update((member.id, member) for member in (*status.members, status.member))
         self._names |= status.names | {member.id: member.name for member in self._members.values()}
 
@@ -440,7 +443,7 @@ class Mesh:
         return self._number
 
 
-class _Call:
+class _StoreCall:
     """The function that `RemoteStore` calls. It uses the current node, or the next one."""
 
     def __init__(self, mesh: Mesh) -> None:
@@ -453,13 +456,15 @@ class _Call:
         self._mesh.close()
 
 
-def _refusal(addresses: list[str], problems: dict[str, Exception], timeout_s: float) -> UsageError:
+def _connection_error(addresses: list[str], problems: dict[str, Exception], timeout_s: float) -> UsageError:
     """The error if none of the nodes at these addresses has answered, with the reason."""
     for problem in problems.values():
         if isinstance(problem, WrongKey):
             return problem
     if not addresses:
         return NoMesh("no mesh found: no node runs on this host")
-    told = [str(problem) for problem in problems.values()]
-    told += [f"'{address}' did not answer within {timeout_s:g} s" for address in addresses if address not in problems]
-    return NoMesh("no mesh found: " + "; ".join(told))
+    reasons = [str(problem) for problem in problems.values()]
+    reasons += [
+        f"'{address}' did not answer within {timeout_s:g} s" for address in addresses if address not in problems
+    ]
+    return NoMesh("no mesh found: " + "; ".join(reasons))

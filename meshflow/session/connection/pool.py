@@ -20,26 +20,26 @@ class SharedMesh:
     def __init__(self, mesh: Mesh) -> None:
         self.now, self.sleep = mesh.now, mesh.sleep
         self._mesh = mesh
-        self._room = Semaphore(_MAX_COUNT)
+        self._capacity = Semaphore(_MAX_COUNT)
         self._free: list[Mesh] = []
         """The last one is used first. So there are never more connections than simultaneous requests."""
         self._is_closed = False
 
-    def __getattr__(self, verb: str) -> Callable[..., Any]:
-        def do(*arguments: Any, **keywords: Any) -> Any:
-            with self._room:
+    def __getattr__(self, name: str) -> Callable[..., Any]:
+        def call(*arguments: Any, **keywords: Any) -> Any:
+            with self._capacity:
                 try:
                     mesh = self._free.pop()
                 except IndexError:
-                    mesh = self._mesh.another()
+                    mesh = self._mesh.clone()
                 try:
-                    return getattr(mesh, verb)(*arguments, **keywords)
+                    return getattr(mesh, name)(*arguments, **keywords)
                 finally:
                     if self._is_closed:
                         mesh.close()
                     self._free.append(mesh)
 
-        return do
+        return call
 
     def close(self) -> None:
         """Close all connections. Those in use are closed as soon as they are free."""

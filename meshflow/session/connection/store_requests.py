@@ -28,13 +28,13 @@ Reply = Callable[[Sequence[Answer] | None, float], None]
 """Called with the answers and the time."""
 
 
-class _Ask(Struct, frozen=False):
+class _OpenRequest(Struct, frozen=False):
     requests: Sequence[Request]
     reply: Reply
     until: float
 
 
-class StoreAsks:
+class StoreRequests:
     """The open requests of the client `me` to the store."""
 
     def __init__(self, me: NodeId) -> None:
@@ -44,7 +44,7 @@ class StoreAsks:
         self._me = me
         self._nodes: list[NodeId] = []
         """The nodes to which requests can be sent, the next one first."""
-        self._open: dict[int, _Ask] = {}
+        self._open: dict[int, _OpenRequest] = {}
         self._unsent: list[int] = []
         self._numbers = count(1)
 
@@ -61,63 +61,65 @@ class StoreAsks:
     def ask(self, requests: Sequence[Request], reply: Reply, now: float) -> None:
         """Perform `requests` in order."""
         number = next(self._numbers)
-        self._open[number] = _Ask(requests, reply, now + ANSWER_S)
+        self._open[number] = _OpenRequest(requests, reply, now + ANSWER_S)
         self._unsent.append(number)
 
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members. Requests are sent to members with direct access to the store, if there are any."""
         home, known = self.home, {node: place for place, node in enumerate(self._nodes)}
-        able = [member.id for member in members if member.has_store] or [member.id for member in members]
+        candidates = [member.id for member in members if member.has_store] or [member.id for member in members]
         # New nodes are added in an order that differs between clients.
-        self._nodes = sorted(able, key=lambda node: (known.get(node, len(known)), crc32(f"{self._me}{node}".encode())))
+        self._nodes = sorted(
+            candidates, key=lambda node: (known.get(node, len(known)), crc32(f"{self._me}{node}".encode()))
+        )
         if self.home != home:
-            self._ask_again()
+            self._resend()
 
     def broke(self, node: NodeId) -> None:
         """The connection to a node broke. Requests to it and its answers may be lost."""
         if node == self.home:
-            self._ask_again()
+            self._resend()
 
     def answered(self, message: StoreAnswers, now: float) -> None:
         """A node has answered."""
-        ask = self._open.pop(message.number, None)
-        if ask is None:
+        entry = self._open.pop(message.number, None)
+        if entry is None:
             return
-        if not message.error and len(message.answers) == len(ask.requests):
-            ask.reply(message.answers, now)
-        elif message.error == ANSWERS_TOO_LARGE and len(ask.requests) > 1:
-            self._halve(ask, now)
-        elif message.error == ANSWERS_TOO_LARGE and isinstance(ask.requests[0], ReadOutput):
-            ask.reply([()], now)  # The output does not fit into a message. The pushed output must be enough.
+        if not message.error and len(message.answers) == len(entry.requests):
+            entry.reply(message.answers, now)
+        elif message.error == ANSWERS_TOO_LARGE and len(entry.requests) > 1:
+            self._split(entry, now)
+        elif message.error == ANSWERS_TOO_LARGE and isinstance(entry.requests[0], ReadOutput):
+            entry.reply([()], now)  # The output does not fit into a message. The pushed output must be enough.
         else:
-            self._turn_away()
-            ask.reply(None, now)
+            self._rotate()
+            entry.reply(None, now)
 
-    def _halve(self, ask: _Ask, now: float) -> None:
-        middle = len(ask.requests) // 2
-        halves = ask.requests[:middle], ask.requests[middle:]
+    def _split(self, entry: _OpenRequest, now: float) -> None:
+        middle = len(entry.requests) // 2
+        halves = entry.requests[:middle], entry.requests[middle:]
         found: dict[int, Sequence[Answer] | None] = {}
 
-        def take(half: int, answers: Sequence[Answer] | None, now: float) -> None:
+        def on_half(half: int, answers: Sequence[Answer] | None, now: float) -> None:
             found[half] = answers
             if len(found) == len(halves):
                 first, second = found[0], found[1]
-                ask.reply(None if first is None or second is None else (*first, *second), now)
+                entry.reply(None if first is None or second is None else (*first, *second), now)
 
         for half, requests in enumerate(halves):
-            self.ask(requests, partial(take, half), now)
+            self.ask(requests, partial(on_half, half), now)
 
     def flush(self, now: float) -> list[Send]:
         """The messages to send now. Requests that have waited for too long fail."""
         while self._open and (first := next(iter(self._open.items())))[1].until <= now:
             del self._open[first[0]]
-            self._turn_away()
+            self._rotate()
             first[1].reply(None, now)
         if self.home is None:
             return []
         unsent, self._unsent = self._unsent, []
-        asked = [(number, self._open[number]) for number in unsent if number in self._open]
-        return [Send(self.home, StoreAsk(number, tuple(ask.requests))) for number, ask in asked]
+        pending = [(number, self._open[number]) for number in unsent if number in self._open]
+        return [Send(self.home, StoreAsk(number, tuple(entry.requests))) for number, entry in pending]
 
     def deadline(self) -> float:
         """The time at which `flush` must be called if nothing is received."""
@@ -130,12 +132,12 @@ class StoreAsks:
         while self._open:
             self._open.popitem()[1].reply(None, now)
 
-    def _ask_again(self) -> None:
+    def _resend(self) -> None:
         """Send all open requests again."""
         self.generation += 1
         self._unsent = list(self._open)
 
-    def _turn_away(self) -> None:
+    def _rotate(self) -> None:
         """This node or its store does not answer. Send further requests to the next node."""
         if len(self._nodes) > 1:
             self._nodes.append(self._nodes.pop(0))

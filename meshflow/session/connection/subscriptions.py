@@ -21,14 +21,14 @@ from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.task_slot import lent_slot
 from meshflow.session.connection.waiters import ALL_RUNS, WATCH_S, Waiter
 from meshflow.store.remote import TooLargeForMesh
-from meshflow.views.follower import Follower, News
+from meshflow.views.follower import Follower, RunUpdate
 from meshflow.views.output import Line
 from meshflow.views.references import NotFound, WaitTimeout
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.session.connection.store_requests import StoreAsks
+    from meshflow.session.connection.store_requests import StoreRequests
 
 _STEP_S = 1.0
 """The longest wait within `step`, in seconds, so that an interrupted program reacts soon."""
@@ -45,17 +45,17 @@ _RECENT_COUNT = 100
 """The number of the newest runs that are checked then. It is larger than the number of runs that start within
 `_DISCOVER_S`, even if all pushes are lost."""
 
-_MAX_UNHEARD_COUNT = 10_000
+_MAX_BUFFERED_COUNT = 10_000
 """The number of pushes that are kept while a listener processes earlier news."""
 
-Step = tuple[list[News], bool]
+Step = tuple[list[RunUpdate], bool]
 """The news, and whether they are complete."""
 
-Question = tuple[Follower | Waiter | None, Request]
+PendingRequest = tuple[Follower | Waiter | None, Request]
 """The requests to the store, and the listener that needs each."""
 
 
-class Listening:
+class Subscription:
     """Connects listeners to the events in `watched`; empty: in all runs. `with_tasks`: whether this includes dag runs
     and tasks. Only one thread may use it at the same time."""
 
@@ -77,7 +77,7 @@ class Listening:
         """Whether no more news will come."""
         return all(listener.is_done for listener in self._listeners.values())
 
-    def step(self, timeout_s: float = _STEP_S) -> list[News]:
+    def step(self, timeout_s: float = _STEP_S) -> list[RunUpdate]:
         """The next news, after a wait of at most about `timeout_s`.
 
         Raises:
@@ -86,7 +86,7 @@ class Listening:
         now = self._mesh.now()
         try:
             self._renew_watch(now)
-            self.is_reading = self._ask(now)
+            self.is_reading = self._read_store(now)
             if not self.is_reading:
                 self._receive(timeout_s)
             self.problem = ""
@@ -96,7 +96,7 @@ class Listening:
             self._mesh.sleep(min(timeout_s, _RETRY_S))
         return self.take()
 
-    def until_done(self, timeout_s: float | None = None) -> Iterator[News]:
+    def until_done(self, timeout_s: float | None = None) -> Iterator[RunUpdate]:
         """All news as they arrive, until the end. `timeout_s` None: no time limit. A task that waits for them lends its
         slot.
 
@@ -112,7 +112,7 @@ class Listening:
                     raise WaitTimeout(f"run {self._watch.run} did not end within {timeout_s:g} s; it continues")
                 yield from self.step(max(0.0, min(rest_s, _STEP_S)))
 
-    def catch_up(self) -> list[News]:
+    def catch_up(self) -> list[RunUpdate]:
         """The current news in the store, without waiting.
 
         Raises:
@@ -120,7 +120,7 @@ class Listening:
             NotFound: there is no such run.
         """
         now = self._mesh.now()
-        while self._ask(now):
+        while self._read_store(now):
             pass
         return self.take()
 
@@ -142,19 +142,19 @@ class Listening:
         """The requests for pushes."""
         return [self._watch]
 
-    def _ask(self, now: float) -> bool:
+    def _read_store(self, now: float) -> bool:
         """Send the requests of the listeners to the store. Returns whether there were any."""
-        if asked := self.questions(now):
-            self.answered(asked, self._perform([request for _, request in asked]), now)
-        return bool(asked)
+        if pending := self.pending_requests(now):
+            self.answered(pending, self._perform([request for _, request in pending]), now)
+        return bool(pending)
 
-    def questions(self, now: float) -> list[Question]:
+    def pending_requests(self, now: float) -> list[PendingRequest]:
         """The requests of the listeners to the store, each with its listener."""
-        return [(listener, ask) for listener in self._listeners.values() for ask in listener.requests(now)]
+        return [(listener, request) for listener in self._listeners.values() for request in listener.requests(now)]
 
-    def answered(self, asked: Sequence[Question], answers: Sequence[Answer], now: float) -> None:
+    def answered(self, pending: Sequence[PendingRequest], answers: Sequence[Answer], now: float) -> None:
         """Process the answers to these requests."""
-        for (listener, request), answer in zip(asked, answers, strict=True):
+        for (listener, request), answer in zip(pending, answers, strict=True):
             assert listener is not None
             listener.answered(request, answer, now)
 
@@ -169,15 +169,15 @@ class Listening:
             raise
 
     def _receive(self, timeout_s: float) -> None:
-        wait_s = self.rest_s(self._mesh.now(), timeout_s)
+        wait_s = self.idle_s(self._mesh.now(), timeout_s)
         for _ in range(_MAX_AT_ONCE):
-            news = self._mesh.news(wait_s)
+            news = self._mesh.next_push(wait_s)
             if news is None:
                 return
             wait_s = 0.0
             self.receive(news, self._mesh.now())
 
-    def rest_s(self, now: float, timeout_s: float = _STEP_S) -> float:
+    def idle_s(self, now: float, timeout_s: float = _STEP_S) -> float:
         """The time until the next question if nothing is received; at most `timeout_s`."""
         due = min(
             (listener.deadline(now) for listener in self._listeners.values() if not listener.is_done), default=now
@@ -195,7 +195,7 @@ class Listening:
     def _listener_of(self, run: RunId) -> Follower | Waiter | None:
         return self._listeners.get(run)
 
-    def take(self) -> list[News]:
+    def take(self) -> list[RunUpdate]:
         """The news since the last call.
 
         Raises:
@@ -207,7 +207,7 @@ class Listening:
         return news
 
 
-class Following(Listening):
+class RunSubscription(Subscription):
     """Follows one run. For a run of flows, it also follows the output of the flows."""
 
     def __init__(self, mesh: Mesh, follower: Follower, *, has_flows: bool = False) -> None:
@@ -216,29 +216,29 @@ class Following(Listening):
         """The state of the run, as far as it was followed."""
         self._has_flows = has_flows
         self._flows: dict[RunId, Follower] = {}
-        self._is_last_look = False
+        self._is_last_read = False
 
     @property
     def is_done(self) -> bool:
         """Whether no more news will come. Flows that outlive the run, because their waiting task was killed, are
         ignored."""
-        return super().is_done or (self._is_last_look and not self.is_reading and not self.problem)
+        return super().is_done or (self._is_last_read and not self.is_reading and not self.problem)
 
     def bars(self) -> list[Line]:
         """The current progress bars of its tasks."""
         return [line for each in self._listeners.values() if isinstance(each, Follower) for line in each.bars()]
 
-    def take(self) -> list[News]:
+    def take(self) -> list[RunUpdate]:
         """The news since the last call. Raises as the base class."""
         news = super().take()
         if self._has_flows:
             # The task of a flow prints the id of its run as soon as the run exists.
             for flow in dict.fromkeys(each.task for each in news if isinstance(each, Line) and not each.flow):
                 self._follow_flow(flow)
-            if self._listeners[self._watch.run].is_done and not self._is_last_look:
-                self._is_last_look = self.is_reading = True
+            if self._listeners[self._watch.run].is_done and not self._is_last_read:
+                self._is_last_read = self.is_reading = True
                 for follower in self._flows.values():
-                    follower.look_again()
+                    follower.refresh()
         return news
 
     def _follow_flow(self, flow: str) -> None:
@@ -252,7 +252,7 @@ class Following(Listening):
         return [replace(self._watch, run=run) for run in self._listeners]
 
 
-class FollowingAll(Listening):
+class MeshSubscription(Subscription):
     """Follows all open runs of the mesh, and all runs that start later. It has no end."""
 
     def __init__(self, mesh: Mesh) -> None:
@@ -266,16 +266,16 @@ class FollowingAll(Listening):
         """False: new runs may start at any time."""
         return False
 
-    def questions(self, now: float) -> list[Question]:
+    def pending_requests(self, now: float) -> list[PendingRequest]:
         """The requests of the followers, or at intervals a request for the list of runs."""
         if now < self._discover_at:
-            return super().questions(now)
+            return super().pending_requests(now)
         return [(None, ListRuns(workflows_only=True, limit=_RECENT_COUNT))]
 
-    def answered(self, asked: Sequence[Question], answers: Sequence[Answer], now: float) -> None:
+    def answered(self, pending: Sequence[PendingRequest], answers: Sequence[Answer], now: float) -> None:
         """Process the answers to these requests."""
-        if asked[0][0] is not None:
-            super().answered(asked, answers, now)
+        if pending[0][0] is not None:
+            super().answered(pending, answers, now)
             return
         is_first, found = not self._discover_at, answers[0]
         assert isinstance(found, tuple)
@@ -295,7 +295,7 @@ class FollowingAll(Listening):
         self._known[run] = None
         self._listeners[run] = Follower(run, node_name=self._mesh.node_name, with_output=False, from_now=from_now)
 
-    def take(self) -> list[News]:
+    def take(self) -> list[RunUpdate]:
         """The news since the last call."""
         news = [item for follower in self._listeners.values() for item in follower.take()]
         self._listeners = {run: follower for run, follower in self._listeners.items() if not follower.is_done}
@@ -307,58 +307,60 @@ class _Hosted(Struct, frozen=False):
     """The future that waits for news; None: the listener is busy."""
     due: float = 0.0
     """The time of the next possible question."""
-    is_asking: bool = False
-    unheard_count: int = 0
+    is_requesting: bool = False
+    buffered_count: int = 0
     """The number of pushes since news were last returned."""
 
 
-class HostedListeners:
-    """The listeners in the loop of a client, each until it is removed; `asks` sends requests to the store."""
+class HostedSubscriptions:
+    """The listeners in the loop of a client, each until it is removed; `store` sends requests to the store."""
 
-    def __init__(self, asks: "StoreAsks") -> None:
-        self._asks = asks
-        self._hosted: dict[Listening, _Hosted] = {}
+    def __init__(self, store: "StoreRequests") -> None:
+        self._store = store
+        self._hosted: dict[Subscription, _Hosted] = {}
 
     @property
     def is_idle(self) -> bool:
         """Whether there are no listeners."""
         return not self._hosted
 
-    def step(self, listening: Listening, step: "Future[Step]") -> None:
+    def step(self, subscription: Subscription, step: "Future[Step]") -> None:
         """Complete `step` with the next news of a listener, and whether more will come."""
-        hosted = self._hosted.setdefault(listening, _Hosted())
-        hosted.step, hosted.due, hosted.unheard_count = step, 0.0, 0
-        _tell(listening, hosted)
+        hosted = self._hosted.setdefault(subscription, _Hosted())
+        hosted.step, hosted.due, hosted.buffered_count = step, 0.0, 0
+        _deliver(subscription, hosted)
 
-    def leave(self, listening: Listening) -> None:
+    def unsubscribe(self, subscription: Subscription) -> None:
         """Remove a listener."""
-        self._hosted.pop(listening, None)
+        self._hosted.pop(subscription, None)
 
     def receive(self, news: Watched, now: float) -> None:
         """Process a push from a node."""
-        for listening, hosted in self._hosted.items():
-            hosted.unheard_count += 1
-            if hosted.unheard_count <= _MAX_UNHEARD_COUNT:  # Further ones are read from the store.
-                listening.receive(news, now)
-                hosted.due = min(hosted.due, now + listening.rest_s(now))
-                _tell(listening, hosted)
+        for subscription, hosted in self._hosted.items():
+            hosted.buffered_count += 1
+            if hosted.buffered_count <= _MAX_BUFFERED_COUNT:  # Further ones are read from the store.
+                subscription.receive(news, now)
+                hosted.due = min(hosted.due, now + subscription.idle_s(now))
+                _deliver(subscription, hosted)
 
     def flush(self, now: float) -> list[Send]:
         """Send the due requests to the store. Returns the requests to nodes. Must be called at `deadline`."""
         watches: list[Send] = []
-        for listening, hosted in self._hosted.items():
+        for subscription, hosted in self._hosted.items():
             if now < _deadline(hosted):
                 continue
-            if self._asks.home is not None and listening.is_watch_due(now, self._asks.generation):
-                watches += [Send(self._asks.home, watch) for watch in listening.watches()]
-                listening.watched(now, self._asks.generation)
-            if asked := listening.questions(now):
-                hosted.is_asking = True
-                self._asks.ask([request for _, request in asked], partial(_answered, listening, hosted, asked), now)
+            if self._store.home is not None and subscription.is_watch_due(now, self._store.generation):
+                watches += [Send(self._store.home, watch) for watch in subscription.watches()]
+                subscription.watched(now, self._store.generation)
+            if pending := subscription.pending_requests(now):
+                hosted.is_requesting = True
+                self._store.ask(
+                    [request for _, request in pending], partial(_on_answers, subscription, hosted, pending), now
+                )
             else:
-                listening.is_reading = False
-                hosted.due = now + listening.rest_s(now)
-                _tell(listening, hosted)
+                subscription.is_reading = False
+                hosted.due = now + subscription.idle_s(now)
+                _deliver(subscription, hosted)
         return watches
 
     def deadline(self) -> float:
@@ -374,36 +376,40 @@ class HostedListeners:
 
 
 def _deadline(hosted: _Hosted) -> float:
-    return math.inf if hosted.is_asking or hosted.step is None else hosted.due
+    return math.inf if hosted.is_requesting or hosted.step is None else hosted.due
 
 
-def _answered(
-    listening: Listening, hosted: _Hosted, asked: Sequence[Question], answers: Sequence[Answer] | None, now: float
+def _on_answers(
+    subscription: Subscription,
+    hosted: _Hosted,
+    pending: Sequence[PendingRequest],
+    answers: Sequence[Answer] | None,
+    now: float,
 ) -> None:
-    hosted.is_asking = False
+    hosted.is_requesting = False
     hosted.due = now + _RETRY_S if answers is None else now
     if answers is not None:
-        listening.answered(asked, answers, now)
-        _tell(listening, hosted)
+        subscription.answered(pending, answers, now)
+        _deliver(subscription, hosted)
 
 
-def _tell(listening: Listening, hosted: _Hosted) -> None:
+def _deliver(subscription: Subscription, hosted: _Hosted) -> None:
     """Return the news of a listener, if there are any and a future waits for them."""
     step = hosted.step
     if step is None:
         return
-    news: list[News] = []
+    news: list[RunUpdate] = []
     problem: NotFound | None = None
     try:
-        news = listening.take()
+        news = subscription.take()
     except NotFound as exc:
         problem = exc
-    if not (news or problem or listening.is_done):
+    if not (news or problem or subscription.is_done):
         return
     hosted.step = None
     if not step.set_running_or_notify_cancel():
         return
     if problem is None:
-        step.set_result((news, listening.is_done))
+        step.set_result((news, subscription.is_done))
     else:
         step.set_exception(problem)

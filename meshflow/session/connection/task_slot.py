@@ -8,16 +8,16 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-_CHILD = "meshflow.processes.runner.runner"
+_RUNNER = "meshflow.processes.runner.runner"
 """The module that runs in task processes. If it is not imported, this is not a task process."""
 
 
 def is_task_process() -> bool:
     """Whether this is a process of a node that runs tasks and calls."""
-    return bool(getattr(sys.modules.get(_CHILD), "is_task_process", False))
+    return bool(getattr(sys.modules.get(_RUNNER), "is_task_process", False))
 
 
-class OwnSlot:
+class TaskSlot:
     """The slot of the current task, as seen by a function that may wait inside the task."""
 
     def __init__(self) -> None:
@@ -30,13 +30,13 @@ class OwnSlot:
         self._is_lent = is_lent
         if is_task_process():
             with suppress(OSError):  # The node is gone.
-                sys.modules[_CHILD].node_link.lend_slot(is_lent)
+                sys.modules[_RUNNER].node_link.lend_slot(is_lent)
 
 
 @contextmanager
 def lent_slot() -> Iterator[None]:
     """Give the slot to other tasks while this block waits."""
-    slot = OwnSlot()
+    slot = TaskSlot()
     slot.lend(True)
     try:
         yield

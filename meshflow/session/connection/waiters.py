@@ -1,7 +1,7 @@
 """Waiting for the ends of runs, without any other news. The number of tasks in a run makes no difference.
 
-A waiter works like a follower (`views/follower.py`), but reads only the workflow run's own log. `Waits` manages any
-number of waiters in the event loop of a client.
+A waiter works like a follower (`views/follower.py`), but reads only the workflow run's own log. `RunWaiters` manages
+any number of waiters in the event loop of a client.
 
 Invariants:
 1. The log is applied in order of seq, and each batch once, whether it was pushed or read.
@@ -22,13 +22,13 @@ from meshflow.protocol.effects import Send
 from meshflow.protocol.records import Batch, Claimed, DagEnded, RunEnded, RunRecord
 from meshflow.protocol.requests import Answer, LoadRun, ReadLog, Request
 from meshflow.protocol.structs import replace
-from meshflow.views.follower import News
+from meshflow.views.follower import RunUpdate
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from concurrent.futures import Future
 
-    from meshflow.session.connection.store_requests import StoreAsks
+    from meshflow.session.connection.store_requests import StoreRequests
 
 ALL_RUNS = RunId("")
 """The value that means "watch all runs"."""
@@ -97,7 +97,7 @@ class Waiter:
             done=self._done,
         )
 
-    def take(self) -> list[News]:
+    def take(self) -> list[RunUpdate]:
         """An empty list: a waiter has no news."""
         return []
 
@@ -105,9 +105,9 @@ class Waiter:
         """The time at which `requests` will return the next request if nothing is received until then."""
         return self._read_at
 
-    def receive(self, news: Watched, now: float) -> None:
+    def receive(self, push: Watched, now: float) -> None:
         """Process a push from a node. Everything except the workflow run's own log is ignored."""
-        batch = news.batch
+        batch = push.batch
         if batch is None or batch.run != self.run:
             return
         if batch.seq > self._next_seq:
@@ -158,15 +158,15 @@ class Waiter:
                     pass
 
 
-class Waits:
+class RunWaiters:
     """The runs that the loop of a client waits for. Several futures may wait for one run."""
 
-    def __init__(self, asks: "StoreAsks") -> None:
-        self._asks = asks
+    def __init__(self, store: "StoreRequests") -> None:
+        self._store = store
         self._waiting: dict[RunId, tuple[Waiter, list[Future[RunRecord]]]] = {}
-        self._look_at = 0.0
+        self._check_at = 0.0
         """The time of the next check of the runs, unless a request to the store is open."""
-        self._is_asking = False
+        self._is_requesting = False
         self._watched = ALL_RUNS
         self._watch_at = 0.0
         self._generation = 0
@@ -180,14 +180,14 @@ class Waits:
         """Complete `future` with the record of the run once it has ended, or with NotFound. The future may be
         cancelled."""
         self._waiting.setdefault(run, (Waiter(run), []))[1].append(future)
-        self._look_at = 0.0
+        self._check_at = 0.0
 
-    def receive(self, news: Watched, now: float) -> None:
+    def receive(self, push: Watched, now: float) -> None:
         """Process a push from a node."""
-        if news.batch is not None and (found := self._waiting.get(news.batch.run)):
-            found[0].receive(news, now)
+        if push.batch is not None and (found := self._waiting.get(push.batch.run)):
+            found[0].receive(push, now)
             self._settle([found[0]])
-            self._look_at = min(self._look_at, found[0].deadline(now))
+            self._check_at = min(self._check_at, found[0].deadline(now))
 
     def flush(self, now: float) -> list[Send]:
         """Perform everything that is due. Returns the requests to nodes. Must be called at `deadline`."""
@@ -197,20 +197,20 @@ class Waits:
             if all(future.cancelled() for future in futures):
                 del self._waiting[run]
         due = ((each, request) for each, _ in self._waiting.values() for request in each.requests(now))
-        if asked := list(islice(due, 2 * _READ_AT_ONCE)):
-            self._is_asking = True
+        if pending := list(islice(due, 2 * _READ_AT_ONCE)):
+            self._is_requesting = True
 
-            def take(answers: Sequence[Answer] | None, now: float) -> None:
-                self._answered(asked, answers, now)
+            def on_answers(answers: Sequence[Answer] | None, now: float) -> None:
+                self._answered(pending, answers, now)
 
-            self._asks.ask([request for _, request in asked], take, now)
+            self._store.ask([request for _, request in pending], on_answers, now)
         else:
-            self._rest(now)
+            self._schedule_check(now)
         return self._watch(now) if self._waiting else []
 
     def deadline(self) -> float:
         """The time at which `flush` must be called if nothing is received."""
-        return math.inf if self._is_asking or not self._waiting else self._look_at
+        return math.inf if self._is_requesting or not self._waiting else self._check_at
 
     def close(self, problem: Exception) -> None:
         """End all waits with this error."""
@@ -220,31 +220,33 @@ class Waits:
                     future.set_exception(problem)
         self._waiting.clear()
 
-    def _answered(self, asked: Sequence[tuple[Waiter, Request]], answers: Sequence[Answer] | None, now: float) -> None:
-        self._is_asking = False
+    def _answered(
+        self, pending: Sequence[tuple[Waiter, Request]], answers: Sequence[Answer] | None, now: float
+    ) -> None:
+        self._is_requesting = False
         if answers is None:
-            self._look_at = now + _RETRY_S
+            self._check_at = now + _RETRY_S
             return
-        for (waiter, request), answer in zip(asked, answers, strict=True):
+        for (waiter, request), answer in zip(pending, answers, strict=True):
             waiter.quiet_s = max(QUIET_S, len(self._waiting) / _READS_PER_S)
             waiter.answered(request, answer, now)
-        self._settle([waiter for waiter, _ in asked])
-        self._rest(now)
+        self._settle([waiter for waiter, _ in pending])
+        self._schedule_check(now)
 
-    def _rest(self, now: float) -> None:
+    def _schedule_check(self, now: float) -> None:
         due = min((waiter.deadline(now) for waiter, _ in self._waiting.values()), default=math.inf)
-        self._look_at = max(due, now + _PAUSE_S * len(self._waiting))
+        self._check_at = max(due, now + _PAUSE_S * len(self._waiting))
 
     def _watch(self, now: float) -> list[Send]:
         """Request pushes: for one run, if it was the only one recently; otherwise for all workflow runs, which costs
         about four pushes per run."""
         run = next(iter(self._waiting)) if len(self._waiting) == 1 else ALL_RUNS
-        is_shown = now < self._watch_at and self._generation == self._asks.generation
-        if self._asks.home is None or (is_shown and self._watched in (ALL_RUNS, run)):
+        is_watching = now < self._watch_at and self._generation == self._store.generation
+        if self._store.home is None or (is_watching and self._watched in (ALL_RUNS, run)):
             return []
-        self._watched = ALL_RUNS if is_shown else run
-        self._watch_at, self._generation = now + WATCH_S / 2, self._asks.generation
-        return [Send(self._asks.home, Watch(self._watched, WATCH_S, with_tasks=False))]
+        self._watched = ALL_RUNS if is_watching else run
+        self._watch_at, self._generation = now + WATCH_S / 2, self._store.generation
+        return [Send(self._store.home, Watch(self._watched, WATCH_S, with_tasks=False))]
 
     def _settle(self, waiters: Sequence[Waiter]) -> None:
         """Complete the futures of the runs that have ended."""

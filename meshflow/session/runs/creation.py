@@ -23,14 +23,14 @@ from meshflow.sources.snapshot import Snapshot
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
 
-_MAX_TOLD_BYTES = 4096
+_MAX_ARGUMENT_BYTES = 4096
 """For a larger argument, the record of a run contains only a description."""
 
-_MAX_TOGETHER_BYTES = 4 * 1024 * 1024
+_MAX_INLINE_BYTES = 4 * 1024 * 1024
 """If the blobs are larger than this together, they are sent one by one before their run, to keep messages small."""
 
 
-def creation(
+def creation_requests(
     submission: Submission,
     run: RunId,
     wall_at: float,
@@ -47,7 +47,7 @@ def creation(
         workflow=spec.name,
         queue=spec.queue,
         created_at=wall_at,
-        arguments={name: _told(value) for name, value in submission.arguments.items()},
+        arguments={name: _abbreviate(value) for name, value in submission.arguments.items()},
         start_at=start_at,
         part_of=part_of,
         has_parts=submission.has_parts,
@@ -58,20 +58,20 @@ def creation(
     meta = {"name": spec.name, "queue": spec.queue, "start_time": instant(wall_at)}
     document: dict[str, object] = {"meta": meta, "data": submission.arguments}
     blobs = {f"dag/{name}": wire.encode(definition) for name, definition in submission.dags.items()}
-    ahead: list[Request] = []
-    if sum(map(len, blobs.values())) > _MAX_TOGETHER_BYTES:
-        ahead = [PutBlob(run, key, data) for key, data in blobs.items()]
+    uploads: list[Request] = []
+    if sum(map(len, blobs.values())) > _MAX_INLINE_BYTES:
+        uploads = [PutBlob(run, key, data) for key, data in blobs.items()]
         blobs = {}
-    return record, [*ahead, CreateRun(record, {"workflow": wire.encode(spec), **blobs}, document)]
+    return record, [*uploads, CreateRun(record, {"workflow": wire.encode(spec), **blobs}, document)]
 
 
-def keep_code(client: "Session", submission: Submission) -> None:
-    """Save the modules that the code of a workflow imports in the store. Raises: as `keep_snapshot`."""
+def save_code(client: "Session", submission: Submission) -> None:
+    """Save the modules that the code of a workflow imports in the store. Raises: as `save_snapshot`."""
     if submission.snapshot is not None:
-        keep_snapshot(client, submission.snapshot)
+        save_snapshot(client, submission.snapshot)
 
 
-def keep_snapshot(client: "Session", snapshot: Snapshot) -> None:
+def save_snapshot(client: "Session", snapshot: Snapshot) -> None:
     """Save the files from which code imports in the store, unless it has them.
 
     Raises:
@@ -89,15 +89,15 @@ def keep_snapshot(client: "Session", snapshot: Snapshot) -> None:
     client.noted_code[snapshot.name] = now
 
 
-def _told(value: object) -> object:
+def _abbreviate(value: object) -> object:
     """The form of an argument in the record of a run, which is read for every list of runs. Tasks find the complete
     value in the document."""
     size_bytes = len(wire.encode_value(value))
-    return value if size_bytes <= _MAX_TOLD_BYTES else f"<{type(value).__name__.lower()}, {size_bytes} bytes>"
+    return value if size_bytes <= _MAX_ARGUMENT_BYTES else f"<{type(value).__name__.lower()}, {size_bytes} bytes>"
 
 
 @contextmanager
-def telling_of(run: RunId) -> Iterator[None]:
+def run_id_in_errors(run: RunId) -> Iterator[None]:
     """Add a note to errors while a run is being created: the mesh may have accepted the run."""
     try:
         yield

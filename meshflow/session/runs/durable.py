@@ -30,8 +30,8 @@ def pack_calls(
         UsageError: an option is out of its range.
     """
     dag = calls_dag(function, rows, calls_per_task, **options)
-    called: str = getattr(function, "__name__", type(function).__name__)
-    return pack_dag(name or called, dag, function=function)
+    function_name: str = getattr(function, "__name__", type(function).__name__)
+    return pack_dag(name or function_name, dag, function=function)
 
 
 def results_of(ask: Ask, view: RunView, *, return_exceptions: bool = False, fetch: "Fetch | None" = None) -> list[Any]:

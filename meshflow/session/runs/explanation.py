@@ -39,18 +39,18 @@ if TYPE_CHECKING:
 
 _STATES = ("alive", "draining", "suspect")
 
-_MOST_NAMESAKES = 3
+_MAX_SAME_NAME = 3
 _LAST_LINES = 10
-_MOST_READ = 1000
+_MAX_LINES = 1000
 """The number of last lines in which a crash is looked for. It prints up to 100 for each thread."""
 _CRASH = "Fatal Python error: "
-_OF_DUMP = re.compile(r"$|  |Thread 0x|Current thread|Stack \(|Extension modules:|Python runtime state:")
+_DUMP_LINE = re.compile(r"$|  |Thread 0x|Current thread|Stack \(|Extension modules:|Python runtime state:")
 _OUR_FRAME = re.compile(r"/meshflow/(models|processes|tasks)/\w+\.py")
 
-_FIRST_ASK_S = 0.5
+_FIRST_POLL_S = 0.5
 """A follower asks the nodes only after this time, so short runs never do."""
-_ASK_S = 1.0
-_ASK_SHARE = 0.1
+_POLL_S = 1.0
+_POLL_SHARE = 0.1
 """The part of its time that a follower may spend on asking. In a large mesh, or with a silent node, it takes long."""
 
 
@@ -81,7 +81,7 @@ class TaskFinder:
         return self._dags[dag.name].why(place, nodes, dag.name if len(self._view.dags) > 1 else "")
 
 
-def explained(
+def explain_run(
     run: "RunHandle",
     reports: Sequence[NodeReport],
     task: str | None = None,
@@ -113,7 +113,7 @@ def explained(
         return reason
     finder = finder or TaskFinder(view)
 
-    def of_place(dag: DagView, place: int) -> Reason:
+    def explain_task(dag: DagView, place: int) -> Reason:
         own, each = finder.why(dag, place, nodes), dag.tasks[place]
         if not own.is_over and (error := store_error_of(reports)):
             return of_store(own.subject, error)
@@ -127,31 +127,31 @@ def explained(
 
     found = finder.find(task)
     if len(found) == 1:
-        return of_place(*found[0])
+        return explain_task(*found[0])
     if found:
-        return _of_namesakes(task, found, of_place)
+        return _explain_same_name(task, found, explain_task)
     for name, flow in run.flows():
         if (own := task.removeprefix(f"{name}/")) in flow.task_names():
-            return explained(flow, reports, own, with_output=with_output)
+            return explain_run(flow, reports, own, with_output=with_output)
     check_task(task, _names(view), run.id)
     raise NotFound(f"run {run.id} has no task yet: {of_run(view, nodes, time.time())}")
 
 
-def _of_namesakes(
-    name: str, found: Sequence[tuple[DagView, int]], of_place: Callable[[DagView, int], Reason]
+def _explain_same_name(
+    name: str, found: Sequence[tuple[DagView, int]], explain_task: Callable[[DagView, int], Reason]
 ) -> Reason:
     """The reason for tasks of one name in several dag runs: their states, and the reasons of those that matter most."""
-    tasks = [dag.whole(dag.tasks[place]) for dag, place in found]
+    tasks = [dag.summarize(dag.tasks[place]) for dag, place in found]
     states = [task.state for task in tasks]
     first = state_of(states, all_started=all_started(tasks))
-    chosen = [each for each, state in zip(found, states, strict=True) if state is first][:_MOST_NAMESAKES]
-    because = tuple(of_place(*each) for each in chosen)
-    counted = ", ".join(f"{count} {state.value}" for state, count in Counter(states).items())
-    return Reason(because[0].code, f"task {name!r}", f"is in {len(found)} dag runs: {counted}", because=because)
+    chosen = [each for each, state in zip(found, states, strict=True) if state is first][:_MAX_SAME_NAME]
+    because = tuple(explain_task(*each) for each in chosen)
+    counts = ", ".join(f"{count} {state.value}" for state, count in Counter(states).items())
+    return Reason(because[0].code, f"task {name!r}", f"is in {len(found)} dag runs: {counts}", because=because)
 
 
 def _with_output(run: "RunHandle", view: RunView, reason: Reason, dag: str, task: Task) -> Reason:
-    crash, last = last_words(run, f"{dag}/{task.name}", task.attempt, view)
+    crash, last = last_output(run, f"{dag}/{task.name}", task.attempt, view)
     flow = dict(run.flows()).get(task.name)
     return replace(
         reason, traceback=reason.traceback or crash, last_output=last, because=_in_flow(flow) or reason.because
@@ -162,34 +162,34 @@ def _in_flow(flow: "RunHandle | None") -> tuple[Reason, ...]:
     """The failures in the run of a flow."""
     if flow is None or not flow.state.is_final:
         return ()
-    reason = explained(flow, (), with_output=True)
+    reason = explain_run(flow, (), with_output=True)
     return reason.because or ((replace(reason, fix=""),) if reason.traceback else ())
 
 
-def last_words(run: "RunHandle", task: str, attempt: int, view: RunView | None = None) -> tuple[str, tuple[str, ...]]:
+def last_output(run: "RunHandle", task: str, attempt: int, view: RunView | None = None) -> tuple[str, tuple[str, ...]]:
     """The traceback of an attempt whose process has crashed, or else an empty text, and its last lines of output; none
     if they cannot be read."""
     lines: list[Line] = []
     with suppress(MeshflowError):
-        lines = [*deque(run.logs(task=task, attempt=attempt, view=view), _MOST_READ)]
+        lines = [*deque(run.logs(task=task, attempt=attempt, view=view), _MAX_LINES)]
     start = max((place for place, line in enumerate(lines) if _CRASH in line.text), default=None)
     if start is None:
         return "", _last([line.text for line in lines])
     # The two streams are read apart, so what was printed before the crash may follow its report.
     places = [place for place in range(start + 1, len(lines)) if lines[place].stream == lines[start].stream]
-    dump = {place: lines[place].text for place in takewhile(lambda at: _OF_DUMP.match(lines[at].text), places)}
-    unended, _, error = lines[start].text.partition(_CRASH)
+    dump = {place: lines[place].text for place in takewhile(lambda at: _DUMP_LINE.match(lines[at].text), places)}
+    partial_line, _, error = lines[start].text.partition(_CRASH)
     printed = [line.text for place, line in enumerate(lines) if place != start and place not in dump]
-    frames = _users_frames([*dump.values()])
+    frames = _user_frames([*dump.values()])
     traceback = [*(["Traceback (most recent call last):"] if frames else []), *reversed(frames), _CRASH + error]
-    return "\n".join(traceback), _last([*printed, unended] if unended else printed)
+    return "\n".join(traceback), _last([*printed, partial_line] if partial_line else printed)
 
 
 def _last(lines: Sequence[str]) -> tuple[str, ...]:
     return tuple(without_colors(line) for line in lines[-_LAST_LINES:])
 
 
-def _users_frames(dump: Sequence[str]) -> list[str]:
+def _user_frames(dump: Sequence[str]) -> list[str]:
     """The frames of the crashed thread in the output of `faulthandler`, from the innermost to the task's function."""
     frames = list(dropwhile(lambda line: not line.startswith("Current thread"), dump))[1:]
     return list(takewhile(lambda line: line.startswith("  File ") and not _OUR_FRAME.search(line), frames))
@@ -201,65 +201,63 @@ def store_error_of(reports: Sequence[NodeReport], problem: Exception | None = No
     errors = [report.status.store_error for report in reports if report.status is not None]
     if errors and all(errors):
         return errors[0]
-    holders = [report for report in reports if report.member.has_store]
-    if holders and all(report.status is None for report in holders):
-        return f"no answer from where it is kept: {', '.join(report.member.name for report in holders)}"
+    store_nodes = [report for report in reports if report.member.has_store]
+    if store_nodes and all(report.status is None for report in store_nodes):
+        return f"no answer from where it is kept: {', '.join(report.member.name for report in store_nodes)}"
     if isinstance(problem, NoMesh):  # The nodes have just answered, so they wait for the store.
         return str(problem.__cause__ or problem)
     return str(problem or "")
 
 
 class Explainer:
-    """Explains a followed run again and again, without asking the nodes each time. `ask` returns their reports. `now`
-    is the monotonic clock."""
+    """Explains a followed run again and again, without asking the nodes each time. `get_reports` returns their reports.
+    `now` is the monotonic clock."""
 
     def __init__(
         self,
         view: RunView,
-        ask: Callable[[], Sequence[NodeReport]],
+        get_reports: Callable[[], Sequence[NodeReport]],
         now: Callable[[], float] = time.monotonic,
         *,
-        first_ask_s: float = _FIRST_ASK_S,
+        first_poll_s: float = _FIRST_POLL_S,
     ) -> None:
-        self._view, self._ask, self._now = view, ask, now
-        self._ask_at = now() + first_ask_s
+        self._view, self._get_reports, self._now = view, get_reports, now
+        self._poll_at = now() + first_poll_s
         self._reports: Sequence[NodeReport] = ()
 
     def reason(self, problem: str = "") -> Reason | None:
         """The reason for the state of the run; None: the nodes were not asked yet, or none answers. `problem` is the
         reason why the follower cannot read the store."""
-        asked_at = self._now()
-        if asked_at >= self._ask_at or problem:
+        polled_at = self._now()
+        if polled_at >= self._poll_at or problem:
             try:
-                self._reports = self._ask()
+                self._reports = self._get_reports()
             except NoMesh:
                 self._reports = ()
-            self._ask_at = self._now() + max(_ASK_S, (self._now() - asked_at) / _ASK_SHARE)
+            self._poll_at = self._now() + max(_POLL_S, (self._now() - polled_at) / _POLL_SHARE)
         if not self._reports:
             return None
         return of_run(self._view, nodes_of(self._reports), time.time(), store_error_of(self._reports) or problem)
 
 
-def what_tasks_wait_for(view: RunView, reports: Sequence[NodeReport]) -> dict[tuple[str, str], str]:
+def wait_reasons(view: RunView, reports: Sequence[NodeReport]) -> dict[tuple[str, str], str]:
     """`{(dag run, task): reason}`, for all tasks that have not started."""
     nodes = nodes_of(reports)
-    return {(dag.name, name): text for dag in view.dags.values() for name, text in _waits(view, dag, nodes)}
+    return {(dag.name, name): text for dag in view.dags.values() for name, text in _dag_wait_reasons(view, dag, nodes)}
 
 
-def _waits(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str, str]]:
-    behind = None if dag.spec is None else Dag(dag.spec, dag.tasks)
-    of_queues: dict[str, str] = {}
+def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str, str]]:
+    graph = None if dag.spec is None else Dag(dag.spec, dag.tasks)
+    by_queue: dict[str, str] = {}
     found = []
     for index, task in enumerate(dag.tasks):
         if task.state is State.QUEUED and task.next_at is not None:
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
-            if task.queue not in of_queues:
-                of_queues[task.queue] = within(
-                    view, within_limits(dag.run, of_queue(task.queue, "", nodes), nodes)
-                ).text
-            found.append((task.name, of_queues[task.queue]))
-        elif task.state is State.WAITING and behind is not None and (names := behind.waits_for(index)):
+            if task.queue not in by_queue:
+                by_queue[task.queue] = within(view, within_limits(dag.run, of_queue(task.queue, "", nodes), nodes)).text
+            found.append((task.name, by_queue[task.queue]))
+        elif task.state is State.WAITING and graph is not None and (names := graph.waits_for(index)):
             found.append((task.name, f"waits for {names}"))
     return found
 

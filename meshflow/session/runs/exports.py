@@ -27,17 +27,17 @@ from meshflow.jsonable import Table, fields_of, jsonable, labels, library_of, ta
 from meshflow.strict_json import dumps
 from meshflow.volumes.file_ref import FileRef
 
-_BEGINNINGS = {b"\x89PNG\r\n\x1a\n": "png", b"\xff\xd8\xff": "jpg", b"GIF8": "gif", b"%PDF-": "pdf"}
+_MAGIC_BYTES = {b"\x89PNG\r\n\x1a\n": "png", b"\xff\xd8\xff": "jpg", b"GIF8": "gif", b"%PDF-": "pdf"}
 _SVG = re.compile(rb"\s*(<\?xml[^>]*>\s*)?(<!DOCTYPE[^>]*>\s*)?(<!--.{0,500}?-->\s*)?<svg[\s>]", re.DOTALL)
-_SPELLINGS = {"jpeg": "jpg", "tiff": "tif", "pickle": "pkl", "pq": "parquet"}
-_PICTURES = ("png", "jpg", "gif", "svg", "pdf", "tif")
+_ALIASES = {"jpeg": "jpg", "tiff": "tif", "pickle": "pkl", "pq": "parquet"}
+_IMAGE_FORMATS = ("png", "jpg", "gif", "svg", "pdf", "tif")
 _CELLS = frozenset({NoneType, bool, int, float, str})
 
 
 def format_of(name: str | Path) -> str:
     """The format that the ending of a name stands for, such as `csv`."""
-    ending = Path(name).suffix.lower().removeprefix(".")
-    return _SPELLINGS.get(ending, ending)
+    suffix = Path(name).suffix.lower().removeprefix(".")
+    return _ALIASES.get(suffix, suffix)
 
 
 def save(value: Any, path: Path) -> None:
@@ -47,22 +47,22 @@ def save(value: Any, path: Path) -> None:
         UsageError: as `export`, or the file cannot be written.
     """
     target = Path(os.path.realpath(path))
-    draft = target.with_name(f".meshflow-{os.urandom(6).hex()}.part")
+    temporary = target.with_name(f".meshflow-{os.urandom(6).hex()}.part")
     try:
         if path.exists() and not path.is_file():  # A pipe or a device must not be replaced.
             with path.open("wb") as file:
                 export(value, format_of(path), file)
             return
-        with draft.open("xb") as file:
+        with temporary.open("xb") as file:
             export(value, format_of(path), file)
         if target.exists():
-            shutil.copymode(target, draft)
-        draft.replace(target)
+            shutil.copymode(target, temporary)
+        temporary.replace(target)
     except OSError as problem:
         raise UsageError(f"{path} cannot be written: {problem.strerror or problem}") from None
     finally:
-        if draft.exists():
-            draft.unlink()
+        if temporary.exists():
+            temporary.unlink()
 
 
 def export(value: Any, form: str, file: BinaryIO) -> None:
@@ -73,7 +73,7 @@ def export(value: Any, form: str, file: BinaryIO) -> None:
     """
     if isinstance(value, FileRef) and form == format_of(value.key):
         copy_file(value, file)
-    elif isinstance(value, bytes | str) and form not in ("json", "pkl", *_PICTURES) and _is_verbatim(value, form):
+    elif isinstance(value, bytes | str) and form not in ("json", "pkl", *_IMAGE_FORMATS) and _is_verbatim(value, form):
         file.write(value if isinstance(value, bytes) else value.encode(errors="surrogateescape"))
     elif form not in _WRITERS:
         raise UsageError(f"the name of the file has to end with one of .{', .'.join(_WRITERS)}")
@@ -102,8 +102,8 @@ def copy_file(source: FileRef, file: BinaryIO) -> None:
 
 
 def _is_verbatim(value: bytes | str, form: str) -> bool:
-    beginning = {"npy": b"\x93NUMPY", "npz": b"PK", "parquet": b"PAR1"}.get(form)
-    return beginning is None or (isinstance(value, bytes) and value.startswith(beginning))
+    magic = {"npy": b"\x93NUMPY", "npz": b"PK", "parquet": b"PAR1"}.get(form)
+    return magic is None or (isinstance(value, bytes) and value.startswith(magic))
 
 
 # --- tables ---
@@ -120,18 +120,20 @@ def as_table(value: Any) -> Table:
     if hasattr(value, "tocoo"):
         raise ValueError("it is sparse")
     if isinstance(value, list | tuple) and value and all(map(_is_frame, value)):  # As a mapped task returns.
-        return _of_rows([_keyed("item", place, row) for place, each in enumerate(value) for row in jsonable(each)])
+        return _table_from_rows(
+            [_with_key("item", place, row) for place, each in enumerate(value) for row in jsonable(each)]
+        )
     if isinstance(value, Mapping) and any(map(_is_frame, value.values())):
         raise ValueError("it has tables inside")
     if isinstance(value, list | tuple) and not hasattr(value, "_asdict"):
         value = [fields_of(row) if hasattr(row, "_asdict") else row for row in value]
     plain = jsonable(fields_of(value) if hasattr(value, "_asdict") else value, is_exact=True)
     if isinstance(plain, dict):
-        return _of_mapping(plain)
+        return _table_from_mapping(plain)
     rows = plain if isinstance(plain, list) else [plain]
     kinds = set(map(type, rows))
     if dict in kinds and kinds <= {dict, NoneType}:
-        return _of_rows([row or {} for row in rows])
+        return _table_from_rows([row or {} for row in rows])
     if kinds <= _CELLS:
         return Table([], [rows])
     if kinds == {list} and len(set(map(len, rows))) == 1 and not any(list in map(type, row) for row in rows):
@@ -150,21 +152,21 @@ def _is_frame(value: Any) -> bool:
     return library_of(value) in ("pandas", "polars", "pyarrow") and hasattr(value, "columns")
 
 
-def _keyed(name: str, key: object, row: dict[str, Any]) -> dict[str, Any]:
+def _with_key(name: str, key: object, row: dict[str, Any]) -> dict[str, Any]:
     return {labels([*row, name])[-1]: key, **row}
 
 
-def _of_rows(rows: list[dict[str, Any]]) -> Table:
+def _table_from_rows(rows: list[dict[str, Any]]) -> Table:
     names = list(dict.fromkeys(name for row in rows for name in row))
     return Table(names, [[row.get(name) for row in rows] for name in names])
 
 
-def _of_mapping(plain: dict[str, Any]) -> Table:
+def _table_from_mapping(plain: dict[str, Any]) -> Table:
     kinds = set(map(type, plain.values()))
     if kinds <= _CELLS:
-        return _of_rows([plain])
+        return _table_from_rows([plain])
     if kinds == {dict}:
-        return _of_rows([_keyed("key", key, row) for key, row in plain.items()])
+        return _table_from_rows([_with_key("key", key, row) for key, row in plain.items()])
     if kinds == {list} and len(set(map(len, plain.values()))) == 1:
         return Table(list(plain), list(plain.values()))
     raise ValueError("its entries are neither single values, nor rows, nor columns of one length")
@@ -196,7 +198,7 @@ def _write_parquet(value: Any, file: BinaryIO) -> None:
         levels = [frame.index.get_level_values(level) for level in range(frame.index.nlevels)]
         own = [*(column for _, column in frame.items()), *levels]  # An index that only counts is no column.
         for name, column, written in zip(value.column_names, own, value.columns, strict=False):
-            if column.dtype == object and not _holds(written, column.where(column.notna(), None).tolist()):
+            if column.dtype == object and not _round_trips(written, column.where(column.notna(), None).tolist()):
                 raise ValueError(f"the values of the column {name!r} have no common type that holds them exactly")
     elif not isinstance(value, arrow.Table):
         names, columns = as_table(value)
@@ -218,7 +220,9 @@ def _arrow_column(name: str, cells: Any, plain: list[Any]) -> Any:
     for source in _sources(cells, plain):
         with suppress(ValueError, TypeError, OverflowError, arrow.ArrowException):
             column = arrow.array(source)
-            if (hasattr(cells, "dtype") and source is cells and cells.dtype != object) or _holds(column, list(cells)):
+            if (hasattr(cells, "dtype") and source is cells and cells.dtype != object) or _round_trips(
+                column, list(cells)
+            ):
                 return column
     raise ValueError(f"the values of the column {name!r} have no common type that holds them exactly")
 
@@ -230,7 +234,7 @@ def _sources(cells: Any, plain: list[Any]) -> Iterator[Any]:
     yield jsonable(plain, is_exact=True)
 
 
-def _holds(column: Any, cells: list[Any]) -> bool:
+def _round_trips(column: Any, cells: list[Any]) -> bool:
     """Whether a column of Arrow gives these values back."""
     kinds = set(map(type, cells)) - {NoneType}
     return (len(kinds) == 1 and kinds <= _CELLS) or _is_same(column.to_pylist(), cells)
@@ -297,13 +301,13 @@ def _write_npz(value: Any, file: BinaryIO) -> None:
 # --- pictures ---
 
 
-def picture_format(data: bytes) -> str:
+def image_format(data: bytes) -> str:
     """The format of a picture by its first bytes; empty: it is none."""
-    found = next((form for beginning, form in _BEGINNINGS.items() if data.startswith(beginning)), "")
+    found = next((form for magic, form in _MAGIC_BYTES.items() if data.startswith(magic)), "")
     return found or ("svg" if _SVG.match(data) else "")
 
 
-def drawn(value: Any) -> bytes:
+def image_bytes(value: Any) -> bytes:
     """The bytes that may be a picture. Objects are asked as in a notebook, figures of matplotlib are saved."""
     if isinstance(value, bytes | str):
         return value if isinstance(value, bytes) else value.encode(errors="replace")
@@ -311,7 +315,7 @@ def drawn(value: Any) -> bytes:
         return b""
     for method in ("_repr_png_", "_repr_jpeg_", "_repr_svg_"):
         if callable(draw := getattr(value, method, None)) and (found := draw()):
-            return drawn(found[0] if isinstance(found, tuple) else found)
+            return image_bytes(found[0] if isinstance(found, tuple) else found)
     if (figure := _figure(value)) is not None:
         figure.savefig(file := io.BytesIO(), format="png")
         return file.getvalue()
@@ -323,21 +327,21 @@ def _figure(value: Any) -> Any:
     return next((each for each in (value, getattr(value, "figure", None)) if hasattr(type(each), "savefig")), None)
 
 
-def _write_picture(form: str, value: Any, file: BinaryIO) -> None:
+def _write_image(form: str, value: Any, file: BinaryIO) -> None:
     if (figure := _figure(value)) is not None:
         figure.savefig(file, format=form)
         return
     if library_of(value) == "numpy" and value.dtype.name in ("uint8", "uint16") and value.ndim > 1:
         value = import_module("PIL.Image").fromarray(as_array(value))
     if hasattr(value, "getpixel"):  # An image of Pillow.
-        file.write(_encoded(value, form))
-    elif (own := picture_format(data := drawn(value))) == form:
+        file.write(_encode_image(value, form))
+    elif (own := image_format(data := image_bytes(value))) == form:
         file.write(data)
     else:
         raise ValueError(f"it is a picture for .{own}" if own else "it is no picture")
 
 
-def _encoded(image: Any, form: str) -> bytes:
+def _encode_image(image: Any, form: str) -> bytes:
     """An image of Pillow in this format. JPEG and PDF compress with losses, as users expect; others must be exact."""
     is_deep = image.mode.startswith(("I", "F"))
     if is_deep and form in ("gif", "jpg", "pdf"):
@@ -384,7 +388,7 @@ _WRITERS: dict[str, Callable[[Any, BinaryIO], None]] = {
     "parquet": _write_parquet,
     "pkl": _write_pickle,
     "txt": _write_text,
-    **{form: partial(_write_picture, form) for form in _PICTURES},
+    **{form: partial(_write_image, form) for form in _IMAGE_FORMATS},
 }
 
 FORMATS = tuple(_WRITERS)

@@ -15,7 +15,7 @@ Perform = Callable[[Sequence[Request]], list[Answer]]
 
 
 @contextmanager
-def reach_store(
+def connect_store(
     config: Config, environ: Mapping[str, str] = os.environ
 ) -> Iterator[tuple[Perform, Callable[[NodeId], str]]]:
     """A function that sends requests to the store of the mesh, and one that returns the names of its nodes.
@@ -24,13 +24,13 @@ def reach_store(
         NoMesh: no node answers, and this host has no embedded store, or a particular node was requested.
         StoreUnavailable, StoreError: no node runs, and the store cannot be opened.
     """
-    from meshflow.session.connection.connect import own_store
+    from meshflow.session.connection.connect import local_store
     from meshflow.session.runs.session import Session
 
     try:
         client = Session(config)
     except NoMesh:
-        store = own_store(config, environ, makes_it=False)
+        store = local_store(config, environ, create=False)
         if store is None:
             raise
         try:
@@ -62,7 +62,7 @@ def clean(
 
     It may be interrupted at any point. The next cleaning removes the rest.
     """
-    cleaning = Cleaner(rules, wall_at, is_dry=is_dry, clears_cache=clears_cache)
-    while requests := cleaning.requests():
-        on_runs(cleaning.answered(perform(requests)))
-    return cleaning
+    cleaner = Cleaner(rules, wall_at, is_dry=is_dry, clears_cache=clears_cache)
+    while requests := cleaner.requests():
+        on_runs(cleaner.answered(perform(requests)))
+    return cleaner

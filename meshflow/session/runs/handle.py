@@ -21,13 +21,13 @@ from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
-from meshflow.session.connection.subscriptions import Following, Listening
+from meshflow.session.connection.subscriptions import RunSubscription, Subscription
 from meshflow.session.connection.waiters import Waiter
-from meshflow.session.runs.results import find_result, result_task, want_from
-from meshflow.session.runs.unserved_queues import Lookout
+from meshflow.session.runs.results import find_result, result_task, save_requester
+from meshflow.session.runs.unserved_queues import QueueMonitor
 from meshflow.store.remote import TooLargeForMesh
-from meshflow.views.follower import Follower, News
-from meshflow.views.output import Line, Printed
+from meshflow.views.follower import Follower, RunUpdate
+from meshflow.views.output import Line, LineAssembler
 from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
@@ -138,7 +138,9 @@ class RunHandle:
 
         return DataStoreDocument(self._client.ask, self.id)
 
-    def follow(self, *, with_output: bool = True, with_events: bool = True, mesh: Mesh | None = None) -> Following:
+    def follow(
+        self, *, with_output: bool = True, with_events: bool = True, mesh: Mesh | None = None
+    ) -> RunSubscription:
         """Follow the run from its beginning, for programs that do something else in the meantime. `mesh` is the
         connection to use; None: that of the client. Without events, the view of a large run is ready much sooner."""
         mesh = mesh or self._client.listen()
@@ -149,14 +151,14 @@ class RunHandle:
             with_output=with_output,
             with_events=with_events,
         )
-        return Following(mesh, follower, has_flows=self._record.has_parts)
+        return RunSubscription(mesh, follower, has_flows=self._record.has_parts)
 
     @rarely_collected
     def view(self) -> RunView:
         """The current state of the run from its logs, with its dag runs and tasks."""
-        following = self.follow(with_output=False, with_events=False, mesh=self._client.mesh)
-        following.catch_up()
-        return following.view
+        subscription = self.follow(with_output=False, with_events=False, mesh=self._client.mesh)
+        subscription.catch_up()
+        return subscription.view
 
     def explain(self, task: str | None = None) -> "Reason":
         """Explain the state of the run, or of one of its tasks, with the same names as in `logs`. `str()` of the result
@@ -166,9 +168,9 @@ class RunHandle:
         Raises:
             NotFound: it has no such task.
         """
-        from meshflow.session.runs.explanation import explained
+        from meshflow.session.runs.explanation import explain_run
 
-        return explained(self, self._client.nodes(), task, with_output=True)
+        return explain_run(self, self._client.nodes(), task, with_output=True)
 
     def wait(self, timeout_s: float | None = None) -> State:
         """Wait for the end of the run, and return its final state. With None there is no time limit. If the run waits
@@ -177,15 +179,15 @@ class RunHandle:
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
-        lookout, ended = Lookout(self._client.mesh, self.id), self._client.ending(self.id)
+        monitor, ended = QueueMonitor(self._client.mesh, self.id), self._client.ending(self.id)
         if ended is None:
             waiter = Waiter(self.id)
-            listening = Listening(self._client.listen(), self.id, [waiter], with_tasks=False)
-            lookout.wait(lambda seconds: deque(listening.until_done(seconds), 0), timeout_s)
+            subscription = Subscription(self._client.listen(), self.id, [waiter], with_tasks=False)
+            monitor.wait(lambda seconds: deque(subscription.until_done(seconds), 0), timeout_s)
             self._record = waiter.record
         else:
             try:
-                lookout.wait(ended.result, timeout_s)
+                monitor.wait(ended.result, timeout_s)
                 self._record = ended.result()
             finally:
                 ended.cancel()
@@ -194,10 +196,10 @@ class RunHandle:
     def events(self, *, follow: bool = True) -> Iterator[JobEvent]:
         """The events of the run and its jobs, from the beginning. With `follow`, until the run ends."""
         if follow:
-            news = self._followed(with_output=False)
+            updates = self._updates(with_output=False)
         else:
-            news = iter(self.follow(with_output=False, mesh=self._client.mesh).catch_up())
-        return (event for event in news if isinstance(event, JobEvent))
+            updates = iter(self.follow(with_output=False, mesh=self._client.mesh).catch_up())
+        return (event for event in updates if isinstance(event, JobEvent))
 
     def logs(
         self, *, follow: bool = False, task: str | None = None, attempt: int | None = None, view: RunView | None = None
@@ -206,19 +208,19 @@ class RunHandle:
         the dag run, as in lines and events: `scan:1/expose`. With `follow`, until the run ends. A current `view` may
         save reading the run."""
         if follow:
-            lines = (news for news in self._followed() if isinstance(news, Line))
+            lines = (updates for updates in self._updates() if isinstance(updates, Line))
             return (line for line in lines if line.is_of(task, attempt))
-        counted = (self._counted(line, view) for line in self._own_lines(task))
-        own = (line for line in counted if attempt in (None, line.attempt))
+        renumbered = (self._renumber(line, view) for line in self._own_lines(task))
+        own = (line for line in renumbered if attempt in (None, line.attempt))
         return chain(own, self._lines_of_flows(task, attempt)) if self._record.has_parts else own
 
-    def _counted(self, line: Line, view: RunView | None) -> Line:
+    def _renumber(self, line: Line, view: RunView | None) -> Line:
         if line.attempt > 1 and view is None:
             if self._numbering is None or line.at > self._numbering[0]:
                 known_at, view = max(line.at, time.time()), self.view()
                 self._numbering = math.inf if view.is_ended else known_at, view
             view = self._numbering[1]
-        return line if view is None else view.counted(line)
+        return line if view is None else view.renumber(line)
 
     def task_names(self) -> list[str]:
         """All names of tasks and flows that `logs` accepts."""
@@ -243,29 +245,29 @@ class RunHandle:
     def _own_lines(self, task: str | None) -> Iterator[Line]:
         try:
             ends = [found.end() for found in _END_OF_DAG.finditer(task or "")]  # Both names may have slashes.
-            asks = [ReadOutput(self.id, task)]
-            asks += [ReadOutput(dag_run_id(self.id, task[: end - 1]), task[end:]) for end in ends] if task else []
-            return chain(*map(self._stored_lines, asks))
+            requests = [ReadOutput(self.id, task)]
+            requests += [ReadOutput(dag_run_id(self.id, task[: end - 1]), task[end:]) for end in ends] if task else []
+            return chain(*map(self._stored_lines, requests))
         except TooLargeForMesh:
-            asks = [
+            requests = [
                 ReadOutput(dag.run, each.name, number)
                 for dag in self.view().dags.values()
                 for each in dag.tasks
                 if task in (None, each.name, f"{dag.name}/{each.name}")
                 for number in range(1, each.log_attempt + 1)
             ]
-            return (line for ask in asks for line in self._stored_lines(ask))
+            return (line for ask in requests for line in self._stored_lines(ask))
 
     def _stored_lines(self, request: ReadOutput) -> Iterator[Line]:
         chunks = self._client.ask(request)
         assert isinstance(chunks, tuple)
-        printed = Printed()
+        printed = LineAssembler()
         return iter([*printed.accept(chunks), *printed.flush()])
 
-    def _followed(self, *, with_output: bool = True) -> Iterator[News]:
-        following = self.follow(with_output=with_output)
-        yield from following.until_done()
-        self.ended_as(following.view)
+    def _updates(self, *, with_output: bool = True) -> Iterator[RunUpdate]:
+        subscription = self.follow(with_output=with_output)
+        yield from subscription.until_done()
+        self.ended_as(subscription.view)
 
     def ended_as(self, view: RunView) -> None:
         """Store the final state of the run, which a follower has read in the logs. The record gets it later."""
@@ -303,7 +305,7 @@ class RunHandle:
         if task is None:
             dag, task = result_task(view, dag)
         mesh = self._client.mesh
-        found = find_result(self._client.ask, view, task, dag, want=want_from(mesh), fetch=mesh.fetch)
+        found = find_result(self._client.ask, view, task, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
         if not isinstance(found, list):
             return value_of(load_data(found))
         items = no_items()

@@ -6,7 +6,7 @@ from contextlib import suppress
 from meshflow.core.notices import Late, of_wait
 from meshflow.ids import RunId
 from meshflow.session.connection.mesh import Mesh
-from meshflow.session.connection.subscriptions import Following
+from meshflow.session.connection.subscriptions import RunSubscription
 from meshflow.session.runs.explanation import nodes_of
 from meshflow.views.follower import Follower
 from meshflow.views.references import NotFound
@@ -19,9 +19,9 @@ class LateRuns:
         self._mesh = mesh
         self._longer_than_s = longer_than_s
         self._followers: dict[RunId, Follower] = {}
-        self._told: dict[RunId, set[str]] = {}
+        self._reported: dict[RunId, set[str]] = {}
 
-    def look(self, runs: Sequence[RunId], now: float) -> list[Late]:
+    def poll(self, runs: Sequence[RunId], now: float) -> list[Late]:
         """The long waits of these open runs at the wall clock time `now`. Other runs are
         forgotten.
 
@@ -30,18 +30,18 @@ class LateRuns:
         """
         known, name = self._followers, self._mesh.node_name
         self._followers = {run: known.get(run) or Follower(run, node_name=name, with_output=False) for run in runs}
-        self._told = {run: self._told.get(run, set()) for run in runs}
+        self._reported = {run: self._reported.get(run, set()) for run in runs}
         nodes = nodes_of(self._mesh.nodes()) if runs else []
         found = []
         for run, follower in self._followers.items():
-            follower.look_again()
+            follower.refresh()
             with suppress(NotFound):
-                Following(self._mesh, follower).catch_up()
+                RunSubscription(self._mesh, follower).catch_up()
                 late = of_wait(follower.view, nodes, now, self._longer_than_s, follower.view.arguments)
-                if late is not None and not follower.is_gone and late.key not in self._told[run]:
+                if late is not None and not follower.is_gone and late.key not in self._reported[run]:
                     found.append(late)
         return found
 
-    def told(self, late: Late) -> None:
+    def mark_reported(self, late: Late) -> None:
         """This wait is not returned again."""
-        self._told[late.notice.run].add(late.key)
+        self._reported[late.notice.run].add(late.key)

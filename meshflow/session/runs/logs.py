@@ -13,8 +13,8 @@ if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
 
 
-_TOGETHER = 64
-_TOGETHER_BYTES = 8 * 1024 * 1024
+_BATCH_COUNT = 64
+_BATCH_BYTES = 8 * 1024 * 1024
 
 
 def task_ends(client: "Session", dag_runs: Iterable[RunId]) -> Iterator[tuple[RunId, TaskEnded | PackEnded]]:
@@ -25,9 +25,11 @@ def task_ends(client: "Session", dag_runs: Iterable[RunId]) -> Iterator[tuple[Ru
     """
     unread = [(run, 0) for run in dag_runs]
     while unread:
-        asked, unread[-_TOGETHER:] = unread[-_TOGETHER:], []
-        answers = client.mesh.perform([ReadLog(run, since, _TOGETHER_BYTES // len(asked)) for run, since in asked])
-        for (run, _), batches in zip(asked, answers, strict=True):
+        batch_of_runs, unread[-_BATCH_COUNT:] = unread[-_BATCH_COUNT:], []
+        answers = client.mesh.perform(
+            [ReadLog(run, since, _BATCH_BYTES // len(batch_of_runs)) for run, since in batch_of_runs]
+        )
+        for (run, _), batches in zip(batch_of_runs, answers, strict=True):
             assert isinstance(batches, tuple)
             entries = [entry for batch in batches for entry in batch.entries]
             yield from ((run, entry) for entry in entries if isinstance(entry, TaskEnded | PackEnded))
@@ -40,7 +42,7 @@ def is_part_of(name: str | None, dag: str, task: str) -> bool:
     return name == dag or (task.endswith("]") and name in (mapped := task.rpartition("[")[0], f"{dag}/{mapped}"))
 
 
-def is_wanted(line: Line, task: str | None, attempt: int | None) -> bool:
+def is_selected(line: Line, task: str | None, attempt: int | None) -> bool:
     """Whether a line is of this task, mapped task or dag run, and of this attempt. None stands for all."""
     return line.is_of(None if is_part_of(task, line.dag, line.task) else task, attempt)
 
@@ -54,4 +56,4 @@ def stored_lines(run: "RunHandle", task: str | None, attempt: int | None) -> Ite
     if task is None or has_lines:
         return
     if any(is_part_of(task, dag.name, each.name) for dag in run.view().dags.values() for each in dag.tasks):
-        yield from (line for line in run.logs(attempt=attempt) if is_wanted(line, task, attempt))
+        yield from (line for line in run.logs(attempt=attempt) if is_selected(line, task, attempt))

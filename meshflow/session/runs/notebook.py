@@ -9,12 +9,12 @@ from meshflow.core.reasons import of_run, sentences
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
 from meshflow.protocol.structs import replace
-from meshflow.session.connection.subscriptions import Following
+from meshflow.session.connection.subscriptions import RunSubscription
 from meshflow.session.runs.explanation import Explainer
 from meshflow.session.runs.summary import history_of, summary_of
 from meshflow.views.follower import Follower
 from meshflow.views.forecast import time_left
-from meshflow.views.notebook import Bar, Picture, show
+from meshflow.views.notebook import Bar, DisplayContent, show
 from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
@@ -22,20 +22,20 @@ if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
 
 
-_MOST_LINES = 8
+_MAX_LINES = 8
 
 
 def show_run(run: "RunHandle", kind: str = "") -> None:
-    """Show a run with its progress, and the reasons why it waits or has failed. `kind` is as for `RunLook`."""
-    show(RunLook(run, kind))
+    """Show a run with its progress, and the reasons why it waits or has failed. `kind` is as for `RunRenderer`."""
+    show(RunRenderer(run, kind))
 
 
-def show_client(client: "Session | None", shown: object = None) -> None:
-    """Show a client with the open runs of its mesh. The arguments are those of `picture_of_client`."""
-    show(lambda: picture_of_client(client, shown))
+def show_client(client: "Session | None", titled: object = None) -> None:
+    """Show a client with the open runs of its mesh. The arguments are those of `render_client`."""
+    show(lambda: render_client(client, titled))
 
 
-class RunLook:
+class RunRenderer:
     """Makes the pictures of a run. Each call reads only what is new in its logs. `kind` is the name of the class in
     the title, if the user has another handle than `run`."""
 
@@ -43,51 +43,53 @@ class RunLook:
         self._kind = kind or type(run).__name__
         self._run, mesh = run, run.session.shared_mesh
         self._follower = Follower(run.id, node_name=mesh.node_name, with_output=False, with_events=False)
-        self._following = Following(mesh, self._follower)
-        self._explainer = Explainer(self._follower.view, mesh.nodes, mesh.now, first_ask_s=0.0)
-        self._picture = Picture(repr(run))
-        self._earlier = cache(partial(history_of, run.session, self._follower.view))
+        self._subscription = RunSubscription(mesh, self._follower)
+        self._explainer = Explainer(self._follower.view, mesh.nodes, mesh.now, first_poll_s=0.0)
+        self._content = DisplayContent(repr(run))
+        self._history = cache(partial(history_of, run.session, self._follower.view))
 
-    def __call__(self) -> Picture:
+    def __call__(self) -> DisplayContent:
         """The run as it is now. If the mesh does not answer: as it was last seen, with the problem."""
         if self._run.session.is_closed:
-            return replace(self._picture, notes=("its client was closed",), is_last=True)
+            return replace(self._content, notes=("its client was closed",), is_last=True)
         try:
-            self._picture = self._look()
+            self._content = self._render()
         except MeshflowError as problem:
             is_gone = isinstance(problem, NotFound)
             reason = None if is_gone else self._explainer.reason(str(problem))
-            return replace(self._picture, notes=(str(reason or problem),), is_last=is_gone)
-        return self._picture
+            return replace(self._content, notes=(str(reason or problem),), is_last=is_gone)
+        return self._content
 
-    def _look(self) -> Picture:
-        self._follower.look_again()
-        self._following.catch_up()
+    def _render(self) -> DisplayContent:
+        self._follower.refresh()
+        self._subscription.catch_up()
         view = self._follower.view
         reason = of_run(view, (), time.time()) if view.state.is_final else self._explainer.reason()
-        notes = () if reason is None or reason.code == "completed" else _first(sentences(reason))
-        summary = summary_of(view, reason, self._earlier)
-        left = time_left(summary.likely_end_at, time.time())
+        notes = () if reason is None or reason.code == "completed" else _truncate(sentences(reason))
+        summary = summary_of(view, reason, self._history)
+        remaining = time_left(summary.likely_end_at, time.time())
         bar = Bar(view.name, summary.counts.done, summary.counts.total)
         title = f"<{self._kind} {view.run} of {view.name!r}: {summary.state}>"
-        return Picture(title, (bar,), (left, *notes) if left else notes, view.is_ended)
+        return DisplayContent(title, (bar,), (remaining, *notes) if remaining else notes, view.is_ended)
 
 
-def picture_of_client(client: "Session | None", shown: object = None) -> Picture:
-    """A client as it is now, with the newest open runs; None: it is not open. `shown` gives the title, if the user has
+def render_client(client: "Session | None", titled: object = None) -> DisplayContent:
+    """A client as it is now, with the newest open runs; None: it is not open. `titled` gives the title, if the user has
     another object than `client`."""
     is_open = client is not None and not client.is_closed  # This comes first, so that the last picture shows the end.
-    title = repr(shown or client)
+    title = repr(titled or client)
     if client is None or not is_open:
-        return Picture(title, is_last=True)
+        return DisplayContent(title, is_last=True)
     try:
-        records = client.runs(is_open=True, limit=_MOST_LINES)
+        records = client.runs(is_open=True, limit=_MAX_LINES)
     except MeshflowError as problem:
-        return Picture(title, notes=(str(problem),))
+        return DisplayContent(title, notes=(str(problem),))
     names = [f"{each.name} {each.run[:8]} {label_of(each.arguments)}".rstrip() for each in records]
-    return Picture(title, tuple(Bar(name, each.done, each.total) for name, each in zip(names, records, strict=True)))
+    return DisplayContent(
+        title, tuple(Bar(name, each.done, each.total) for name, each in zip(names, records, strict=True))
+    )
 
 
-def _first(lines: Sequence[str]) -> tuple[str, ...]:
-    more = len(lines) - _MOST_LINES
-    return (*lines[:_MOST_LINES], *([f"and {more} more"] if more > 0 else []))
+def _truncate(lines: Sequence[str]) -> tuple[str, ...]:
+    more = len(lines) - _MAX_LINES
+    return (*lines[:_MAX_LINES], *([f"and {more} more"] if more > 0 else []))

@@ -35,18 +35,18 @@ Fetch: TypeAlias = "Callable[[RunId, Value, str], Pickle | None]"
 _FETCHED_BYTES = 60 * 1024 * 1024
 """Smaller results are read in a message, which needs no descriptor and no further port."""
 
-Want = Callable[[RunId, Value], None]
+RequestSave = Callable[[RunId, Value], None]
 """Asks the node that holds a value of the dag run to save it in the store."""
 
 
-def want_from(mesh: Mesh) -> Want:
+def save_requester(mesh: Mesh) -> RequestSave:
     """A function that sends such requests to the nodes of this mesh."""
 
-    def want(run: RunId, value: Value) -> None:
+    def request_save(run: RunId, value: Value) -> None:
         holder = [member for member in mesh.living() if member.id == value.holder]
         mesh.ask_each(holder, lambda _, number: AskBlob(number, run, value.blob, is_for_store=True))
 
-    return want
+    return request_save
 
 
 class RunFailed(MeshflowError):
@@ -81,7 +81,7 @@ def find_result(
     task: str,
     dag: str | None = None,
     *,
-    want: Want | None = None,
+    request_save: RequestSave | None = None,
     fetch: "Fetch | None" = None,
 ) -> "Pickle | list[Pickle]":
     """The pickled result of the task with this name in the dag run `dag`; None: the only dag run in which the task has
@@ -100,7 +100,7 @@ def find_result(
     ]
     where = f"run {view.run}" if dag is None else f"{dag} of run {view.run}"
     if not found:
-        raise _lack(view, task, dag, where)
+        raise _missing_error(view, task, dag, where)
     if len(found) > 1:
         names = ", ".join(name for name, _, _ in found)
         raise Ambiguous(f"task {task!r} of {where} has ended in several dag runs: {names}; name one of them")
@@ -108,15 +108,18 @@ def find_result(
     tasks = view.dags[name].tasks
     instances = tasks[place].instances
     if instances is None:
-        ended = _ended(ask, run, {place: tasks[place].log_attempt})[place]
-        return pickle_of(ask, run, ended, f"task {task!r} of {where}", want, fetch)
+        ended = _read_ends(ask, run, {place: tasks[place].log_attempt})[place]
+        return pickle_of(ask, run, ended, f"task {task!r} of {where}", request_save, fetch)
     open_count = sum(1 for each in instances if not tasks[each].state.is_final)
     if open_count:
         raise NotFound(
             f"task {task!r} of {where} has no result: {open_count} of its {len(instances)} instances have not ended"
         )
-    ends = _ended(ask, run, {each: tasks[each].log_attempt for each in instances})
-    return [pickle_of(ask, run, ends[each], f"task {tasks[each].name!r} of {where}", want, fetch) for each in instances]
+    ends = _read_ends(ask, run, {each: tasks[each].log_attempt for each in instances})
+    return [
+        pickle_of(ask, run, ends[each], f"task {tasks[each].name!r} of {where}", request_save, fetch)
+        for each in instances
+    ]
 
 
 def all_results(
@@ -131,13 +134,13 @@ def all_results(
     return {name: read(None, fetch) for name, read in _readers(ask, view, dag, names).items()}
 
 
-def kept_results(
+def available_results(
     ask: Ask,
     view: RunView,
     dag: str,
     names: Collection[str],
     *,
-    want: Want | None = None,
+    request_save: RequestSave | None = None,
     fetch: "Fetch | None" = None,
 ) -> dict[str, Pickle]:
     """As `all_results`, without those that no longer exist."""
@@ -145,13 +148,13 @@ def kept_results(
     with suppress(NotFound):
         for name, read in _readers(ask, view, dag, names).items():
             with suppress(NotFound):
-                found[name] = read(want, fetch)
+                found[name] = read(request_save, fetch)
     return found
 
 
 def _readers(
     ask: Ask, view: RunView, dag: str, names: Collection[str] | None
-) -> dict[str, Callable[[Want | None, "Fetch | None"], Pickle]]:
+) -> dict[str, Callable[[RequestSave | None, "Fetch | None"], Pickle]]:
     if dag not in view.dags:
         return {}
     run, tasks = view.dags[dag].run, view.dags[dag].tasks
@@ -160,31 +163,33 @@ def _readers(
         for place, each in enumerate(tasks)
         if each.state is State.COMPLETED and (names is None or each.name in names)
     }
-    ends = _ended(ask, run, places)
+    ends = _read_ends(ask, run, places)
     return {
         tasks[place].name: partial(pickle_of, ask, run, ends[place], f"task {tasks[place].name!r} of {dag}")
         for place in places
     }
 
 
-def _lack(view: RunView, task: str, dag: str | None, where: str) -> NotFound:
+def _missing_error(view: RunView, task: str, dag: str | None, where: str) -> NotFound:
     """The reason why no task with this name has ended."""
     for name, dag_run in view.dags.items():
         for each in dag_run.tasks:
             if each.name == task and dag in (None, name):
                 what = f"task {task!r} of {where}"
                 if each.state.is_final:
-                    return NotFound(_without(what, each.state, each.reason))
+                    return NotFound(_no_result_text(what, each.state, each.reason))
                 return NotFound(f"{what} has no result yet: it is {each.state.value}")
     return NotFound(f"{where} has no task {task!r}; see its tasks: meshflow status {view.run}")
 
 
-def _without(what: str, state: State, reason: str) -> str:
+def _no_result_text(what: str, state: State, reason: str) -> str:
     why = reason.partition("\n")[0]
     return f"{what} has no result: it ended {state.value}" + (why and f" ({why})")
 
 
-def pickle_of(ask: Ask, run: RunId, ended: TaskEnded, what: str, want: Want | None, fetch: "Fetch | None") -> Pickle:
+def pickle_of(
+    ask: Ask, run: RunId, ended: TaskEnded, what: str, request_save: RequestSave | None, fetch: "Fetch | None"
+) -> Pickle:
     """The pickled result in the end of a task, which is called `what` in errors.
 
     Raises:
@@ -192,13 +197,15 @@ def pickle_of(ask: Ask, run: RunId, ended: TaskEnded, what: str, want: Want | No
     """
     value = ended.value
     if ended.state is not State.COMPLETED and not value.blob and not value.inline:
-        raise NotFound(_without(what, ended.state, ended.reason))
+        raise NotFound(_no_result_text(what, ended.state, ended.reason))
     if not value.blob:
         return value.inline
     if fetch is None and value.size_bytes > MAX_WHOLE_BYTES:
         raise NotFound(f"the result of {what} has {value.size_bytes} bytes, too many to show; get it in a program")
     data = (
-        fetch(run, value, ended.node) if fetch and value.size_bytes > _FETCHED_BYTES else _read(ask, run, value, want)
+        fetch(run, value, ended.node)
+        if fetch and value.size_bytes > _FETCHED_BYTES
+        else _read(ask, run, value, request_save)
     )
     if data is None:
         raise NotFound(
@@ -208,15 +215,15 @@ def pickle_of(ask: Ask, run: RunId, ended: TaskEnded, what: str, want: Want | No
     return data
 
 
-def _read(ask: Ask, run: RunId, value: Value, want: Want | None) -> bytes | None:
+def _read(ask: Ask, run: RunId, value: Value, request_save: RequestSave | None) -> bytes | None:
     data = ask(GetBlob(workflow_of(run), value.blob))
-    if data is None and value.holder and want is not None:
-        want(run, value)
+    if data is None and value.holder and request_save is not None:
+        request_save(run, value)
         data = ask(GetBlob(workflow_of(run), value.blob))
     return data if isinstance(data, bytes) else None
 
 
-def _ended(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, TaskEnded]:
+def _read_ends(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, TaskEnded]:
     """The log entries with the ends of tasks. `wanted`: `{task: its last attempt}`, because a task whose value was lost
     also has an earlier end."""
     since = 0
@@ -260,7 +267,7 @@ def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunF
     found: list[RunFile] = []
     for name, dag in view.dags.items():
         steps = [] if dag.spec is None else [task.name for task in dag.spec.tasks if task.has_files]
-        results = kept_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
+        results = available_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
         found += [
             RunFile(name, step, file) for step, data in results.items() for file in made_by(load_data(data), step)
         ]

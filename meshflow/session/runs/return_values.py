@@ -15,7 +15,7 @@ from meshflow.protocol.requests import LoadRun
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.runs.exports import format_of
 from meshflow.session.runs.handle import RunHandle
-from meshflow.session.runs.results import Pickle, failure_of, kept_results, want_from
+from meshflow.session.runs.results import Pickle, available_results, failure_of, save_requester
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
@@ -24,7 +24,7 @@ from meshflow.volumes.made_files import made_files, without_files
 if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView
 
-_MOST_EMPTY_BYTES = 1024
+_MAX_EMPTY_BYTES = 1024
 
 
 def split_task(task: str) -> tuple[str | None, str]:
@@ -41,7 +41,7 @@ def load_result(run: RunHandle, task: str = "") -> Any:
         MeshflowError: as `RunHandle.result`, or the value cannot be unpickled here.
     """
     if run.record.has_parts:
-        return _in_flows(run, task) if task else _of_whole(run)
+        return _flow_result(run, task) if task else _run_result(run)
     dag, name = split_task(task)
     try:
         return run.result(name or None, dag)
@@ -51,14 +51,14 @@ def load_result(run: RunHandle, task: str = "") -> Any:
         raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
 
 
-def _of_whole(run: RunHandle) -> Any:
+def _run_result(run: RunHandle) -> Any:
     run.wait()
     if (view := run.view()).state is not State.COMPLETED:
         raise failure_of(view)
-    return _as_one(final_results(run, view), view)
+    return _merge(final_results(run, view), view)
 
 
-def _in_flows(run: RunHandle, path: str) -> Any:
+def _flow_result(run: RunHandle, path: str) -> Any:
     for dag in run.view().dags.values():
         name = path.removeprefix(f"{dag.name}/")
         for task in sorted(dag.tasks, key=lambda each: -len(each.name)):  # The name of a flow may have slashes.
@@ -70,11 +70,11 @@ def _in_flows(run: RunHandle, path: str) -> Any:
                         f"flow {task.name!r} of run {run.id} has no result: it is {task.state.value}"
                         + (why and f" ({why})")
                     )
-                return _of_whole(flow) if name == task.name else load_result(flow, name[len(task.name) + 1 :])
+                return _run_result(flow) if name == task.name else load_result(flow, name[len(task.name) + 1 :])
     raise NotFound(f"run {run.id} has no flow {path!r}; name FLOW or FLOW/TASK, see: meshflow status {run.id}")
 
 
-def own_data(value: Any) -> Any:
+def user_data(value: Any) -> Any:
     """The value; of the data that a task has passed on, the entries of users."""
     return without_files(value) if isinstance(value, MultiTaskData) else value
 
@@ -98,33 +98,37 @@ def size_bytes(value: Any, depth: int = 3) -> int:
 
 
 @rarely_collected
-def final_results(run: RunHandle, view: "RunView", gone: list[str] | None = None) -> dict[str, Any]:
+def final_results(run: RunHandle, view: "RunView", missing: list[str] | None = None) -> dict[str, Any]:
     """By task, the result of each dag run, or those of its last tasks (`_final_tasks`). Tasks that have returned
     nothing are left out. Of a mapped task that has not completed, the completed instances are listed. The task of a
-    flow stands for the results of that flow. `gone` gets the names of tasks whose large results were not kept.
+    flow stands for the results of that flow. `missing` gets the names of tasks whose large results were not kept.
 
     Raises:
         MeshflowError: the result of a completed dag run is gone, or one cannot be unpickled here.
     """
     found: dict[str, Any] = {}
     for dag in view.dags.values():
-        read = _of_flows if run.record.has_parts else _of_tasks
-        for name, value in read(run, view, dag, [] if gone is None else gone):
+        read = _flow_results if run.record.has_parts else _task_results
+        for name, value in read(run, view, dag, [] if missing is None else missing):
             found[name if len(view.dags) == 1 else f"{dag.name}/{name}"] = value
     return found
 
 
-def _of_tasks(run: RunHandle, view: "RunView", dag: "DagView", gone: list[str]) -> Iterator[tuple[str, Any]]:
+def _task_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list[str]) -> Iterator[tuple[str, Any]]:
     tasks = [each for task in _final_tasks(dag) for each in _completed(dag, task)]
     names = {each.name for task in tasks for each in _instances(dag, task)}
     ask, mesh, loader = run.session.ask, run.session.mesh, _Loader()
-    pickles = kept_results(ask, view, dag.name, names, want=want_from(mesh), fetch=mesh.fetch) if names else {}
+    pickles = (
+        available_results(ask, view, dag.name, names, request_save=save_requester(mesh), fetch=mesh.fetch)
+        if names
+        else {}
+    )
     persisted = {each.name for each in dag.spec.tasks if each.persist} if dag.spec and len(pickles) < len(names) else ()
     for task in tasks:
         own = [pickles.pop(each.name, None) for each in _instances(dag, task)]
         if any(each is None for each in own):
             if dag.state is not State.COMPLETED:
-                gone.append(task.name)
+                missing.append(task.name)
             elif task.name in persisted:  # Large data that a task only passes on are not kept.
                 raise NotFound(f"the result of task {task.name!r} of run {run.id} no longer exists")
             continue
@@ -135,13 +139,13 @@ def _of_tasks(run: RunHandle, view: "RunView", dag: "DagView", gone: list[str]) 
             yield task.name, [None if data is None else returned_by(data) for data in loaded]
 
 
-def _of_flows(run: RunHandle, view: "RunView", dag: "DagView", gone: list[str]) -> Iterator[tuple[str, Any]]:
+def _flow_results(run: RunHandle, view: "RunView", dag: "DagView", missing: list[str]) -> Iterator[tuple[str, Any]]:
     last = {task.name for task in _final_tasks(dag)}
     for task in dag.tasks:
         if (task.name in last or task.state is not State.COMPLETED) and (flow := _flow(run, dag, task)) is not None:
             own = flow.view()
-            if results := final_results(flow, own, gone):
-                yield task.name, _as_one(results, own)
+            if results := final_results(flow, own, missing):
+                yield task.name, _merge(results, own)
 
 
 def _flow(run: RunHandle, dag: "DagView", task: "TaskView") -> RunHandle | None:
@@ -158,11 +162,11 @@ def _flow(run: RunHandle, dag: "DagView", task: "TaskView") -> RunHandle | None:
     return None
 
 
-def _as_one(results: dict[str, Any], view: "RunView") -> Any:
+def _merge(results: dict[str, Any], view: "RunView") -> Any:
     """The only result of a completed run, or else a dictionary. None: there is none."""
     if len(results) == 1 and view.state is State.COMPLETED:
         return next(iter(results.values()))
-    return {name: own_data(each) for name, each in results.items()} or None
+    return {name: user_data(each) for name, each in results.items()} or None
 
 
 def _final_tasks(dag: "DagView") -> list["TaskView"]:
@@ -173,8 +177,8 @@ def _final_tasks(dag: "DagView") -> list["TaskView"]:
     tasks, edges = dag.tasks[: len(dag.spec.tasks)], dag.spec.edges
     inner = {edge.parent for edge in edges}
     if dag.state is not State.COMPLETED:
-        fruitless = {place for place, task in enumerate(tasks) if not _completed(dag, task)}
-        inner -= {edge.parent for edge in edges if edge.child in fruitless}
+        without_results = {place for place, task in enumerate(tasks) if not _completed(dag, task)}
+        inner -= {edge.parent for edge in edges if edge.child in without_results}
     elif dag.result:
         return [task for task in tasks if task.name == dag.result]
     return [task for place, task in enumerate(tasks) if place not in inner or task.name == dag.result]
@@ -199,7 +203,7 @@ class _Loader:
 
     def load(self, pickle: Pickle) -> Any:
         """The data of a task; None: it has neither a value nor files."""
-        is_small = isinstance(pickle, bytes) and len(pickle) <= _MOST_EMPTY_BYTES
+        is_small = isinstance(pickle, bytes) and len(pickle) <= _MAX_EMPTY_BYTES
         if is_small and pickle in self._empty:
             return None
         try:

@@ -23,7 +23,7 @@ from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.session.connection.pool import SharedMesh
-from meshflow.session.connection.subscriptions import FollowingAll
+from meshflow.session.connection.subscriptions import MeshSubscription
 from meshflow.session.runs.handle import RetryPlan, RunHandle
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
@@ -39,7 +39,7 @@ _ID_DIGITS = 24
 _SUGGESTED_COUNT = 1000
 """The number of the newest runs that are searched for a similar name."""
 
-shared: "dict[tuple[int, str | None], Session]" = {}
+shared_clients: "dict[tuple[int, str | None], Session]" = {}
 """The clients from `shared_client`, by process, because the threads of a client do not survive a fork, and by
 arguments."""
 
@@ -60,7 +60,7 @@ class Session:
 
         check_looking()
         if mesh is None:
-            self.config, mesh = _found(config, connect)
+            self.config, mesh = _connect(config, connect)
         else:
             self.config = given_config(config)
             mesh.connect()
@@ -100,7 +100,7 @@ class Session:
     def listen(self) -> Mesh:
         """The connection on which this thread can receive events. Raises as `mesh`."""
         if self.mesh is self._shared:
-            self._own[threading.get_ident()] = self._first.another()
+            self._own[threading.get_ident()] = self._first.clone()
         return self.mesh
 
     def loop(self) -> "ClientLoop":
@@ -111,7 +111,7 @@ class Session:
         """
         with self._lock:
             if self._loop is None:
-                self._loop = self.mesh.hire()
+                self._loop = self.mesh.start_loop()
             return self._loop
 
     def ending(self, run: RunId) -> "Future[RunRecord] | None":
@@ -154,15 +154,15 @@ class Session:
                 contains its id.
             UsageError: the store refuses the arguments, or the time has passed.
         """
-        from meshflow.session.runs.creation import creation, keep_code, telling_of
+        from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.start_times import start_of
 
         now = time.time()
         start_at = None if at is None else start_of(at, now)
-        record, requests = creation(submission, new_run_id(random.SystemRandom()), now, start_at=start_at)
+        record, requests = creation_requests(submission, new_run_id(random.SystemRandom()), now, start_at=start_at)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
-        keep_code(self, submission)
-        with telling_of(record.run):
+        save_code(self, submission)
+        with run_id_in_errors(record.run):
             for request in requests:
                 answer = self.ask(request)
                 if isinstance(answer, Refused):
@@ -188,14 +188,14 @@ class Session:
             record = self.ask(LoadRun(RunId(reference)))
             if isinstance(record, RunRecord) and record.schedule is None:
                 return RunHandle(self, record)
-        fitting = self.runs(limit=1) if reference == LAST else self.runs(workflow=reference, limit=1)
-        if not fitting and reference != LAST:
-            fitting = self._list(ListRuns(workflows_only=True, begins=reference))
-        found = find_run(reference, fitting or self.runs(limit=_SUGGESTED_COUNT))
+        matches = self.runs(limit=1) if reference == LAST else self.runs(workflow=reference, limit=1)
+        if not matches and reference != LAST:
+            matches = self._list(ListRuns(workflows_only=True, begins=reference))
+        found = find_run(reference, matches or self.runs(limit=_SUGGESTED_COUNT))
         while reference == LAST and found.part_of is not None:
-            if not isinstance(whole := self.ask(LoadRun(found.part_of)), RunRecord):
+            if not isinstance(parent := self.ask(LoadRun(found.part_of)), RunRecord):
                 break  # It was removed.
-            found = whole
+            found = parent
         return RunHandle(self, found)
 
     def handle(self, record: RunRecord) -> RunHandle:
@@ -211,14 +211,14 @@ class Session:
     def _list(self, request: ListRuns) -> list[RunRecord]:
         found = self.ask(request)
         assert isinstance(found, tuple)
-        return self._counted(list(found))
+        return self.with_current_counts(list(found))
 
-    def _counted(self, records: list[RunRecord]) -> list[RunRecord]:
+    def with_current_counts(self, records: list[RunRecord]) -> list[RunRecord]:
         """The records. Open runs get the current counts from their dag runs, because their own counts are only written
         at the end."""
-        asked = [record.run for record in records if not record.state.is_final and not _only_waits(record)]
-        answers = self.mesh.perform([ListRuns(parent=run) for run in asked])
-        dags = {run: dags for run, dags in zip(asked, answers, strict=True) if isinstance(dags, tuple)}
+        open_runs = [record.run for record in records if not record.state.is_final and not _is_delayed(record)]
+        answers = self.mesh.perform([ListRuns(parent=run) for run in open_runs])
+        dags = {run: dags for run, dags in zip(open_runs, answers, strict=True) if isinstance(dags, tuple)}
         return [
             replace(record, total=sum(dag.total for dag in own), done=sum(dag.done for dag in own))
             if (own := dags.get(record.run)) is not None
@@ -248,7 +248,7 @@ class Session:
 
     def events(self) -> Iterator[JobEvent]:
         """The events of all runs from now on, without end."""
-        return (news for news in FollowingAll(self.listen()).until_done() if isinstance(news, JobEvent))
+        return (news for news in MeshSubscription(self.listen()).until_done() if isinstance(news, JobEvent))
 
     def ask(self, request: Request) -> Answer:
         """Send one request to the store of the mesh.
@@ -270,28 +270,28 @@ class Session:
         return record
 
 
-def _only_waits(record: RunRecord) -> bool:
+def _is_delayed(record: RunRecord) -> bool:
     """Whether a run waits for its time, and so has no dag runs. There may be thousands of them."""
     return record.start_at is not None and record.owner is None and record.retry_of is None
 
 
-def _found(config: Config | None, connect: str | None) -> tuple[Config, Mesh]:
+def _connect(config: Config | None, connect: str | None) -> tuple[Config, Mesh]:
     """A connection to the requested mesh. If no mesh is running and none was named, this is the mesh of
     `shared_client`."""
     from meshflow.session.connection.connect import open_mesh
 
-    settled = given_config(config)
-    mesh = open_mesh(settled.settings, connect)
+    resolved = given_config(config)
+    mesh = open_mesh(resolved.settings, connect)
     try:
         mesh.connect()
     except NoMesh:
-        own = None if config is not None else started(connect)
+        own = None if config is not None else find_shared_client(connect)
         if own is None:
             raise
-        mesh = own.mesh.another()
+        mesh = own.mesh.clone()
         mesh.connect()
         return own.config, mesh
-    return settled, mesh
+    return resolved, mesh
 
 
 def given_config(config: Config | None) -> Config:
@@ -310,7 +310,7 @@ def given_config(config: Config | None) -> Config:
     return config
 
 
-def started(connect: str | None) -> Session | None:
+def find_shared_client(connect: str | None) -> Session | None:
     """The client that `shared_client` has created for `connect`, if it is open."""
-    own = shared.get((getpid(), connect))
+    own = shared_clients.get((getpid(), connect))
     return None if own is None or own.is_closed else own

@@ -5,14 +5,14 @@ from datetime import datetime, timedelta
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.errors import UsageError
 
-_PASSED_S = 60.0
+_GRACE_S = 60.0
 """A start time that is at most this old means "now", for example "18:00" shortly after 18:00."""
 
-_FARTHEST = timedelta(days=36525)
+_MAX_DELAY = timedelta(days=36525)
 """Later times are refused as mistakes. The last days of the year 9999 could not be shown in every time zone."""
 
 
-def read_moment(text: str) -> datetime:
+def parse_time(text: str) -> datetime:
     """The time that a text such as `2026-12-24T18:00+01:00` describes. Without an offset, it is local time.
 
     Raises:
@@ -27,7 +27,7 @@ def read_moment(text: str) -> datetime:
         ) from problem
 
 
-def read_delay(text: str) -> timedelta:
+def parse_delay(text: str) -> timedelta:
     """The duration that a text such as `10m` describes.
 
     Raises:
@@ -36,7 +36,7 @@ def read_delay(text: str) -> timedelta:
     found = seconds_of(text)
     if found is None:
         raise UsageError(f"{text!r} is not a duration; expected {EXPECTED}")
-    if found > _FARTHEST.total_seconds():
+    if found > _MAX_DELAY.total_seconds():
         raise UsageError(f"{text} is more than a hundred years")
     return timedelta(seconds=found)
 
@@ -50,9 +50,9 @@ def start_of(at: datetime, wall_at: float) -> float:
     if not isinstance(at, datetime):
         raise UsageError(f"a run starts at a datetime, not at {at!r:.80}; for ten minutes from now: now + timedelta")
     now = datetime.fromtimestamp(wall_at, at.tzinfo)
-    if at > now + _FARTHEST:
+    if at > now + _MAX_DELAY:
         raise UsageError(f"{at.isoformat()} is more than a hundred years away")
-    if at.year < 1970 or at.timestamp() < wall_at - _PASSED_S:
-        shown = now.isoformat(timespec="seconds")
-        raise UsageError(f"{at.isoformat()} has passed: it is {shown}; to start at once, leave out the time")
+    if at.year < 1970 or at.timestamp() < wall_at - _GRACE_S:
+        now_text = now.isoformat(timespec="seconds")
+        raise UsageError(f"{at.isoformat()} has passed: it is {now_text}; to start at once, leave out the time")
     return at.timestamp()

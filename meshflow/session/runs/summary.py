@@ -13,7 +13,7 @@ from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.runs.explanation import nodes_of, store_error_of
-from meshflow.views.forecast import History, durations, likely_end
+from meshflow.views.forecast import History, durations, estimate_end
 from meshflow.views.nodes import NodeReport
 from meshflow.views.run import RunView
 
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
 
 
-_MOST_READ = 30
+_MAX_READ = 30
 """The number of runs in a list whose logs are read. The others are described by their records."""
-_MOST_EARLIER = 20
-_MOST_TASKS = 20_000
+_MAX_HISTORY = 20
+_MAX_TASKS = 20_000
 """Larger runs take too long to read for a forecast."""
-_MOST_RECOUNTED = 10_000
+_MAX_RECOUNTED = 10_000
 
 _WORDS = {"paused_run": "paused", "stopping": "stopping", "running": "running", "starting": "running"}
 
@@ -56,13 +56,13 @@ def state_word(view: RunView, reason: Reason | None) -> str:
     return _WORDS.get(reason.code, "waiting")
 
 
-def summary_of(view: RunView, reason: Reason | None, earlier: Callable[[], History] = History) -> RunSummary:
-    """The summary of a run with this reason. `earlier` returns the history of its workflow."""
+def summary_of(view: RunView, reason: Reason | None, history: Callable[[], History] = History) -> RunSummary:
+    """The summary of a run with this reason. `history` returns the history of its workflow."""
     state, code = state_word(view, reason), "" if reason is None else reason.code
     if view.state.is_final or reason is None:
         return RunSummary(state, code, view.reason.partition("\n")[0], view.counts)
     cause = next((each for each in reason.because if each.code == reason.code), reason)
-    end_at = likely_end(view, earlier(), time.time()) if state == "running" else None
+    end_at = estimate_end(view, history(), time.time()) if state == "running" else None
     return RunSummary(state, code, str(cause), view.counts, end_at)
 
 
@@ -89,7 +89,7 @@ class Summaries:
     def of_records(self, records: Sequence[RunRecord], reports: Sequence[NodeReport]) -> dict[str, RunSummary]:
         """The summaries of listed runs, by their ids. A run that cannot be read has what its record says."""
         found: dict[str, RunSummary] = {}
-        left = _MOST_READ
+        budget = _MAX_READ
         for record in records:
             found[record.run] = summary_of_record(record, self._recounted.get(record.run))
             with suppress(Exception):
@@ -97,11 +97,11 @@ class Summaries:
                     view = RunView(record.run)
                     view.describe(record)
                     found[record.run] = replace(self.of_view(view, reports), counts=found[record.run].counts)
-                elif left and (record.state is State.RUNNING or self._is_miscounted(record)):
-                    left -= 1
+                elif budget and (record.state is State.RUNNING or self._is_miscounted(record)):
+                    budget -= 1
                     with self._view_of(record.run) as view:
                         found[record.run] = self.of_view(view, reports)
-                    if record.state.is_final and len(self._recounted) < _MOST_RECOUNTED:
+                    if record.state.is_final and len(self._recounted) < _MAX_RECOUNTED:
                         self._recounted[record.run] = found[record.run].counts
         return found
 
@@ -114,15 +114,15 @@ class Summaries:
 def history_of(session: "Session", view: RunView) -> History:
     """The history of the workflow of a run; none if the store does not answer."""
     with suppress(MeshflowError):
-        records = session.runs(is_open=False, workflow=view.workflow, limit=_MOST_EARLIER)
-        whole = [
-            each for each in records if each.state is State.COMPLETED and not each.reused and each.total <= _MOST_TASKS
+        records = session.runs(is_open=False, workflow=view.workflow, limit=_MAX_HISTORY)
+        complete = [
+            each for each in records if each.state is State.COMPLETED and not each.reused and each.total <= _MAX_TASKS
         ]
-        model = min(whole, key=lambda each: each.arguments != view.arguments, default=None)
+        model = min(complete, key=lambda each: each.arguments != view.arguments, default=None)
         if model is None:
             return History(records)
         if (took_s := _durations.get(model.run)) is None:
-            if len(_durations) >= _MOST_READ:
+            if len(_durations) >= _MAX_READ:
                 _durations.clear()
             took_s = _durations[model.run] = durations(session.run(model.run).view())
         return History(records, took_s)

@@ -45,7 +45,7 @@ class Span(NamedTuple):
     parent: int
     start: float
     end: float
-    facts: dict[str, str | int]
+    attributes: dict[str, str | int]
     """The attributes, without the prefix `meshflow.`."""
     reason: str = ""
 
@@ -55,25 +55,25 @@ def spans_of(record: RunRecord, view: "RunView", events: Iterable[JobEvent]) -> 
     run, ended_at = record.run, view.ended_at or record.created_at
     started_at = view.started_at or ended_at
     common: dict[str, str | int] = {"run": run, "workflow": record.name}
-    submit, whole = span_id(run, "submit"), span_id(run)
+    submit, root = span_id(run, "submit"), span_id(run)
     caller = parent_of(run, record.trace).span
     yield Span(f"submit {record.name}", submit, caller, record.created_at, started_at, common | {"queue": record.queue})
-    facts = common | {"state": view.state.value, "node": view.owner, "retry_of": record.retry_of or ""}
-    yield Span(f"run {record.name}", whole, submit, started_at, ended_at, facts, view.reason)
+    attributes = common | {"state": view.state.value, "node": view.owner, "retry_of": record.retry_of or ""}
+    yield Span(f"run {record.name}", root, submit, started_at, ended_at, attributes, view.reason)
     for dag in view.dags.values():
         if dag.started_at is not None:
-            facts = common | {"dag": dag.name, "state": dag.state.value, "node": dag.owner, "queue": dag.queue}
+            attributes = common | {"dag": dag.name, "state": dag.state.value, "node": dag.owner, "queue": dag.queue}
             times = dag.started_at, dag.ended_at or ended_at
-            yield Span(f"dag {dag.dag}", span_id(dag.run), whole, *times, facts, dag.reason)
+            yield Span(f"dag {dag.dag}", span_id(dag.run), root, *times, attributes, dag.reason)
     for event in events:
         if event.type == JobType.Task and event.duration is not None:
             dag_run, at = dag_run_id(run, event.dag), event.event_time.timestamp()
             state = State.COMPLETED.value if event.word == "succeeded" else event.word
-            facts = common | {"dag": event.dag, "task": event.name, "attempt": event.attempt, "state": state}
-            facts |= {"node": event.hostname, "queue": event.queue}
+            attributes = common | {"dag": event.dag, "task": event.name, "attempt": event.attempt, "state": state}
+            attributes |= {"node": event.hostname, "queue": event.queue}
             logged = int(event.uuid.rpartition("#")[2])  # The number that the task process knows.
             own, name = span_id(dag_run, event.name, logged), event.name.partition("[")[0]
-            yield Span(f"task {name}", own, span_id(dag_run), at - event.duration, at, facts, event.reason)
+            yield Span(f"task {name}", own, span_id(dag_run), at - event.duration, at, attributes, event.reason)
 
 
 class Exporter:
@@ -100,14 +100,14 @@ class Exporter:
 
         def readable(span: Span) -> ReadableSpan:
             reason = hide_passwords(span.reason)
-            facts = span.facts | {"reason": reason}
-            is_error = span.facts.get("state") in _ERRORS
+            attributes = span.attributes | {"reason": reason}
+            is_error = span.attributes.get("state") in _ERRORS
             return ReadableSpan(
                 span.name,
                 SpanContext(trace, span.id, False, flags),
                 SpanContext(trace, span.parent, False, flags) if span.parent else None,
                 self._resource,
-                {f"meshflow.{name}": value for name, value in facts.items() if value != ""},
+                {f"meshflow.{name}": value for name, value in attributes.items() if value != ""},
                 status=Status(StatusCode.ERROR, reason.partition("\n")[0]) if is_error else Status(),
                 start_time=round(span.start * 1e9),
                 end_time=round(max(span.start, span.end) * 1e9),  # The clocks of two hosts may differ.

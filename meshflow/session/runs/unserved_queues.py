@@ -21,16 +21,16 @@ from meshflow.views.references import WaitTimeout
 
 _LOG = logging.getLogger(__name__)
 
-_FIRST_LOOK_S = 4.0
+_FIRST_CHECK_S = 4.0
 
 
-class Lookout:
+class QueueMonitor:
     """Looks for queues that a run needs, but no node serves."""
 
     def __init__(self, mesh: Mesh, run: RunId) -> None:
         self._mesh = mesh
         self._run = run
-        self._told: dict[str, None] = {}
+        self._reported: dict[str, None] = {}
 
     def wait(self, wait: Callable[[float], object], timeout_s: float | None) -> None:
         """Wait for the end of the run, and check the queues at intervals. None: no time limit. `wait` waits for this
@@ -41,35 +41,35 @@ class Lookout:
             NotFound: the run does not exist, or no longer exists.
         """
         until = math.inf if timeout_s is None else self._mesh.now() + timeout_s
-        part_s = _FIRST_LOOK_S
-        while (rest_s := until - self._mesh.now()) > part_s:
+        interval_s = _FIRST_CHECK_S
+        while (remaining_s := until - self._mesh.now()) > interval_s:
             with suppress(WaitTimeout, TimeoutError):
-                wait(part_s)
+                wait(interval_s)
                 return
-            self.look()
-            part_s *= 2
+            self.check()
+            interval_s *= 2
         try:
-            wait(max(0.0, rest_s))
+            wait(max(0.0, remaining_s))
         except (WaitTimeout, TimeoutError):
             raise WaitTimeout(f"run {self._run} did not end within {timeout_s:g} s; it continues") from None
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Warn about queues without nodes, once per queue. If the mesh does not answer, there is no warning."""
         try:
             reports = self._mesh.nodes()
             served = {queue for each in reports if each.member.status is Status.ALIVE for queue in each.member.queues}
             waited_for = {queue for each in reports if each.status for queue in each.status.waiting} - served
-            needed = [*_needed(self._mesh, self._run, waited_for)]
+            needed = [*_needed_queues(self._mesh, self._run, waited_for)]
         except (NoMesh, StoreUnavailable):
             return
         for queue in dict.fromkeys(needed):
-            if queue not in served and queue not in self._told:
-                self._told[queue] = None
+            if queue not in served and queue not in self._reported:
+                self._reported[queue] = None
                 fix = node_command(queue)
                 _LOG.warning("run %s waits on queue %r, which no node serves; start one: %s", self._run, queue, fix)
 
 
-def _needed(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str]:
+def _needed_queues(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str]:
     """The queues on which the run or a part of it waits. Queues of tasks count only if they are in `waited_for`."""
     own = _open_runs(mesh, LoadRun(run))
     for record in [*own, *_open_runs(mesh, ListRuns(is_open=True, parent=run))]:
@@ -83,7 +83,7 @@ def _needed(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str]:
     if any(record.has_parts for record in own):
         for record in _open_runs(mesh, ListRuns(is_open=True, workflows_only=True)):
             if record.part_of == run:
-                yield from _needed(mesh, record.run, waited_for)
+                yield from _needed_queues(mesh, record.run, waited_for)
 
 
 def _open_runs(mesh: Mesh, request: Request) -> list[RunRecord]:

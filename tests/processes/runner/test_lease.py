@@ -58,7 +58,7 @@ class Client:
 
     def welcomed(self) -> list[int]:
         """The leases whose processes have called, once there are some."""
-        return self.until(lambda: self.door.welcome(self.ready()))
+        return self.until(lambda: self.door.accept(self.ready()))
 
     def admit(self, lease: int = LEASE) -> None:
         """Have a process call, and let it in."""
@@ -204,15 +204,15 @@ def test_when_the_client_hangs_up_the_process_ends_what_it_was_fed_and_goes(clie
     client.door.hang_up(LEASE)
     client.until(lambda: client.heard(1) and client.gone)
     assert client.gone[0] == LEASE
-    client.door.close_line(LEASE)
-    client.door.close_line(LEASE)
+    client.door.disconnect(LEASE)
+    client.door.disconnect(LEASE)
     assert client.problems == []
 
 
 def test_a_lease_that_is_not_wanted_any_more_ends(client: Client) -> None:
     client.call()
     assert client.welcomed() == [LEASE]
-    client.door.close_line(LEASE)
+    client.door.disconnect(LEASE)
     client.until(lambda: client.problems)
     assert isinstance(client.problems[0], NotThere)
 
@@ -238,7 +238,7 @@ def test_nothing_is_left_open(client: Client) -> None:
     client.answers.clear()
     client.door.hang_up(LEASE)
     client.until(lambda: client.heard(0) is not None and client.gone)
-    client.door.close_line(LEASE)
+    client.door.disconnect(LEASE)
     client.until(lambda: len(os.listdir("/proc/self/fd")) == before)
 
 
@@ -277,7 +277,7 @@ def test_who_answers_what_makes_no_sense_is_let_go_of(client: Client, said: byte
             packet_queue.send(talk, 1, msgpack.packb(("no seconds", [])))
         answers, gone = client.door.answers(client.ready())
         assert (answers, gone) == ([], [LEASE])
-        client.door.close_line(LEASE)
+        client.door.disconnect(LEASE)
 
 
 def test_who_introduces_itself_with_what_makes_no_sense_is_not_let_in(client: Client) -> None:
@@ -285,7 +285,7 @@ def test_who_introduces_itself_with_what_makes_no_sense_is_not_let_in(client: Cl
         talk.connect(client.door.name)
         talk.send(b"x")
         talk.settimeout(PATIENCE_S)
-        client.until(lambda: client.door.welcome(client.ready()) == [] and _is_closed(talk))
+        client.until(lambda: client.door.accept(client.ready()) == [] and _is_closed(talk))
 
 
 def test_without_descriptors_nobody_is_let_in(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -294,7 +294,7 @@ def test_without_descriptors_nobody_is_let_in(client: Client, monkeypatch: pytes
 
     monkeypatch.setattr("meshflow.session.connection.lease_socket._Line", lambda *_: refuse())
     client.call()
-    client.until(lambda: client.door.welcome(client.ready()) == [] and client.problems)
+    client.until(lambda: client.door.accept(client.ready()) == [] and client.problems)
     assert isinstance(client.problems[0], NotThere)
 
 

@@ -29,7 +29,7 @@ def test_a_lease_ends_if_its_client_is_silent(
     monkeypatch.setattr(calls, "SILENT_S", 0.1)
     process = threading.Thread(target=calls.serve, args=(made.name, 7, Mock(), Mock()), daemon=True)
     process.start()
-    while is_admitted and not made.welcome(dict(poll.poll())):
+    while is_admitted and not made.accept(dict(poll.poll())):
         pass
     if is_admitted:
         made.admit(7)
