@@ -72,7 +72,7 @@ WATCHED: dict[str, dict[str, Callable[[Sequence[Any], Any], list[str]]]] = {
     },
     "meshflow.node.loop": {"NodeLoop._turn": lambda *_: ["turn"]},
     "meshflow.processes.runner.template": {"Template._fork": lambda _, is_new: ["is born" if is_new else "forks"]},
-    "meshflow.processes.runner.runner": {"TaskRunner._run": lambda given, _: [f"ran {given[3]}"]},
+    "meshflow.processes.runner.runner": {"TaskRunner._run": lambda given, _: [f"ran {given[2]}"]},
     "meshflow.client.resolver": {"find_and_pack": lambda *_: ["packed the workflow"]},
     "selectors": {"EpollSelector.select": lambda _, ready: [f"wakes up for {len(ready)}"]},
 }

@@ -46,9 +46,10 @@ from meshflow.protocol.effects import (
     TellStopping,
 )
 from meshflow.protocol.events import MemberJoined, MemberUpdated, RunFinished
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.keys import OF_RESULTS
-from meshflow.protocol.messages import Completed, Finished, Job, MembershipMessage, Output, Returned
+from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Output, Returned
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
     NOTEBOOKS,
@@ -334,7 +335,7 @@ class NodeLoop:
 
     def _start(self, job: Job, codes: dict[str, bytes]) -> None:
         """Fetch the large inputs of a job, then run it."""
-        if not any(item.value.blob for item in job.inputs) and not (job.initial and job.initial.blob):
+        if not job.blobs:
             self._executor.start(job, codes)
             return
 

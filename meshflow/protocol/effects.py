@@ -3,7 +3,8 @@
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.events import Event
-from meshflow.protocol.messages import Job, Message
+from meshflow.protocol.jobs import Job
+from meshflow.protocol.messages import Message
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import Struct
 

@@ -7,6 +7,7 @@ decoding it checks that each value matches its annotation. For these annotations
     int  float                      64 bits, and finite
     object                          a native value (see `native.py`)
     a union of Structs              `[tag, fields]`
+    jobs in Work                    the fields of all kinds of job (see `job_encoding.py`)
     many TaskSpec or Edge           columns (see `columns.py`)
     an answer in StoreAnswers       `[nil, native value]`, `[tag, fields]`, or for a tuple `[true, [answer, ...]]`
 
@@ -28,6 +29,8 @@ from typing import Annotated, Any, NamedTuple
 
 from meshflow.protocol import client_messages, graph, records, requests
 from meshflow.protocol.columns import from_columns, to_columns
+from meshflow.protocol.job_encoding import FlatJob, flatten
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.native import INT_MAX, INT_MIN, from_native, refuse, to_native
 from meshflow.protocol.structs import TAG_OF, TAGS, Struct, Tagged, msgspec
 
@@ -162,6 +165,11 @@ def _way(hint: Any) -> Way:
         return _way(hint.__supertype__)
     if hint in _LEAVES:
         return _LEAVES[hint]
+    if hint == tuple[Job, ...]:
+        return _each(tuple, Way(known(FlatJob), flatten))
+    if hint == Job:  # Only a node and its task processes send one by itself. It then names its kind.
+        known(FlatJob)  # msgspec must first learn the classes of the fields.
+        return Way(hint)
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (types.UnionType, typing.Union):
         return _optional(arguments)

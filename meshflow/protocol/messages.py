@@ -5,8 +5,6 @@ A message may be lost, duplicated, late, or from an earlier process at the same 
 results. Messages contain durations, but no points in time, except wall-clock times for people to read.
 """
 
-from functools import lru_cache
-
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt, BlobsDone, BlobsKept, BlobsWanted
@@ -21,12 +19,14 @@ from meshflow.protocol.client_messages import (
     Watch,
     Watched,
 )
+from meshflow.protocol.job_encoding import read_jobs
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import WriteOutput
-from meshflow.protocol.structs import Struct, field, replace, untag
+from meshflow.protocol.structs import Struct, field, untag
 
 # --- membership: who is here (membership.py, gossip.py) ---
 
@@ -105,110 +105,6 @@ MembershipMessage = Probe | ProbeAck | ProbeRequest | ProbeNack | Gossip | Sync
 # --- work: owners hand out attempts, nodes pull them (dispatch.py, worker.py) ---
 
 
-class Input(Struct, tag=44):
-    """The result of one parent, as the task will get it."""
-
-    task: str
-    slot: str | None
-    value: Value
-    is_item: bool = False
-    """Whether this is the next item of a list: the result of an instance of a mapped task. The last input before it
-    that is not an item represents the list. An item after a row belongs in this row; `slot` names its mapped task."""
-    count: int = 0
-    """For a split that follows this parent: the number of its instances, whose results are left out."""
-
-
-class Job(Struct, tag=45):
-    """An attempt with all data that is needed to run it."""
-
-    attempt: Attempt
-    name: str
-    workflow: str
-    queue: str
-    payload: str
-    """Digest of the pickled task."""
-    inputs: tuple[Input, ...]
-    initial: Value | None
-    """The MultiTaskData given to `start_dag`, for root tasks of that dag run; None: build it from `inputs`."""
-    timeout_s: float | None = None
-    calls: tuple[bytes, ...] = ()
-    """The pickled arguments of each call, if this is a batch of calls (`caller.py`) and not a task."""
-    door: str = ""
-    """For a lease (`leases.py`): the socket at which a client on the same host waits for a process that runs its
-    calls."""
-    mapped: str = ""
-    """The mapped task to which this instance belongs. Its code is used, and the first input is the row. Empty: this is
-    not an instance."""
-    persist: bool = False
-    """Whether a large result is saved in the store at once. If not, it stays on the node, and may have to be created
-    again."""
-    more: tuple[int, ...] = ()
-    """For a pack (`packs.py`) or chain (`chains.py`): the tasks that run after this one, each as an attempt with the
-    same number and epoch."""
-    more_names: tuple[str, ...] = ()
-    """The names of these tasks. The tasks of a pack have no other differences."""
-    more_payloads: tuple[str, ...] = ()
-    """For a chain: the `payload` of each of these tasks. Empty: this is not a chain."""
-    trace: str = ""
-    """The `trace` of its run."""
-    profile: bytes = b""
-    """What its code needs of its process (`profile.py`); empty: it is unknown."""
-    is_fetched: bool = False
-    """For calls: whether their client fetches a result that is too large for a message, which then stays on the
-    node."""
-    transient: tuple[int, ...] = ()
-    """For a chain with `persist`: the tasks to which this does not apply."""
-    is_reusing: bool = False
-    """For an instance: whether the run may have a result for its row (`keys.reuse_key`)."""
-    forced: tuple[str, ...] = ()
-    """The tasks of its dag that must not take their results from the cache."""
-
-    @property
-    def attempts(self) -> tuple[Attempt, ...]:
-        """All its attempts, in the order in which they run."""
-        return _attempts(self.attempt, self.more) if self.more else (self.attempt,)
-
-    @property
-    def is_sound(self) -> bool:
-        """Whether each attempt appears once and has a name, and in a chain also its code."""
-        count = len({self.attempt.task, *self.more}) - 1
-        return len(self.more_names) == len(self.more) == count and len(self.more_payloads) in (0, count)
-
-    @property
-    def payloads(self) -> tuple[str, ...]:
-        """The digests of the code that it needs."""
-        return (self.payload, *self.more_payloads) if self.payload else ()
-
-    @property
-    def width(self) -> int:
-        """The number of attempts for which it counts. The tasks of a chain cannot run side by side."""
-        return 1 if self.more_payloads else 1 + len(self.more)
-
-    def parts(self, size: int) -> list["Job"]:
-        """The same job, divided into packs of about `size` attempts each, at least 1."""
-        count = self.width
-        size = -(-count // max(1, round(count / max(1, size))))
-        return [self] if count <= size else [self.part(start, start + size) for start in range(0, count, size)]
-
-    def part(self, start: int, end: int | None = None) -> "Job":
-        """The same job with only some of its attempts, at least one, given by their places in the pack. For a chain,
-        only the first attempt is possible."""
-        attempt, *more = self.attempts[start:end]
-        name, *names = (self.name, *self.more_names)[start:end]
-        tasks = tuple([each.task for each in more])
-        return replace(self, attempt=attempt, name=name, more=tasks, more_names=tuple(names), more_payloads=())
-
-    def name_of(self, attempt: Attempt) -> str:
-        """The task name of one of its attempts."""
-        return self.name if attempt == self.attempt else self.more_names[self.more.index(attempt.task)]
-
-
-@lru_cache(maxsize=8)
-def _attempts(first: Attempt, more: tuple[int, ...]) -> tuple[Attempt, ...]:
-    """A node asks for those of a pack several times."""
-    return (first, *first.at(more))
-
-
 class Offer(Struct, tag=7):
     """Owner to nodes: jobs wait here. For each queue, their number is divided by the number of nodes that serve the
     queue, and rounded up. 0: no jobs wait any more."""
@@ -236,6 +132,9 @@ class Work(Struct, tag=9):
     """`{digest: pickled code}` that the jobs need and that this owner has not sent to this node before."""
     backlog: int
     """The number of further jobs that wait here, for each node that could serve them, rounded up."""
+
+    def __post_init__(self) -> None:
+        read_jobs(self)
 
 
 class Finished(Struct, tag=40):

@@ -67,7 +67,7 @@ def _dataclass_fields(cls: type[msgspec.Struct]) -> Mapping[str, dataclasses.Fie
         given = {"default": each.default, "default_factory": each.default_factory}
         given = {name: value for name, value in given.items() if value is not msgspec.NODEFAULT}
         specs.append((each.name, each.type, dataclasses.field(**given)))
-    made: Any = dataclasses.make_dataclass(cls.__name__, specs)
+    made: Any = dataclasses.make_dataclass(cls.__name__, specs, kw_only=len(cls.__match_args__) < len(specs))
     found: Mapping[str, dataclasses.Field[Any]] = made.__dataclass_fields__
     return found
 
@@ -97,7 +97,14 @@ if TYPE_CHECKING:
         __struct_fields__: ClassVar[tuple[str, ...]]
 
         def __init_subclass__(
-            cls, *, tag: int | None = None, frozen: bool = True, eq: bool = True, gc: bool = True
+            cls,
+            *,
+            tag: int | None = None,
+            frozen: bool = True,
+            eq: bool = True,
+            gc: bool = True,
+            kw_only: bool = False,
+            tag_field: str = "",
         ) -> None: ...
 
 else:

@@ -180,7 +180,8 @@ def _spelled_out(plain: Any) -> Any:
         case list() | tuple():
             return [_spelled_out(each) for each in plain]
         case msgspec.Struct():
-            return [_spelled_out(getattr(plain, name)) for name in plain.__struct_fields__]
+            row = [_spelled_out(getattr(plain, name)) for name in plain.__struct_fields__]
+            return row if (kind := plain.__struct_config__.tag) is None else [kind, *row]
     return plain
 
 

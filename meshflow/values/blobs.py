@@ -23,9 +23,9 @@ from meshflow.network.transport import Transport
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.keys import part_of, value_key
 from meshflow.protocol.member import Status
-from meshflow.protocol.messages import Job
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
 from meshflow.protocol.structs import Struct, field
@@ -90,7 +90,7 @@ class Blobs:
 
     def get(self, job: Job, then: Callable[[Mapping[str, MemoryFile] | Lacking], None]) -> None:
         """Get all large values of a job, and call `then` with them. If all are here, this happens at once."""
-        wanted = {value.blob: value for value in _large(job)}
+        wanted = {value.blob: value for value in job.blobs}
         files: dict[str, MemoryFile] = {}
         gone: list[str] = []
         problem = ""
@@ -295,9 +295,3 @@ class Blobs:
         for then in fetch.then:
             then(self._shelf.find(key) if isinstance(found, MemoryFile) else found)
         self._go_on()
-
-
-def _large(job: Job) -> Sequence[Value]:
-    """The values of a job that are not inline."""
-    values = [item.value for item in job.inputs] + ([job.initial] if job.initial is not None else [])
-    return [value for value in values if value.blob]

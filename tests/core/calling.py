@@ -11,7 +11,8 @@ from meshflow.core.caller.outcomes import Ended
 from meshflow.ids import NodeId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Send
-from meshflow.protocol.messages import Demand, Finished, Job, Message, Report, Reports, Work
+from meshflow.protocol.jobs import Job
+from meshflow.protocol.messages import Demand, Finished, Message, Report, Reports, Work
 from meshflow.protocol.records import State, Value
 from tests.core.builders import ANN, member
 

@@ -10,7 +10,7 @@ from meshflow.core.caller.lease_supply import Feed
 from meshflow.core.node import Node
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import BatchJob, Job
 
 PARTED_S = 0.03
 """What is behind a call that takes longer is given back."""
@@ -92,7 +92,11 @@ class Host:
         for job in self.running.values():
             if job.attempt.run == attempt.run and job.attempt != attempt:
                 process = self.processes.get(job.attempt)
-                both += [data for data in (process.current if process else job.calls) if data in calls]
+                both += [
+                    data
+                    for data in (process.current if process else job.calls if isinstance(job, BatchJob) else ())
+                    if data in calls
+                ]
         return both
 
 
@@ -112,7 +116,7 @@ class Client:
     wake_at: float = -1.0
 
 
-def as_made(job: Job, rng: random.Random) -> tuple[Job, float, float]:
+def as_made(job: BatchJob, rng: random.Random) -> tuple[BatchJob, float, float]:
     """A batch with the calls that its process begins: none behind one that takes long. How long these take, and after
     how long the others are given back."""
     times = [rng.choice((1e-4, 1e-4, 1e-3, 0.05)) for _ in job.calls]

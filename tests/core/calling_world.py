@@ -23,8 +23,9 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.effects import Ask, Effect, Emit, Kill, Recall, Send, SendTo, Start
 from meshflow.protocol.events import MemberDied
+from meshflow.protocol.jobs import BatchJob, LeaseJob
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.messages import Finished, Job, Message, Returned
+from meshflow.protocol.messages import Finished, Message, Returned
 from meshflow.protocol.records import State, Value
 from meshflow.store.memory import MemoryStore
 from tests.core.builders import dag, member
@@ -264,7 +265,7 @@ class World:
             job = host.waiting.pop(0)
             host.running[job.attempt] = job
             host.begun_at[job.attempt] = self.now
-            if job.door:
+            if isinstance(job, LeaseJob):
                 self._at(self.now + self.rng.uniform(0.0, 0.01), lambda job=job: self._call_at_door(host, job))  # type: ignore[misc]
                 continue
             begun, seconds, parted_s = as_made(job, self.rng)
@@ -275,7 +276,7 @@ class World:
             state = State.FAILED if any(data.startswith(DEADLY) for data in begun.calls) else State.COMPLETED
             self._at(self.now + seconds, partial(self._end, host, job.attempt, state, ""))
 
-    def _part(self, host: Host, begun: Job) -> None:
+    def _part(self, host: Host, begun: BatchJob) -> None:
         if begun.attempt in host.running and self._is_there(host):
             host.node.reported(Returned(begun.attempt, begun_count=len(begun.calls)), self.now)
             self._flush(host)
@@ -290,11 +291,11 @@ class World:
 
     # --- leases ---
 
-    def _call_at_door(self, host: Host, job: Job) -> None:
+    def _call_at_door(self, host: Host, job: LeaseJob) -> None:
         """The process of a lease introduces itself."""
         if job.attempt not in host.running or host not in self.hosts.values():
             return
-        client = self.clients.get(NodeId(job.door.removeprefix(DOOR)))
+        client = self.clients.get(NodeId(job.socket.removeprefix(DOOR)))
         lease = job.attempt.task
         if client is None or host.node.id in self.walled or not client.caller.lease_opened(lease, self.now):
             self._end(host, job.attempt, State.FAILED, "NotThere: nobody is there")
@@ -384,7 +385,7 @@ class World:
             job = waiting
         if job is None or host not in self.hosts.values():
             return
-        if job.door:
+        if isinstance(job, LeaseJob):
             begun_at = host.begun_at.pop(attempt, self.now)
             host.node.reported(Finished(attempt, state, Value(), None, reason, begun_at, self.now), self.now)
             self._flush(host)

@@ -15,7 +15,8 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued
 from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.messages import Cancel, Job, Owned, Report, Reports, Stopping
+from meshflow.protocol.jobs import Job
+from meshflow.protocol.messages import Cancel, Owned, Report, Reports, Stopping
 from meshflow.protocol.records import Batch, Entry, RunRecord, State, TaskEnded, Value
 from meshflow.protocol.requests import Append, Request
 from tests.core.builders import ANN, BOB, ME, RUN, dag, dag_record, definition, ended, member

@@ -9,6 +9,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import Feed, HangUp
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.jobs import BatchJob, LeaseJob
 from tests.core.builders import ANN
 from tests.core.calling import CLIENT, Calling
 
@@ -60,7 +61,8 @@ class Leased(Calling):
         self.grant(node, 1)
         self.add(*data)
         (job,) = self.jobs(node)
-        assert (job.door, job.calls) == ("door", ())
+        assert isinstance(job, LeaseJob)
+        assert job.socket == "door"
         self.open(job.attempt, now)
         return job.attempt
 
@@ -83,4 +85,4 @@ def data_of(feeds: list[Feed]) -> list[list[Arguments]]:
 
 
 def made_by_mesh(calling: Calling, node: NodeId) -> list[bytes]:
-    return [data for job in calling.jobs(node) for data in job.calls if isinstance(data, bytes)]
+    return [data for job in calling.jobs(node) if isinstance(job, BatchJob) for data in job.calls]

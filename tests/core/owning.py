@@ -14,8 +14,9 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import Event
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.member import Member
-from meshflow.protocol.messages import Job, Message, Owned, Reports, RunOpen, Signal, SignalAnswer, Work
+from meshflow.protocol.messages import Message, Owned, Reports, RunOpen, Signal, SignalAnswer, Work
 from meshflow.protocol.records import Batch, Entry, RunRecord, State, Value
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, ReadLog, Request, UpdateRun
 from meshflow.store.memory import MemoryStore

@@ -5,7 +5,8 @@ from typing import Any
 from meshflow.ids import NodeId
 from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.messages import Finished, Job, Message, Returned
+from meshflow.protocol.jobs import Job
+from meshflow.protocol.messages import Finished, Message, Returned
 from meshflow.protocol.records import RunEnded, State, Stop, TaskEnded, TasksQueued, Value, ValuesLost
 from tests.core.builders import ANN, BOB, ME, RUN, attempt, dag, finished, member
 from tests.core.driven import DrivenDag

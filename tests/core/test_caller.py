@@ -7,7 +7,8 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.caller.outcomes import Ended
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskStatus, OpenCalls
-from meshflow.protocol.messages import Job, Offer, Output, Reports, ReportsAck, Returned, Work
+from meshflow.protocol.jobs import BatchJob
+from meshflow.protocol.messages import Offer, Output, Reports, ReportsAck, Returned, Work
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 from tests.core.builders import ANN, BOB, RUN, member
@@ -31,7 +32,7 @@ def test_calls_are_offered_as_those_of_a_client_and_handed_out_for_credit() -> N
     assert not call.batch
     calling.grant(ANN, 1)
     attempt = Attempt(CALLS, 1, 1, 1)
-    job = Job(attempt, "square", "", "task", SQUARE.digest, (), None, None, (b"7",), is_fetched=True)
+    job = BatchJob(attempt=attempt, name="square", queue="task", payload=SQUARE.digest, calls=(b"7",), is_fetched=True)
     assert calling.pop(ANN) == [Work((job,), {SQUARE.digest: CODE}, 0)]
     assert call.batch == attempt.task
 

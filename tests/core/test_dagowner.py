@@ -13,7 +13,8 @@ from meshflow.protocol.asks import Closing
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
-from meshflow.protocol.messages import Cancel, Input, Job, Output, Owned, ReportsAck, Returned, Stopping, Work
+from meshflow.protocol.jobs import Input, TaskJob
+from meshflow.protocol.messages import Cancel, Output, Owned, ReportsAck, Returned, Stopping, Work
 from meshflow.protocol.records import (
     Noted,
     RunEnded,
@@ -47,7 +48,9 @@ def test_a_job_has_all_that_is_needed_to_run_it_and_its_start_is_logged() -> Non
     driven.begin()
     job = driven.job(1)
     inputs = (Input("a", "slot", Value(b"0")),)
-    assert job == Job(attempt(1), "b", "w", "gpu", "code of b", inputs, None, 5.0)
+    assert job == TaskJob(
+        attempt=attempt(1), name="b", workflow="w", queue="gpu", payload="code of b", inputs=inputs, timeout_s=5.0
+    )
     assert driven.write().entries == [TaskStarted(1, 1, 1, ANN)]
     assert driven.owner.code("code of b") == b"code of b"
 
@@ -57,7 +60,7 @@ def test_a_task_that_may_start_only_once_leaves_when_its_start_is_in_the_log() -
     assert driven.job(0) is None
     written = driven.write()
     assert TaskStarted(0, 1, 1, ANN) in written.entries
-    job = Job(attempt(0), "a", "w", "task", "code of a", (), None, None, persist=True)
+    job = TaskJob(attempt=attempt(0), name="a", workflow="w", queue="task", payload="code of a", persist=True)
     assert written.released == [Send(ANN, Work((job,), {"code of a": b"code of a"}, 0))]
 
 

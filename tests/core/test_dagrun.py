@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.messages import Input
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
     DagEnded,

@@ -7,8 +7,8 @@ from meshflow.core.dispatch.dispatch import STREAMING_BUILD
 from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.core.run.lineage import made_again, worth_keeping
 from meshflow.core.run.retries import ended_as
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.keys import Part, part_key, part_of
-from meshflow.protocol.messages import Input
 from meshflow.protocol.records import State, Stop, StopAsked, TaskEnded, Value, ValuesLost
 from tests.core.builders import ANN, BOB, ME, attempt, dag, ended, finished, member, task
 from tests.core.driven import DrivenDag

@@ -4,7 +4,8 @@ from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
 from meshflow.protocol.asks import Asks
 from meshflow.protocol.effects import Ask, Send
-from meshflow.protocol.messages import Input, Work
+from meshflow.protocol.jobs import Input
+from meshflow.protocol.messages import Work
 from meshflow.protocol.records import TaskStarted, Value
 from meshflow.protocol.requests import PutBlob, Request
 from tests.core.builders import ANN, ME, RUN, attempt, dag, ended

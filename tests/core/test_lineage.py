@@ -9,7 +9,7 @@ from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.core.run.lineage import made_again, worth_keeping
 from meshflow.ids import NodeId
 from meshflow.protocol.graph import DagSpec
-from meshflow.protocol.messages import Input
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import Entry, State, TaskEnded, Value, ValuesLost
 from tests.core.builders import ANN, BOB, dag, ended, started, task
 from tests.core.test_dagrun_any import dags

@@ -8,7 +8,8 @@ from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.errors import InvalidGraph
 from meshflow.protocol.effects import Send
 from meshflow.protocol.graph import DagSpec, check
-from meshflow.protocol.messages import Finished, Input, Job, Work
+from meshflow.protocol.jobs import Input, Job
+from meshflow.protocol.messages import Finished, Work
 from meshflow.protocol.records import Entry, State, Stop, StopAsked, TaskEnded, TasksQueued, Value
 from tests.core.builders import ANN, attempt, dag, ended, finished, started, task
 from tests.core.driven import DrivenDag, asked

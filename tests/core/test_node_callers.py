@@ -3,7 +3,8 @@
 from meshflow.ids import NodeId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Kill
-from meshflow.protocol.messages import Demand, Holding, Job, Offer, ReportsAck, Work
+from meshflow.protocol.jobs import LeaseJob
+from meshflow.protocol.messages import Demand, Holding, Offer, ReportsAck, Work
 from tests.core.noding import Noding
 
 CLIENT = NodeId("c000000000000001")
@@ -14,7 +15,7 @@ def calling() -> Noding:
     """A node that runs a call of a client."""
     noding = Noding()
     noding.handle(CLIENT, Offer({"task": 1}, is_caller=True))
-    call = Job(ATTEMPT, "f", "", "task", "", (), None, door="door")
+    call = LeaseJob(attempt=ATTEMPT, name="f", queue="task", socket="door")
     noding.handle(CLIENT, Work((call,), {}, 0))
     assert len(noding.starts) == 1
     noding.pop_sent(CLIENT)

@@ -8,7 +8,8 @@ from meshflow.core.run.packs import packs, singly, size_for
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Emit, Recall
 from meshflow.protocol.events import ResultDiscarded
-from meshflow.protocol.messages import Completed, Holding, Job, Report, Reports, Returned, Work
+from meshflow.protocol.jobs import Job, PackJob, TaskJob
+from meshflow.protocol.messages import Completed, Holding, Report, Reports, Returned, Work
 from meshflow.protocol.records import (
     Entry,
     Noted,
@@ -40,7 +41,18 @@ def pack(*tasks: int, number: int = 1) -> Job:
     """The job for attempts at these tasks."""
     first, *more = tasks
     made = job(attempt(first, number))
-    return replace(made, more=tuple(more), more_names=tuple(f"task {each}" for each in more))
+    if not more:
+        return made
+    names = tuple(f"task {each}" for each in more)
+    return PackJob(
+        attempt=made.attempt,
+        name=made.name,
+        workflow="w",
+        queue="task",
+        payload=CODE,
+        more=tuple(more),
+        more_names=names,
+    )
 
 
 def done(*tasks: int, number: int = 1) -> Completed:
@@ -68,13 +80,13 @@ def test_only_tasks_of_one_kind_share_a_pack() -> None:
 @pytest.mark.parametrize("special", [{"timeout_s": 1.0}, {"at_most_once": True}, {"splits": ("t0",)}])
 def test_a_task_that_needs_a_process_to_itself_is_in_none(special: dict[str, object]) -> None:
     driven = side_by_side(3, **special)
-    assert all(not job.more for job in driven.owner.hand_out([0, 1, 2], ANN, 0.0, 32))
+    assert all(isinstance(job, TaskJob) for job in driven.owner.hand_out([0, 1, 2], ANN, 0.0, 32))
 
 
 def test_tasks_with_large_inputs_are_in_none() -> None:
     given = ended(0, value=Value(b"", "blob", 10**6))
     driven = DrivenDag(dag("a b c", "a>b a>c", task("b", **ALIKE), task("c", **ALIKE)), given)
-    assert [job.more for job in driven.owner.hand_out([1, 2], ANN, 0.0, 32)] == [(), ()]
+    assert [type(job) for job in driven.owner.hand_out([1, 2], ANN, 0.0, 32)] == [TaskJob, TaskJob]
 
 
 # --- at the owner ---
@@ -241,6 +253,6 @@ def test_parts_of_a_pack_are_packs() -> None:
     whole = pack(0, 1, 2)
     assert whole.parts(3) == [whole]
     assert whole.parts(2) == [pack(0, 1), pack(2)]
-    assert whole.part(1).attempts == (attempt(1), attempt(2))
+    assert pack(0, 1, 2, 3).parts(2) == [pack(0, 1), pack(2, 3)]
     assert [whole.name_of(each) for each in whole.attempts] == ["task 0", "task 1", "task 2"]
     assert isinstance(whole.attempts[1], Attempt)

@@ -12,8 +12,9 @@ from meshflow.ids import RunId
 from meshflow.protocol.asks import Locating
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask, Kill, Recall, Resize, Send, Start, TellStopping
+from meshflow.protocol.jobs import LeaseJob
 from meshflow.protocol.keys import call_key, start_key
-from meshflow.protocol.messages import Demand, Holding, Job, Output, Reports, Returned, Signal, SignalAnswer, Work
+from meshflow.protocol.messages import Demand, Holding, Output, Reports, Returned, Signal, SignalAnswer, Work
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from tests.core.builders import ANN, BOB, RUN, attempt, dag_record, finished
@@ -700,7 +701,7 @@ def test_a_job_that_was_to_wait_for_a_slot_waits() -> None:
 def test_a_client_is_told_once_that_another_owner_waits_for_the_slot_of_its_lease() -> None:
     working = Working(slots=1)
     working.offer(ANN)
-    working.worker.work(ANN, Work((Job(attempt(0), "f", "", "task", "", (), None, door="door"),), {}, 5), 0.0)
+    working.worker.work(ANN, Work((LeaseJob(attempt=attempt(0), name="f", queue="task", socket="door"),), {}, 5), 0.0)
     assert sent(working.worker.flush(0.0), Demand) == []
     assert working.offer(BOB, 0.01, share=1) == [Demand(1, 1, others_wait=True)]
     assert sent(working.worker.flush(0.02), Demand) == []

@@ -8,15 +8,16 @@ from meshflow.ids import NodeId
 from meshflow.protocol.asks import Asks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Send, Start
-from meshflow.protocol.messages import Demand, Job, Message, Report, Reports, Signal, Work
+from meshflow.protocol.jobs import TaskJob
+from meshflow.protocol.messages import Demand, Message, Report, Reports, Signal, Work
 from tests.core.builders import ANN, RUN, attempt, finished
 
 CODE = "digest"
 
 
-def job(of: Attempt, payload: str = CODE) -> Job:
+def job(of: Attempt, payload: str = CODE) -> TaskJob:
     """The job for an attempt."""
-    return Job(of, f"task {of.task}", "w", "task", payload, (), None)
+    return TaskJob(attempt=of, name=f"task {of.task}", workflow="w", queue="task", payload=payload)
 
 
 def sent(effects: list[Effect], *kinds: type[Message]) -> list[Message]:

@@ -25,7 +25,7 @@ from meshflow.network.mesh_key import BadKey, make_key
 from meshflow.processes.ipc.frames import Frame, FrameReader, RunTask, Signalled, StoreAsked, TaskEnded, pack
 from meshflow.protocol import records, wire
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import TAGS
@@ -121,7 +121,9 @@ def _configs(data: bytes) -> None:
 
 
 def _frame_examples() -> list[bytes]:
-    job = Job(Attempt("65a1f0c2d3e4b5a697887766/d:1", 0, 1, 1), "t", "w", "q", "digest", (), None, None)  # type: ignore[arg-type]
+    job = TaskJob(
+        attempt=Attempt("65a1f0c2d3e4b5a697887766/d:1", 0, 1, 1), name="t", workflow="w", queue="q", payload="digest"
+    )  # type: ignore[arg-type]
     frames: list[Frame] = [
         RunTask(1, job, {"digest": b"code"}, False),
         TaskEnded(1, State.COMPLETED, b"value", ("a", "b"), "why", _WALL, _WALL, False),

@@ -18,7 +18,8 @@ from meshflow.packing.datasets import load_data
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Completed, Finished, Input, Job
+from meshflow.protocol.jobs import ChainJob, Input, PackJob, TaskJob
+from meshflow.protocol.messages import Completed, Finished
 from meshflow.protocol.profile import Profile
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Request, WriteOutput
@@ -122,12 +123,12 @@ class SupervisorBench:
         made = task if isinstance(task, BaseTask) else PythonTask("work", task)  # type: ignore[arg-type]
         digests, codes = bundles.pack_tasks([made])
         attempt = Attempt(run, 0, next(self._numbers), 1)
-        job = Job(
-            attempt,
-            made.name,
-            "flow",
-            "task",
-            digests[0],
+        job = TaskJob(
+            attempt=attempt,
+            name=made.name,
+            workflow="flow",
+            queue="task",
+            payload=digests[0],
             inputs=(
                 *(Input(name, slot, value_of(data)) for name, slot, data in inputs),
                 *(Input(name, None, Value(b"", name, len(file))) for name, file in (files or {}).items()),
@@ -146,7 +147,15 @@ class SupervisorBench:
         number = next(self._numbers)
         names = [task.name for task in tasks]
         first, more = Attempt(RUN, 0, number, 1), tuple(range(1, len(tasks)))
-        job = Job(first, names[0], "flow", "task", digests[0], (), None, more=more, more_names=tuple(names[1:]))
+        job = PackJob(
+            attempt=first,
+            name=names[0],
+            workflow="flow",
+            queue="task",
+            payload=digests[0],
+            more=more,
+            more_names=tuple(names[1:]),
+        )
         self.executor.start(job, codes)
         return list(job.attempts)
 
@@ -155,9 +164,17 @@ class SupervisorBench:
         digests, codes = bundles.pack_tasks(tasks)
         number = next(self._numbers)
         names = [task.name for task in tasks]
-        made = Job(Attempt(RUN, 0, number, 1), names[0], "flow", "task", digests[0], (), None)
         more = tuple(range(1, len(tasks)))
-        job = replace(made, more=more, more_names=tuple(names[1:]), more_payloads=tuple(digests[1:]))
+        job = ChainJob(
+            attempt=Attempt(RUN, 0, number, 1),
+            name=names[0],
+            workflow="flow",
+            queue="task",
+            payload=digests[0],
+            more=more,
+            more_names=tuple(names[1:]),
+            more_payloads=tuple(digests[1:]),
+        )
         self.executor.start(job, codes)
         return list(job.attempts)
 
@@ -166,7 +183,9 @@ class SupervisorBench:
         digests, codes = bundles.pack_tasks(tasks)
         attempts = [Attempt(RUN, task, next(self._numbers), 1) for task in range(len(tasks))]
         for task, attempt, digest in zip(tasks, attempts, digests, strict=True):
-            self.executor.start(Job(attempt, task.name, "flow", "task", digest, (), None), codes)
+            self.executor.start(
+                TaskJob(attempt=attempt, name=task.name, workflow="flow", queue="task", payload=digest), codes
+            )
         return attempts
 
     def run_alike(self, tasks: Sequence[BaseTask]) -> list[Finished]:

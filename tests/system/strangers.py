@@ -86,7 +86,7 @@ def variants(hint: object, data: bytes) -> list[object]:
         return [next(iter(hint))]
     hints = typing.get_type_hints(hint)
     rows = _rows([variants(each, data) for each in hints.values()])
-    return [hint(*typing.cast(tuple[object, ...], row)) for row in rows]
+    return [hint(**dict(zip(hints, typing.cast(tuple[object, ...], row), strict=True))) for row in rows]
 
 
 def _rows(columns: list[list[object]]) -> list[object]:

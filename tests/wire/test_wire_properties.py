@@ -5,6 +5,7 @@ import typing
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta, timezone
 from enum import Enum
+from operator import attrgetter
 
 import msgpack
 import pytest
@@ -14,6 +15,7 @@ from hypothesis import strategies as st
 from meshflow.errors import PeerError, UsageError
 from meshflow.protocol import fields, requests, wire
 from meshflow.protocol.client_messages import StoreAnswers
+from meshflow.protocol.jobs import BatchJob, ChainJob, InstanceJob, LeaseJob, PackJob
 from meshflow.protocol.messages import Message
 from meshflow.protocol.structs import TAG_OF, TAGS
 
@@ -72,13 +74,17 @@ PLAIN: dict[object, st.SearchStrategy[object]] = {
 }
 
 
+NEVER_EMPTY = {LeaseJob: "socket", BatchJob: "calls", ChainJob: "more_payloads", PackJob: "more", InstanceJob: "mapped"}
+
+
 def instances_of(cls: type) -> st.SearchStrategy[object]:
     """Instances of a class that travels."""
     hints = typing.get_type_hints(cls)
     given_fields = {name: values_of(hint) for name, hint in hints.items()}
     if cls is StoreAnswers:
         given_fields["answers"] = st.lists(answers | st.lists(answers, max_size=2).map(tuple), max_size=3).map(tuple)
-    return st.builds(cls, **given_fields)
+    made = st.builds(cls, **given_fields)
+    return made.filter(attrgetter(NEVER_EMPTY[cls])) if cls in NEVER_EMPTY else made
 
 
 answers = st.deferred(lambda: st.one_of(native, *[instances_of(cls) for cls in fields.ANSWERS]))

@@ -53,7 +53,7 @@ class Function(Struct):
     at_most_once: bool = False
     """Whether a call fails if its node is gone and may have started it. Otherwise, it is repeated."""
     profile: bytes = b""
-    """See `Job.profile`."""
+    """See `protocol/profile.py`."""
     depth: int = 0
     """The number of calls in a row that have made its large arguments, up to `MAX_DEPTH`."""
 

@@ -32,13 +32,13 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
 from meshflow.protocol.client_messages import OpenCalls
 from meshflow.protocol.effects import Effect, Send
+from meshflow.protocol.jobs import BatchJob, Job, LeaseJob
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import (
     Cancel,
     Demand,
     Finished,
     Holding,
-    Job,
     Message,
     Offer,
     Output,
@@ -392,13 +392,15 @@ class Caller:
             line = self._waiting.redeem(number)
             function = line.function
             attempt = Attempt(self._run, number, 1, _EPOCH)
+            name, queue, profile = function.name, function.queue, function.profile
             if self.leasing.may_serve(to, function):
-                self._leases.ask(number, to, function.queue)
+                self._leases.ask(number, to, queue)
                 self._handouts.put(attempt, to, now)
-                what = attempt, function.name, "", function.queue, "", (), None
-                jobs.append(Job(*what, door=self.leasing.door, profile=function.profile))
+                jobs.append(
+                    LeaseJob(attempt=attempt, name=name, queue=queue, profile=profile, socket=self.leasing.door)
+                )
                 continue
-            calls = tuple(line.take(self._waiting.slots.get(function.queue, 0)))
+            calls = tuple(line.take(self._waiting.slots.get(queue, 0)))
             if not calls:
                 self._dispatcher.refund(to)
                 continue
@@ -415,8 +417,18 @@ class Caller:
                 jobs, codes, size_bytes = [], {}, 0
             size_bytes += more_bytes
             codes |= new_codes
-            what = attempt, function.name, "", function.queue, sent.digest, (), None
-            jobs.append(Job(*what, function.timeout_s, sent.arguments, is_fetched=True, profile=function.profile))
+            jobs.append(
+                BatchJob(
+                    attempt=attempt,
+                    name=name,
+                    queue=queue,
+                    profile=profile,
+                    payload=sent.digest,
+                    calls=sent.arguments,
+                    timeout_s=function.timeout_s,
+                    is_fetched=True,
+                )
+            )
         if jobs:
             messages.append(Send(to, Work(tuple(jobs), codes, backlog)))
         return messages

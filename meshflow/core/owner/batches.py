@@ -9,7 +9,8 @@ from meshflow.core.owner.large_inputs import inputs_bytes
 from meshflow.core.run.packs import size_for
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.messages import Job, Offer, Work
+from meshflow.protocol.jobs import DagJob
+from meshflow.protocol.messages import Offer, Work
 
 _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 """A message that is larger than this carries one job."""
@@ -19,7 +20,7 @@ def hand_out(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Age
     """Send jobs to nodes with credit, and offers to nodes that should grant some."""
     effects: list[Effect] = []
     for handout in dispatcher.pump(now, lambda run: len(dags[run].handouts) if run in dags else 0):
-        jobs: list[Job] = []
+        jobs: list[DagJob] = []
         pack_size = size_for(len(handout.jobs), dispatcher.slots(handout.to))
         of_runs: dict[RunId, list[int]] = {}
         for waiting in handout.jobs:
@@ -37,10 +38,10 @@ def hand_out(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Age
 
 
 def _messages(
-    dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], jobs: Sequence[Job], to: NodeId, backlog: int
+    dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], jobs: Sequence[DagJob], to: NodeId, backlog: int
 ) -> list[Effect]:
     messages: list[Effect] = []
-    batch: list[Job] = []
+    batch: list[DagJob] = []
     codes: dict[str, bytes] = {}
     known: dict[str, None] = {}
     """The digests of code that the node has, or gets with these messages."""

@@ -17,7 +17,7 @@ from meshflow.core.run.lineage import worth_keeping
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.messages import Input
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import Stop, Value
 from meshflow.protocol.structs import replace

@@ -45,18 +45,8 @@ from meshflow.protocol.dependencies import EARLIER_NODE, SINCE_BUILD
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
 from meshflow.protocol.graph import DagDefinition
-from meshflow.protocol.messages import (
-    Cancel,
-    Completed,
-    Finished,
-    Job,
-    Output,
-    Owned,
-    Reports,
-    ReportsAck,
-    Returned,
-    Work,
-)
+from meshflow.protocol.jobs import DagJob, GroupJob
+from meshflow.protocol.messages import Cancel, Completed, Finished, Output, Owned, Reports, ReportsAck, Returned, Work
 from meshflow.protocol.records import (
     Batch,
     Entry,
@@ -254,15 +244,15 @@ class DagOwner:
         self._push([task for task in found if self.fold.streams(task)])
         return [task for task in found if not self.fold.streams(task)]
 
-    def hand_out(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[Job]:
+    def hand_out(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[DagJob]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
         not returned: after the log contains their start (invariant 3), or after the store has the inputs that are too
         large for a message."""
-        jobs: list[Job] = []
+        jobs: list[DagJob] = []
         knows_chains = self._dispatcher.build(to) >= chains.SINCE_BUILD
         for job, given, waits in self._jobs.make(tasks, pack_size, self._dispatcher.members, knows_chains=knows_chains):
             self.blobs.handed_out(given, to)
-            self.handouts.put(job.attempt, to, now, job.more, has_left=not waits)
+            self.handouts.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), has_left=not waits)
             late = [Send(to, Work((job,), {job.payload: self.code(job.payload)}, 0))] if waits else []
             self._record_entry(started(job, to), then=late)
             jobs += [] if waits else [job]

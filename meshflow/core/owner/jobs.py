@@ -1,7 +1,7 @@
 """Creates the jobs for nodes from the tasks of a dag run."""
 
 from collections.abc import Container, Iterator, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypedDict
 
 from meshflow.core.owner.blob_tracker import BlobTracker
 from meshflow.core.owner.large_inputs import LargeInputs
@@ -10,15 +10,14 @@ from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.graph import TaskSpec
-from meshflow.protocol.messages import Input, Job
+from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
 
 
 class Made(NamedTuple):
     """A job for one or more tasks."""
 
-    job: Job
+    job: DagJob
     given: tuple[Input, ...]
     """The inputs of its tasks from their parents."""
     waits: bool
@@ -58,40 +57,73 @@ class Jobs:
             initial = None if self._run.has_parents(pack[0]) else self._initial
             waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != given
             has_blobs = any(item.value.blob for item in inputs) or (initial is not None and bool(initial.blob))
-            chain: tuple[int, ...] = ()
-            if knows_chains and len(pack) == 1 and not (waits or has_blobs):
-                chain = followers(self._run, pack[0], self.chain_length.most)
-            for part in [(task,) for task in pack] if has_blobs else [(*pack, *chain)]:
-                yield Made(self._job(part, inputs, initial, is_chain=bool(chain)), given, waits)
+            if has_blobs:
+                yield from (Made(self._single(task, inputs, initial), given, waits) for task in pack)
+            elif len(pack) > 1:
+                yield Made(self._pack(pack, inputs, initial), given, waits)
+            elif knows_chains and not waits and (more := followers(self._run, pack[0], self.chain_length.most)):
+                yield Made(self._chain(pack[0], more, inputs, initial), given, waits)
+            else:
+                yield Made(self._single(pack[0], inputs, initial), given, waits)
 
-    def _job(self, pack: Sequence[int], inputs: tuple[Input, ...], initial: Value | None, *, is_chain: bool) -> Job:
-        run, (task, *more) = self._run, pack
-        spec, names, shapes = run.tasks[task], run.tasks.names, run.tasks.shapes
-        persist = any(shapes[each].persist for each in pack) if is_chain else spec.persist
+    def _single(self, task: int, inputs: tuple[Input, ...], initial: Value | None) -> SingleJob:
+        run = self._run
+        spec = run.tasks.shapes[task]
         # A result that cannot be created again must not only be on a node. A split can always be repeated.
-        persist = persist or spec.at_most_once if spec.splits is None else not run.is_streaming
-        return Job(
-            attempt=Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
-            name=spec.name,
-            workflow=self._workflow,
-            queue=spec.queue,
-            payload=spec.payload,
-            inputs=inputs,
+        persist = spec.persist or spec.at_most_once if spec.splits is None else not run.is_streaming
+        fields = self._fields(task, inputs, persist=persist)
+        if mapped := run.mapped_name(task):
+            return InstanceJob(**fields, mapped=mapped, timeout_s=spec.timeout_s, is_reusing=mapped in run.spec.reusing)
+        return TaskJob(**fields, initial=initial, timeout_s=spec.timeout_s)
+
+    def _pack(self, tasks: Sequence[int], inputs: tuple[Input, ...], initial: Value | None) -> PackJob:
+        first, more = tasks[0], tuple(tasks[1:])
+        fields = self._fields(first, inputs, persist=self._run.tasks.shapes[first].persist)
+        return PackJob(**fields, initial=initial, more=more, more_names=self._names(more))
+
+    def _chain(self, first: int, more: tuple[int, ...], inputs: tuple[Input, ...], initial: Value | None) -> ChainJob:
+        shapes = self._run.tasks.shapes
+        transient = tuple([task for task in (first, *more) if not shapes[task].persist])
+        persist = len(transient) <= len(more)
+        return ChainJob(
+            **self._fields(first, inputs, persist=persist),
             initial=initial,
-            timeout_s=spec.timeout_s,
-            mapped=run.mapped_name(task),
-            persist=persist,
-            more=tuple(more),
-            more_names=tuple([names[each] for each in more]),
-            more_payloads=tuple([shapes[each].payload for each in more]) if is_chain else (),
-            trace=self._trace,
-            is_reusing=run.mapped_name(task) in run.spec.reusing,
-            forced=run.spec.forced,
-            profile=run.spec.profile,
-            transient=tuple([each for each in pack if _is_transient(shapes[each])]) if is_chain and persist else (),
+            more=more,
+            more_names=self._names(more),
+            more_payloads=tuple([shapes[task].payload for task in more]),
+            transient=transient if persist else (),
         )
 
+    def _names(self, tasks: Sequence[int]) -> tuple[str, ...]:
+        return tuple(map(self._run.tasks.names.__getitem__, tasks))
 
-def _is_transient(spec: TaskSpec) -> bool:
-    """Whether a large result of the task may stay on its node."""
-    return not spec.persist and not spec.at_most_once and spec.splits is None
+    def _fields(self, task: int, inputs: tuple[Input, ...], *, persist: bool) -> "_Fields":
+        run = self._run
+        spec = run.tasks.shapes[task]
+        return {
+            "attempt": Attempt(self._log.run, task, run.attempts[task] + 1, self._log.epoch),
+            "name": run.tasks.names[task],
+            "queue": spec.queue,
+            "profile": run.spec.profile,
+            "workflow": self._workflow,
+            "payload": spec.payload,
+            "inputs": inputs,
+            "persist": persist,
+            "trace": self._trace,
+            "forced": run.spec.forced,
+        }
+
+
+class _Fields(TypedDict):
+    """The fields that all jobs of a dag run have."""
+
+    attempt: Attempt
+    name: str
+    queue: str
+    profile: bytes
+    workflow: str
+    payload: str
+    inputs: tuple[Input, ...]
+    persist: bool
+    trace: str
+    forced: tuple[str, ...]

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from hashlib import blake2b
 
 from meshflow.core.owner.ownership import RunLog
-from meshflow.protocol.messages import Input
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import PutBlob
 from meshflow.protocol.structs import replace

@@ -35,7 +35,7 @@ from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
 from meshflow.protocol.graph import DagSpec, Tasks, instance_name
-from meshflow.protocol.messages import Input
+from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
     DagEnded,

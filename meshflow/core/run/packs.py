@@ -15,7 +15,8 @@ from typing import Any
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
-from meshflow.protocol.messages import Completed, Finished, Job
+from meshflow.protocol.jobs import DagJob, PackJob
+from meshflow.protocol.messages import Completed, Finished
 from meshflow.protocol.records import Entry, PackEnded, PackStarted, SingleEntry, State, TaskEnded, TaskStarted, Value
 
 _MAX_TASKS = 256
@@ -48,10 +49,10 @@ def packs(tasks: Sequence[int], kind: Callable[[int], object], size: int) -> Ite
         yield from (list(tasks[at : min(end, at + size)]) for at in range(start, end, size))
 
 
-def started(job: Job, node: NodeId) -> Entry:
+def started(job: DagJob, node: NodeId) -> Entry:
     """The entry for a job that was sent to a node."""
     task, number, epoch = job.attempt.task, job.attempt.attempt, job.attempt.epoch
-    if job.more and not job.more_payloads:  # In a chain, only the first task has started.
+    if isinstance(job, PackJob):  # In a chain, only the first task has started.
         return PackStarted((task, *job.more), number, epoch, node)
     return TaskStarted(task, number, epoch, node)
 

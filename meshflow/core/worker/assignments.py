@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from meshflow.core.worker.outbox import Outbox
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.structs import Struct
 
 NOBODY = NodeId("")

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import BatchJob, Job, LeaseJob
 
 _WEIGHT = 0.2
 """The weight of the latest task in the average. Recent tasks matter most, but a single unusual one does not."""
@@ -13,6 +13,8 @@ about the next one."""
 
 _SHORTEST_S = 3e-5
 """The time that any task of a pack costs in its process, on this node and at its owner, however short it is."""
+
+_KINDS: dict[type, str] = {LeaseJob: "lease", BatchJob: "calls"}
 
 BYTES_PER_S = 200e6
 """A large result counts as work at this rate, if it was made faster. So the jobs that a slot holds in advance make some
@@ -29,7 +31,7 @@ def usual_s(began_at: float, ended_at: Sequence[float]) -> float:
 
 def kind_of(job: Job) -> str:
     """The kind of a job. The durations of one kind say nothing about other kinds."""
-    return "lease" if job.door else "calls" if job.calls else "task"
+    return _KINDS.get(type(job), "task")
 
 
 class Pace:

@@ -37,12 +37,12 @@ from meshflow.ids import NodeId, RunId, calls_of, is_calls
 from meshflow.protocol.asks import Asks, Locating
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, Kill, Recall, Resize, Send, Start, TellStopping
+from meshflow.protocol.jobs import Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Completed,
     Demand,
     Finished,
     Holding,
-    Job,
     Output,
     Report,
     Reports,
@@ -214,7 +214,7 @@ class Worker:
                     self._note_returned(job, each)
                     self._report(Returned(each, lacks_code=codes is None), sender)
                 continue
-            for part in job.parts(self._pace.jobs_in(_PACK_S)):
+            for part in job.parts(self._pace.jobs_in(_PACK_S)) if isinstance(job, PackJob) else (job,):
                 held = self._held.add(part, codes, sender, now)
                 if len(self._held) > self._slots and not self._credit.may_wait(sender, part.width):
                     self._give_back(held)  # at once: a slot of another node may be free
@@ -287,7 +287,7 @@ class Worker:
         if held.is_cancelled and report.state is State.FAILED:
             # An owner has ended it. If another owner still counts it, this must not look like a failure.
             report = replace(report, state=State.CANCELLED)
-        if report.rows is not None and any(item.count for item in held.job.inputs):
+        if report.rows is not None and isinstance(held.job, TaskJob) and any(item.count for item in held.job.inputs):
             report = replace(report, follows=True)
         if report.value.holder:
             self._pace.made(report.value.size_bytes)
@@ -428,7 +428,7 @@ class Worker:
         while self._held.waiting_count and self._held.started_count < room:
             held = self._held.start(slots, now)
             effects.append(Start(held.job, held.codes))
-            if held.job.door:
+            if isinstance(held.job, LeaseJob):
                 self._leases[held.job.attempt] = held.owner
         if self._held.started_count <= slots:
             self._recall_at = math.inf

@@ -19,7 +19,7 @@ import msgpack
 
 from meshflow.errors import PeerError
 from meshflow.protocol.fields import from_plain, known
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import Job
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, field, replace
 from meshflow.protocol.wire import TAGGED, reader, write

@@ -24,8 +24,9 @@ from meshflow.pickling import random_streams
 from meshflow.processes.runner.node_link import CACHE, TaskClient
 from meshflow.protocol import dependencies, parts, wire
 from meshflow.protocol.dependencies import Dependency, Kind
+from meshflow.protocol.jobs import DagJob, InstanceJob
 from meshflow.protocol.keys import reuse_key
-from meshflow.protocol.messages import Finished, Job
+from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, TaskEnded, Usage, Value
 from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.protocol.structs import Struct, replace
@@ -65,7 +66,7 @@ class Outcome(Struct):
 class CacheEntry:
     """The place in the cache for the result of a task with certain inputs."""
 
-    def __init__(self, client: TaskClient, job: Job, task: BaseTask, fingerprint: str, data: MultiTaskData) -> None:
+    def __init__(self, client: TaskClient, job: DagJob, task: BaseTask, fingerprint: str, data: MultiTaskData) -> None:
         """The task has not run yet, and `data` is its input."""
         self._client, self._job, self._task = client, job, task
         self._key = ""
@@ -124,7 +125,7 @@ class CacheEntry:
                 perform_steps(self._client.cache, parts.write(CACHE, self._key, head, parcel.read))
 
 
-def _hold(client: TaskClient, job: Job, recorded: Sequence[Dependency]) -> bool:
+def _hold(client: TaskClient, job: DagJob, recorded: Sequence[Dependency]) -> bool:
     for each in recorded:
         if each.kind is Kind.GET:
             answer = client.ask(GetField(workflow_of(job.attempt.run), "data", each.name))
@@ -151,7 +152,7 @@ def _read(client: TaskClient, head: parts.Head) -> MemoryFile | None:
     return parcel if perform_steps(client.cache, parts.read(CACHE, head, parcel.append)) else None
 
 
-def reused(client: TaskClient, job: Job, row: tuple[object, ...]) -> Outcome | None:
+def reused(client: TaskClient, job: InstanceJob, row: tuple[object, ...]) -> Outcome | None:
     """The result that an instance with this row had in the run that is retried; None if there is none that holds."""
     run = job.attempt.run
     with suppress(Exception):  # A user's __reduce__ may raise anything.

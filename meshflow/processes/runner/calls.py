@@ -24,7 +24,7 @@ from meshflow.core.worker.pace import BYTES_PER_S
 from meshflow.packing.calls import Callee, Data, Result, folder_of, here, pack_flat
 from meshflow.pickling.buffers import Moving, Returned, beside, pack, unpack, view_of
 from meshflow.processes.runner.cache_client import Outcome
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.records import State
 from meshflow.system import packet_queue
 from meshflow.system.memory_file import MemoryFile, filed
@@ -35,7 +35,7 @@ _MAX_SENT_BYTES = 60 * 1024 * 1024
 """A larger result is not sent in a message if its client can fetch it."""
 
 
-def outcome_of_calls(results: Sequence[Result], job: Job) -> Outcome:
+def outcome_of_calls(results: Sequence[Result], job: BatchJob) -> Outcome:
     """All results in one value; or the last one in a file, if it is large. A batch ends after a large result.
 
     Raises:

@@ -1,14 +1,13 @@
 """In a task process: the data that a task gets, and the rows into which a mapped task splits it."""
 
 from contextlib import suppress
-from itertools import takewhile
 
 from meshflow.errors import PickleFailed
 from meshflow.models.task_data import MultiTaskData, add_item, compose, no_items, returned_by
 from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import dump_rows, row_of
+from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
-from meshflow.protocol.messages import Input, Job
 from meshflow.protocol.records import Value
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.function_task import MappedTask
@@ -22,12 +21,16 @@ def content_of(value: Value, files: dict[str, MemoryFile]) -> bytes | MemoryFile
     return files[value.blob] if value.blob else value.inline
 
 
-def input_of(job: Job, name: str, files: dict[str, MemoryFile]) -> MultiTaskData:
-    """The input of the task `name` of a job, from the results of earlier tasks."""
-    if job.initial is not None:
+def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTaskData:
+    """The input of the task `name` of a job: the data given to its dag run, or the results of its parents."""
+    if not isinstance(job, TaskJob):
+        given = job.shared_inputs
+    elif job.initial is None:
+        given = job.inputs
+    else:
         return load_data(content_of(job.initial, files))
     inputs: list[tuple[str, str | None, MultiTaskData]] = []
-    for each in job.inputs[1 + len(_elements(job)) :] if job.mapped else job.inputs:
+    for each in given:
         data = no_items() if each.count else load_data(content_of(each.value, files))
         if each.is_item:
             add_item(inputs[-1][2], data)
@@ -36,25 +39,20 @@ def input_of(job: Job, name: str, files: dict[str, MemoryFile]) -> MultiTaskData
     return compose(inputs, task_name=name)
 
 
-def _elements(job: Job) -> list[Input]:
-    """The results of the instances that the instance of a job follows."""
-    return list(takewhile(lambda each: each.is_item, job.inputs[1:]))
-
-
-def give_row(task: MappedTask, job: Job, name: str, files: dict[str, MemoryFile]) -> None:
+def give_row(task: MappedTask, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
     """Turn a mapped task into the instance of a job."""
-    elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in _elements(job)}
-    task.become(name, row_of(job.inputs[0].value, files), elements)
+    elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in job.elements}
+    task.become(job.name, row_of(job.row, files), elements)
 
 
 def rows_of(
-    task: MappedTask, job: Job, name: str, files: dict[str, MemoryFile]
+    task: MappedTask, job: TaskJob, files: dict[str, MemoryFile]
 ) -> tuple[tuple[Value, ...], MemoryFile | None, str]:
     """Split the lists of a mapped task. Returns its rows, the file that contains large ones, and their labels.
 
     Raises the exceptions of `MappedTask.rows` and `dump_rows`.
     """
-    rows = task.rows(input_of(job, name, files), {each.task: each.count for each in job.inputs if each.count})
+    rows = task.rows(input_of(job, job.name, files), {each.task: each.count for each in job.inputs if each.count})
     labels = "\n".join(task.labels(rows))
     if job.persist:  # The owner, or other nodes, cannot use rows on nodes.
         return _inline(task.pickled(rows)), None, labels

@@ -334,8 +334,7 @@ class NodeLink:
 def _parcels(frame: RunTask, filenos: Sequence[int]) -> dict[str, MemoryFile]:
     """The values in files, by the keys of their blobs."""
     places = frame.places or {}
-    values = [item.value for item in frame.job.inputs] + ([frame.job.initial] if frame.job.initial else [])
-    sizes = {value.blob: value.size_bytes for value in values}
+    sizes = {value.blob: value.size_bytes for value in frame.job.blobs}
     files = [MemoryFile(fileno, 0) for fileno in filenos]
     return {blob: files[place].part(at, sizes[blob]) for blob, (place, at) in places.items()}
 

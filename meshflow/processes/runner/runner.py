@@ -22,9 +22,11 @@ import socket
 import sys
 import time
 import traceback
+from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from types import FrameType, TracebackType
-from typing import NoReturn
+from typing import NoReturn, assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
 # template.
@@ -56,7 +58,18 @@ from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import Surroundings
 from meshflow.processes.runner.taint import Traces
-from meshflow.protocol.messages import Input, Job
+from meshflow.protocol.jobs import (
+    BatchJob,
+    ChainJob,
+    DagJob,
+    GroupJob,
+    InstanceJob,
+    Job,
+    LeaseJob,
+    PackJob,
+    SingleJob,
+    TaskJob,
+)
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer
@@ -84,6 +97,12 @@ _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshf
 """The modules whose frames are left out at the top of a traceback."""
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
+
+_Files = dict[str, MemoryFile]
+"""The large values of a job, by the keys of their blobs."""
+
+_End = tuple[Outcome, float, float, bool]
+"""An outcome, its start and its end, and whether the process can take no further job."""
 
 is_task_process = False
 """Whether this process runs tasks. False if it has only imported this module."""
@@ -187,7 +206,7 @@ class TaskRunner:
         tracing.install()
         plain = self._attempt
 
-        def traced(task: BaseTask, job: Job, name: str, number: int, files: dict[str, MemoryFile]) -> Outcome:
+        def traced(task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
             with tracing.within_attempt(job, name):
                 return plain(task, job, name, number, files)
 
@@ -211,18 +230,9 @@ class TaskRunner:
             if not self._take(frame):
                 self._link.refuse(frame.number)
                 continue
-            job, self._meter = frame.job, Meter()
-            self._import_log.profile = job.profile
-            if not job.calls and not job.door:
-                observer.listen()
-                observer.enter_run(job.attempt.run)
-            if job.more:
-                is_last = self._run_pack(frame.number, job)
-            else:
-                ended, value = _ended(frame.number, *self._run(frame.number, job, job.name, files))
-                is_last = ended.is_last
-                self._link.end(ended, value)
-                del files, value  # Release large values before the next task.
+            self._meter, self._import_log.profile = Meter(), frame.job.profile
+            is_last = self._run_job(frame.number, frame.job, files)
+            del files  # Release large values before the next job.
             if is_last:
                 self._link.wait_for_hang_up()
                 break
@@ -233,7 +243,8 @@ class TaskRunner:
         """Run a task that does nothing, and forget it."""
         frame = unpack_job(packet)
         self._take(frame)
-        ended, _ = _ended(frame.number, *self._run(frame.number, frame.job, frame.job.name, {}))
+        assert isinstance(frame.job, TaskJob), frame
+        ended, _ = _ended(frame.number, *self._run(frame.job, frame.job.name, frame.number, {}))
         pack(ended)
         self._surroundings.restore()
         self.forget()
@@ -245,82 +256,136 @@ class TaskRunner:
         self._callees.clear()
         observer.forget()
 
-    def _run_pack(self, first: int, job: Job) -> bool:
-        """Run the tasks of a pack or chain, until the node wants no more of them started. A chain also ends after a
-        task that has done more than return a small value, and after `_MAX_CHAIN_S`. Returns whether the process can
-        take no further task."""
-        link, cells = self._link, self._cells
-        names, payloads = (job.name, *job.more_names), (job.payload, *job.more_payloads)
-        began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
-        for place, name in enumerate(names):
-            number = first + place
-            cells[BEGUN] = (first << BITS) + place + 1
-            if place:
-                if cells[HALT] == first:  # The order matters: see `system/shared_progress.py`.
-                    link.refuse(number)
-                    return False
-                self._surroundings.restore()
-                link.begin(number)
-            outcome, started_at, ended_at, is_last = self._run(number, job, name, {})
-            value = None if is_last else _noted(outcome)
-            has_heir = len(payloads) > place + 1
-            is_late = not 0.0 <= ended_at - began_at < _MAX_CHAIN_S
-            is_cut = has_heir and (value is None or self._has_signalled or is_late)
-            if is_cut:
-                link.refuse(number + 1)  # The node must know this before it learns that the current task has ended.
-            if value is None or is_cut:
-                link.end(*_ended(number, outcome, started_at, ended_at, is_last))
-            else:
-                link.complete(value, started_at, ended_at)
-            if is_last or is_cut:
-                return is_last
-            if has_heir and value is not None:
-                inputs = (Input(name, None, Value(value, size_bytes=len(value))),)
-                job = replace(job, name=names[place + 1], payload=payloads[place + 1], inputs=inputs, initial=None)
-        link.tell_noted()
+    def _run_job(self, number: int, job: Job, files: _Files) -> bool:
+        """Run a job, and report the ends of its attempts. Returns whether the process can take no further job."""
+        if isinstance(job, DagJob):
+            observer.listen()
+            observer.enter_run(job.attempt.run)
+        match job:
+            case TaskJob() | InstanceJob():
+                end = self._run(job, job.name, number, files)
+            case PackJob():
+                return self._run_pack(number, job)
+            case ChainJob():
+                return self._run_chain(number, job)
+            case BatchJob():
+                callee = self._callees.of_node(job.payload, self._codes.pop(job.payload, None))
+                end = self._run_calls(lambda: outcome_of_calls(callee.run(job.calls, number, self._cells), job))
+            case LeaseJob():
+                end = self._run_calls(partial(self._lease, job))
+            case _:
+                assert_never(job)
+        return self._report(number, end)
+
+    def _report(self, number: int, end: _End) -> bool:
+        """Send an end in a frame of its own. Returns whether the process can take no further job."""
+        ended, value = _ended(number, *end)
+        self._link.end(ended, value)
+        return ended.is_last
+
+    # --- packs and chains ---
+
+    def _run_pack(self, first: int, pack: PackJob) -> bool:
+        """Run the tasks of a pack. They differ only in their names, so one job serves for all."""
+        job, run, complete = pack.single(0), self._run, self._link.complete
+        for number, name in self._in_turn(first, pack):
+            outcome, started_at, ended_at, is_last = end = run(job, name, number, {})
+            if not is_last and (value := _noted(outcome)) is not None:
+                complete(value, started_at, ended_at)
+            elif self._report(number, end):
+                return True
         return False
 
-    def _run(
-        self, number: int, job: Job, name: str, files: dict[str, MemoryFile]
-    ) -> tuple[Outcome, float, float, bool]:
-        """Run a task. Returns its outcome, its start and end, and whether the process can accept no further tasks."""
-        callee = self._callees.of_node(job.payload, self._codes.pop(job.payload, None)) if job.calls else None
+    def _run_chain(self, first: int, chain: ChainJob) -> bool:
+        """Run the tasks of a chain. It ends early after a task that has done more than return a small value, and after
+        `_MAX_CHAIN_S`."""
+        job, last = chain.single(0), first + len(chain.more)
+        began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
+        for number, name in self._in_turn(first, chain):
+            outcome, started_at, ended_at, is_last = end = self._run(job, name, number, {})
+            value = None if is_last else _noted(outcome)
+            may_go_on = not self._has_signalled and 0.0 <= ended_at - began_at < _MAX_CHAIN_S
+            if value is None or (number < last and not may_go_on):
+                if number < last:
+                    self._link.refuse(number + 1)  # The node must know this before it learns of the end.
+                return self._report(number, end)
+            self._link.complete(value, started_at, ended_at)
+            if number < last:
+                job = chain.after(job, number + 1 - first, Value(value, size_bytes=len(value)))
+        return False
+
+    def _in_turn(self, first: int, job: GroupJob) -> Iterator[tuple[int, str]]:
+        """The number and the name of each task when it begins, until the node wants no more of them started."""
+        cells, restore, begin = self._cells, self._surroundings.restore, self._link.begin
+        cells[BEGUN] = begun = (first << BITS) + 1
+        yield first, job.name
+        for number, name in enumerate(job.more_names, first + 1):
+            cells[BEGUN] = begun = begun + 1
+            if cells[HALT] == first:  # The order matters: see `system/shared_progress.py`.
+                self._link.refuse(number)
+                return
+            restore()
+            begin(number)
+            yield number, name
+        self._link.tell_noted()
+
+    # --- calls ---
+
+    def _run_calls(self, body: Callable[[], Outcome]) -> _End:
+        """Run a batch or a lease. Calls may use the state that other calls of their program have left, as in a pool of
+        processes."""
         started_at = time.time()
         try:
-            if job.door:
-                calls.serve(job.door, job.attempt.task, self._callees, self._surroundings.restore)
-                outcome = Outcome(State.COMPLETED, "", b"", None)
-            elif callee is not None:
-                outcome = outcome_of_calls(callee.run(job.calls, number, self._cells), job)
-            else:
-                observer.begin()
-                outcome = self._attempt(self._load(job, name, files), job, name, number, files)
-        except Terminated:
-            raise
-        except BaseException as exc:  # This includes SystemExit and KeyboardInterrupt: a task must not end its process.
-            if os.getpid() != self._pid:
-                raise
-            record = observer.end()
-            outcome = Outcome(State.FAILED, describe(exc), b"", None, dependencies=record)
+            outcome = body()
+        except BaseException as exc:
+            outcome = self._failure(exc)
         ended_at = time.time()
-        may_have_forked = not 0.0 <= ended_at - started_at < FORK_S
+        return outcome, started_at, ended_at, self._clean_up(ended_at - started_at)
+
+    def _lease(self, job: LeaseJob) -> Outcome:
+        calls.serve(job.socket, job.attempt.task, self._callees, self._surroundings.restore)
+        return Outcome(_COMPLETED, "", b"", None)
+
+    # --- tasks ---
+
+    def _run(self, job: SingleJob, name: str, number: int, files: _Files) -> _End:
+        """Run the task `name` of a job."""
+        started_at = time.time()
+        try:
+            observer.begin()
+            outcome = self._attempt(self._load(job, name, files), job, name, number, files)
+        except BaseException as exc:
+            outcome = self._failure(exc)
+        ended_at = time.time()
+        took_s = ended_at - started_at
+        if took_s > BUSY_S:
+            outcome = replace(outcome, usage=self._meter.take(took_s))
+        is_last = self._clean_up(took_s) or self._traces.are_left()
+        if took_s > _FILES_S or outcome.state is not _COMPLETED:
+            if importer.entered is not None:
+                importer.entered.code = ()
+            is_last = not self._open_files.release() or is_last
+        return outcome, started_at, ended_at, is_last
+
+    def _failure(self, exc: BaseException) -> Outcome:
+        """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
+        if isinstance(exc, Terminated) or os.getpid() != self._pid:
+            raise exc
+        record = observer.end()
+        return Outcome(State.FAILED, describe(exc), b"", None, dependencies=record)
+
+    def _clean_up(self, took_s: float) -> bool:
+        """Report what the user's code has imported and printed. Returns whether the process can take no further job."""
+        may_have_forked = not 0.0 <= took_s < FORK_S
         if may_have_forked and os.getpid() != self._pid:
             sys.exit()  # A process that the task has forked may also come here. It must not report for this process.
-        if ended_at - started_at > BUSY_S and not (job.calls or job.door):
-            outcome = replace(outcome, usage=self._meter.take(ended_at - started_at))
         if self._import_log.imports and (imported := self._import_log.take()):
             self._link.tell_imported(imported)
         self._surroundings.flush()
         class_states.of_task.clear()
-        is_task = not (job.calls or job.door)
-        is_last = (may_have_forked and process_tree.has_children()) or not self._surroundings.is_heard()
-        # Calls may use the state that other calls of their program have left, as in a pool of processes.
-        is_last = is_last or (is_task and self._traces.are_left())
-        if (ended_at - started_at > _FILES_S or outcome.state is not _COMPLETED) and is_task:
-            if importer.entered is not None:
-                importer.entered.code = ()
-            is_last = not self._open_files.release() or is_last
-        return outcome, started_at, ended_at, is_last or observer.is_full
+        return (
+            (may_have_forked and process_tree.has_children()) or not self._surroundings.is_heard() or observer.is_full
+        )
 
     def _take(self, frame: RunTask) -> bool:
         """Store the code of the frame. False: the code of its job is missing."""
@@ -331,23 +396,27 @@ class TaskRunner:
         known = (self._codes, self._bundles, self._callees)
         return all(any(digest in each for each in known) for digest in frame.job.payloads)
 
-    def _attempt(self, task: BaseTask, job: Job, name: str, number: int, files: dict[str, MemoryFile]) -> Outcome:
+    def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
-        if not job.mapped and isinstance(task, MappedTask):
-            rows, file, labels = rows_of(task, job, name, files)
+        if isinstance(task, MappedTask) and isinstance(job, TaskJob):
+            rows, file, labels = rows_of(task, job, files)
             observer.end()
             empty = datasets.dump_inline(no_items())
-            return Outcome(State.COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
-        client, data, entry = TaskClient(self._link, number), input_of(job, name, files), None
-        kept = cache_client.reused(client, job, task.row) if job.is_reusing and isinstance(task, MappedTask) else None
+            return Outcome(_COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
+        client, data, entry, kept = TaskClient(self._link, number), input_of(job, name, files), None, None
+        defined_as = name
+        if type(job) is InstanceJob:
+            defined_as = job.mapped
+            kept = (
+                cache_client.reused(client, job, task.row) if job.is_reusing and isinstance(task, MappedTask) else None
+            )
         if kept is None and task.job_options.cache:
-            fingerprint = self._bundles[job.payload].fingerprint(job.mapped or name, job.payload)
-            entry = CacheEntry(client, job, task, fingerprint, data)
-            kept = None if name in job.forced or job.mapped in job.forced else entry.find(data)
+            entry = CacheEntry(client, job, task, self._bundles[job.payload].fingerprint(defined_as, job.payload), data)
+            kept = None if name in job.forced or defined_as in job.forced else entry.find(data)
         if kept is not None:
             observer.end()
             return kept
-        has_input = job.inputs or job.initial is not None
+        has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.note_values((vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),))
         workflow_id, dag_name = self._workflow_id, self._dag_name
         action, raised = task._carry_out(
@@ -373,25 +442,25 @@ class TaskRunner:
             entry.keep(outcome)
         return outcome
 
-    def _load(self, job: Job, name: str, files: dict[str, MemoryFile]) -> BaseTask:
+    def _load(self, job: SingleJob, name: str, files: _Files) -> BaseTask:
         digest = job.payload
         bundle = self._bundles.get(digest)
         if bundle is None:
             bundle = self._bundles[digest] = bundles.Bundle(self._codes[digest])
             del self._codes[digest]
         random_streams.begin(f"{self._dag_name}/{name}")
-        task: BaseTask = bundle.task(job.mapped or name, bool(job.mapped))
+        task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.note_code(digest, bundle.take_code())
         self._surroundings.keep_path()
-        if job.mapped and isinstance(task, MappedTask):
-            give_row(task, job, name, files)
+        if type(job) is InstanceJob and isinstance(task, MappedTask):
+            give_row(task, job, files)
         return task
 
 
 def _noted(outcome: Outcome) -> bytes | None:
     """The value of a completed task, if it is small and there is nothing else to report; otherwise None."""
     value = outcome.value
-    if not isinstance(value, bytes) or len(value) > MAX_VALUE_BYTES:
+    if type(value) is not bytes or len(value) > MAX_VALUE_BYTES:
         return None
     return value if outcome == Outcome(_COMPLETED, "", value, None) else None
 

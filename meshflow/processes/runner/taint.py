@@ -150,7 +150,7 @@ class Traces:
             or sys.argv != self._arguments
             or not logging.root.handlers
             or (threading.active_count() > 1 and any(map(_is_of_task, threading.enumerate())))
-            or any(map(operator.call, self._looks))
+            or (bool(self._looks) and any(map(operator.call, self._looks)))
             or (bool(_calls) and self._have_calls_changed())
         )
 

@@ -51,7 +51,7 @@ from meshflow.processes.runner.exit import ALONE
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.processes.runner.runner import TaskRunner, run_tasks
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import TaskJob
 from meshflow.protocol.structs import msgspec
 from meshflow.system import out_of_memory, process_tree
 from meshflow.system.hot_pages import HotPages
@@ -372,7 +372,9 @@ def rehearse(node_name: str) -> tuple[TaskRunner, bytes]:
     `TaskRunner.rehearse`. A forked process without work uses the time to run this packet, and so copies the pages that
     it will need in any case."""
     digests, codes = bundles.pack_tasks([PythonTask("rehearsal", lambda *_: None)])
-    job = Job(Attempt(RunId("0/0"), 0, 1, 1), "rehearsal", "rehearsal", "task", digests[0], (), None)
+    job = TaskJob(
+        attempt=Attempt(RunId("0/0"), 0, 1, 1), name="rehearsal", workflow="rehearsal", queue="task", payload=digests[0]
+    )
     packet = pack(RunTask(0, job, codes, False))
     with ExitStack() as opened:
         for fileno in (1, 2):

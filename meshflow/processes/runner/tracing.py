@@ -14,7 +14,7 @@ from opentelemetry import context, trace
 
 from meshflow.core.spans import Parent, parent_of, span_id
 from meshflow.ids import workflow_of
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import DagJob
 from meshflow.system.extras import is_installed
 
 if TYPE_CHECKING:
@@ -91,7 +91,7 @@ def install() -> None:
 
 
 @contextmanager
-def within_attempt(job: Job, name: str) -> Iterator[None]:
+def within_attempt(job: DagJob, name: str) -> Iterator[None]:
     """In this block, the attempt at the task `name` of the job is the current span."""
     parent = parent_of(workflow_of(job.attempt.run), job.trace)
     own = Parent(parent.trace, span_id(job.attempt.run, name, job.attempt.attempt), is_sampled(parent))

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import GroupJob, Job
 from meshflow.protocol.profile import Profile, profile_of
 from meshflow.protocol.structs import Struct, field
 from meshflow.system.memory_file import MemoryFile
@@ -48,7 +48,7 @@ class Assigned(Struct, frozen=False, eq=False):
 
     def __post_init__(self) -> None:
         self.attempts = self.job.attempts
-        self.may_repeat = bool(self.job.more)
+        self.may_repeat = isinstance(self.job, GroupJob)
 
     @property
     def profile(self) -> Profile:

@@ -33,7 +33,8 @@ from meshflow.protocol import wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.dependencies import UNKNOWN
-from meshflow.protocol.messages import Completed, Finished, Job
+from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, TaskJob
+from meshflow.protocol.messages import Completed, Finished
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.system.memory_file import MemoryFile
@@ -158,7 +159,7 @@ class Supervisor:
         assigned.stopping |= {attempt}
         if process := self._process_of(attempt):
             process.ask_to_stop(assigned.first_number + assigned.attempts.index(attempt))
-            if assigned.job.more_payloads and attempt != assigned.attempt:  # Later tasks of a chain do not start.
+            if isinstance(assigned.job, ChainJob) and attempt != assigned.attempt:  # Its later tasks do not start.
                 split.part(self._loop, process, assigned, partial(self._part, assigned))
 
     def kill(self, attempt: Attempt, reason: str, grace_s: float) -> None:
@@ -219,10 +220,11 @@ class Supervisor:
         """Divide a pack into single tasks, beginning at a place. In a chain, only the first of them can be a single
         task; those behind it are returned to their owner."""
         job, places = assigned.job, range(start, len(assigned.attempts))
-        if job.more_payloads:
+        if isinstance(job, ChainJob):
             self._cut(assigned, max(1, start))
             places = range(start, min(1, len(assigned.attempts)))
-        singles = [Assigned(job.part(place, place + 1), assigned.codes, assigned.files) for place in places]
+        jobs = [job.single(place) if isinstance(job, GroupJob) else job for place in places]
+        singles = [Assigned(each, assigned.codes, assigned.files) for each in jobs]
         for each in singles:
             each.stopping, each.doomed, each.may_repeat = assigned.stopping, assigned.doomed, assigned.may_repeat
             self._jobs[each.attempt] = each
@@ -243,7 +245,7 @@ class Supervisor:
             process.drain()
         if not assigned.process:  # All its tasks have ended.
             return
-        if begun_count < len(assigned.job.calls):
+        if isinstance(assigned.job, BatchJob) and begun_count < len(assigned.job.calls):
             self._events.parted(assigned.attempt, begun_count)
         self._placing.put_first(self._singles(assigned, begun_count))
         self._placing.place()
@@ -267,7 +269,9 @@ class Supervisor:
         for each in lost:  # There are several if it has continued after invalid data, or if a task has stolen a job.
             # If a pack has sent invalid data, its tasks run again one by one, which shows the responsible one. The jobs
             # behind it are not responsible.
-            runs_again = each.may_repeat and (process.has_misspoken if each.job.more else each is not lost[0])
+            runs_again = each.may_repeat and (
+                process.has_misspoken if isinstance(each.job, GroupJob) else each is not lost[0]
+            )
             if not runs_again:
                 self._placing.put_first(self._singles(each, each.ended_count + 1))
                 is_foreign = not process.end_reason and end.endswith("killed by SIGTERM")
@@ -306,14 +310,16 @@ class Supervisor:
     def began(self, process: TaskProcess, assigned: Assigned) -> None:
         """A task has started."""
         assigned.started_at, assigned.wall_started_at = self._loop.time(), time.time()
-        job = assigned.job
-        if job.timeout_s is not None:
-            reason = f"ran longer than its timeout of {job.timeout_s:g} s"
-            how = (job.attempt, reason, self._settings.kill_grace_s)
-            assigned.timeout = self._loop.call_later(job.timeout_s, self.kill, *how)
-        elif len(job.calls) > 1 or job.more:
-            pid = self._fleet.process_id(process)
-            split.watch(self._loop, process, assigned, pid, partial(self._part, assigned))
+        match assigned.job:
+            case TaskJob(timeout_s=limit_s) | InstanceJob(timeout_s=limit_s) | BatchJob(timeout_s=limit_s) if (
+                limit_s is not None
+            ):
+                reason = f"ran longer than its timeout of {limit_s:g} s"
+                how = (assigned.attempt, reason, self._settings.kill_grace_s)
+                assigned.timeout = self._loop.call_later(limit_s, self.kill, *how)
+            case GroupJob() | BatchJob(calls=[_, _, *_]):
+                pid = self._fleet.process_id(process)
+                split.watch(self._loop, process, assigned, pid, partial(self._part, assigned))
 
     def said(self, process: TaskProcess, frame: Frame) -> None:
         """A process has sent a frame.
@@ -376,7 +382,7 @@ class Supervisor:
         self._events.finished(
             Finished(attempt, ended.state, value, ended.limit, ended.reason, *more),
             large,
-            persist=head.job.persist and attempt.task not in head.job.transient,
+            persist=head.job.persists(attempt),
         )
         if is_spent:
             del self._placing.busy[process.number]
@@ -393,7 +399,12 @@ class Supervisor:
         if process.end_reason:
             self._fleet.kill(process)
             return
-        if head is None or known_count < 0 or not head.job.more or len(ends) - known_count > head.left_count:
+        if (
+            head is None
+            or not isinstance(head.job, GroupJob)
+            or known_count < 0
+            or len(ends) - known_count > head.left_count
+        ):
             raise PeerError("the end of tasks that do not run")
         ends = ends[known_count:]
         attempts = head.attempts[head.ended_count : head.ended_count + len(ends)]
@@ -409,7 +420,7 @@ class Supervisor:
         head = process.head
         if head is None or process.end_reason:
             return
-        if head.job.more_payloads and head.number < number < head.first_number + len(head.attempts):
+        if isinstance(head.job, ChainJob) and head.number < number < head.first_number + len(head.attempts):
             self._cut(head, number - head.first_number)
         if number != head.number:
             return

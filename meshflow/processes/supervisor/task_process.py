@@ -36,6 +36,7 @@ from meshflow.processes.ipc.frames import (
 from meshflow.processes.supervisor.assignment import WARM, Assigned
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.jobs import GroupJob
 from meshflow.protocol.requests import WriteOutput
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile
@@ -293,7 +294,7 @@ class TaskProcess:
             PeerError: the notes are invalid.
         """
         head = self.head
-        if head is None or not head.job.more or not self._is_connected:
+        if head is None or not isinstance(head.job, GroupJob) or not self._is_connected:
             return
         noted = pack_results.look(self.progress)
         if noted is not None and noted.number <= head.number:

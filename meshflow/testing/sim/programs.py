@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from typing import TypedDict
 
 from meshflow.protocol.graph import DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec
-from meshflow.protocol.messages import Job
+from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.records import State
 
 
@@ -102,7 +102,7 @@ def result_of(name: str, inputs: list[bytes]) -> bytes:
     return hashlib.blake2b(b"\x00".join([name.encode(), *inputs]), digest_size=8).digest()
 
 
-def result_of_job(job: Job, blobs: Mapping[str, bytes]) -> bytes:
+def result_of_job(job: DagJob, blobs: Mapping[str, bytes]) -> bytes:
     """The required result of the job's task. `blobs` are the large values among its inputs."""
     values = [item.value for item in job.inputs if not item.count]
     return result_of(job.name, [blobs[value.blob] if value.blob else value.inline for value in values])

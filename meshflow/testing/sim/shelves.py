@@ -8,7 +8,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.keys import part_of, whole_of
-from meshflow.protocol.messages import Job
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob, PutBlob
 from meshflow.testing.sim.commits import Commits
@@ -66,11 +65,6 @@ class Shelf:
         """Remove these blobs; if no keys are given, all blobs of the run."""
         for key in keys or [key for key in self.blobs if _run_of(key) == run]:
             self.blobs.pop(key, None)
-
-
-def blobs_of(job: Job) -> list[Value]:
-    """The large values among the inputs of a job."""
-    return [item.value for item in job.inputs if item.value.blob]
 
 
 def _find(blobs: Mapping[str, bytes], key: str) -> bytes:

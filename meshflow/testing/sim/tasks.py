@@ -10,13 +10,14 @@ from meshflow.core.node import Node
 from meshflow.ids import workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import AnswerTask
+from meshflow.protocol.jobs import ChainJob, InstanceJob, Job, PackJob, SingleJob, TaskJob
 from meshflow.protocol.keys import Part, part_key, value_key
-from meshflow.protocol.messages import Completed, Finished, Input, Job, Output, Returned
+from meshflow.protocol.messages import Completed, Finished, Output, Returned
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of_job
-from meshflow.testing.sim.shelves import LARGE_BYTES, Shelf, blobs_of
+from meshflow.testing.sim.shelves import LARGE_BYTES, Shelf
 from meshflow.testing.sim.world import Execution, Life, World
 
 _KILL_S = 0.001
@@ -34,15 +35,16 @@ _LONG_S = 0.04
 class _Chain:
     """Tasks that run one after another in the same process."""
 
-    behind: list[tuple[Job, bytes]]
-    """Jobs that have not started, with their code. Their inputs are known when the previous job has ended."""
+    job: ChainJob
+    behind: list[tuple[Attempt, bytes]]
+    """The attempts that have not started, with their code."""
     ended: list[Finished] = field(default_factory=list)
     """The ended tasks that were not reported to the node yet."""
 
 
 @dataclass(slots=True)
 class _Process:
-    job: Job
+    job: SingleJob
     program: Program
     execution: Execution
     step: int = 0
@@ -97,7 +99,7 @@ class Tasks:
         self._heard = heard
         self._slots = core.membership.me.slots
         self._processes: dict[Attempt, _Process] = {}
-        self._waiting: dict[Attempt, tuple[Job, bytes, dict[str, bytes]]] = {}
+        self._waiting: dict[Attempt, tuple[SingleJob, bytes, dict[str, bytes]]] = {}
         """Jobs with their code and their large inputs."""
         self._fetching: dict[Attempt, None] = {}
         """Jobs whose large inputs are on their way."""
@@ -114,21 +116,25 @@ class Tasks:
 
     def start(self, job: Job, codes: dict[str, bytes]) -> None:
         """Run a job when there is a free slot. Each job of a pack runs separately."""
-        if job.more_payloads:
-            behind = zip(job.attempts[1:], job.more_names, job.more_payloads, strict=True)
-            job = job.part(0, 1)
-            self._chains[job.attempt] = _Chain(
-                [(replace(job, attempt=each, name=name, payload=code), codes[code]) for each, name, code in behind]
-            )
-        elif job.more:
-            for place in range(len(job.attempts)):
-                self.start(job.part(place, place + 1), codes)
-            return
+        match job:
+            case PackJob():
+                for place in range(job.width):
+                    self._start(job.single(place), codes)
+            case ChainJob():
+                behind = [(attempt, codes[code]) for attempt, code in zip(job.attempts, job.payloads, strict=True)]
+                self._chains[job.attempt] = _Chain(job, behind[1:])
+                self._start(job.single(0), codes)
+            case TaskJob() | InstanceJob():
+                self._start(job, codes)
+            case _:
+                raise AssertionError(f"the simulator has no clients that make calls: {job}")
+
+    def _start(self, job: SingleJob, codes: dict[str, bytes]) -> None:
         code = codes[job.payload]
         assert job.attempt not in self._processes, f"{job.attempt} is running here already"
         assert job.attempt not in self._waiting, f"{job.attempt} is waiting here already"
         assert job.attempt not in self._fetching, f"{job.attempt} is waiting here already"
-        values = blobs_of(job)
+        values = job.blobs
         if not values:
             self._waiting[job.attempt] = (job, code, {})
             self._fill()
@@ -170,8 +176,8 @@ class Tasks:
         for finished in chain.ended[:1]:
             columns = [(each.attempt.task, each.value.inline, each.started_at, each.ended_at) for each in chain.ended]
             self._core.reported(Completed(finished.attempt, *zip(*columns, strict=True)), self._world.clock.now)
-        for job, _ in chain.behind:
-            self._core.reported(Returned(job.attempt), self._world.clock.now)
+        for behind, _ in chain.behind:
+            self._core.reported(Returned(behind), self._world.clock.now)
 
     def _go_on(self, finished: Finished, process: _Process) -> bool:
         """Start the next task of a chain, if there is one and no report must be sent before."""
@@ -181,10 +187,10 @@ class Tasks:
             return False
         del self._chains[finished.attempt]
         chain.ended.append(finished)
-        job, code = chain.behind.pop(0)
-        self._chains[job.attempt] = chain
-        inputs = (Input(process.job.name, None, finished.value),)
-        self._begin(replace(job, inputs=inputs, initial=None), code, {})
+        attempt, code = chain.behind.pop(0)
+        self._chains[attempt] = chain
+        assert isinstance(process.job, TaskJob), process.job
+        self._begin(chain.job.after(process.job, len(chain.ended), finished.value), code, {})
         return True
 
     def _fill(self) -> None:
@@ -192,8 +198,8 @@ class Tasks:
             attempt = next(iter(self._waiting))
             self._begin(*self._waiting.pop(attempt))
 
-    def _begin(self, job: Job, code: bytes, blobs: dict[str, bytes]) -> None:
-        program = Program.decode(code).of(is_split=not job.mapped)
+    def _begin(self, job: SingleJob, code: bytes, blobs: dict[str, bytes]) -> None:
+        program = Program.decode(code).of(is_split=isinstance(job, TaskJob))
         inputs = tuple(item.task for item in job.inputs)
         now = self._world.clock.now
         execution = Execution(job.attempt, job.name, self._core.id, now, inputs, result_of_job(job, blobs))
@@ -220,7 +226,7 @@ class Tasks:
             self._core.reported(Finished(attempt, State.FAILED, Value(), None, reason, now, now), now)
         else:
             for first, chain in list(self._chains.items()):
-                if any(job.attempt == attempt for job, _ in chain.behind):
+                if any(behind == attempt for behind, _ in chain.behind):
                     self._part(first)
 
     def answer(self, answer: AnswerTask) -> None:
@@ -325,7 +331,7 @@ class Tasks:
         self._world.contents.update(zip(keys, rows, strict=True))
         return tuple(Value(b"", each, LARGE_BYTES, self._core.id) for each in keys)
 
-    def _put_away(self, finished: Finished, job: Job) -> None:
+    def _put_away(self, finished: Finished, job: SingleJob) -> None:
         """Store a large result: it stays here, or is copied to the store before the end is reported."""
         attempt, data = finished.attempt, finished.value.inline
         key = value_key(attempt, persist=job.persist)

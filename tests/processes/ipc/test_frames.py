@@ -25,15 +25,15 @@ from meshflow.processes.ipc.frames import (
     pieces,
 )
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.messages import Input, Job
+from meshflow.protocol.jobs import Input, TaskJob
 from meshflow.protocol.records import State, Value
 
-JOB = Job(
-    Attempt(RunId("0" * 24 + "/main:1"), 3, 1, 7),
-    "fit",
-    "flow",
-    "task",
-    "digest",
+JOB = TaskJob(
+    attempt=Attempt(RunId("0" * 24 + "/main:1"), 3, 1, 7),
+    name="fit",
+    workflow="flow",
+    queue="task",
+    payload="digest",
     inputs=(Input("a", None, Value(b"\x80\x05")), Input("b", "slot", Value(b""))),
     initial=Value(b"data"),
     timeout_s=1.5,
