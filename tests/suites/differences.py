@@ -2,7 +2,7 @@
 
 _BY_WORDS = {
     # --- missing commands ---
-    "there is no append-only file: nodes have copies, and save snapshots": "bgrewriteaof",
+    "there is no append-only file: nodes have copies, and save to the store": "bgrewriteaof",
     "the mesh manages copies itself": """
         cluster|count-failure-reports cluster|failover cluster|replicas cluster|replicate cluster|slaves failover psync
         replconf sync""",

@@ -3,7 +3,6 @@
 Each machine is a home folder with a loopback address of its own, and `scp` copies between these folders.
 """
 
-import doctest
 import os
 import re
 import signal
@@ -108,6 +107,13 @@ def patched(text: str, diff: str) -> str:
     return text.replace(old, new)
 
 
+def fits(shown: str, output: str) -> bool:
+    """`...` stands for any text; as a whole line, for any number of lines."""
+    lines = shown.splitlines(keepends=True)
+    parts = [r"(?:.*\n)?" if line == "...\n" else ".*".join(map(re.escape, line.split("..."))) for line in lines]
+    return re.fullmatch("".join(parts), output, re.DOTALL) is not None
+
+
 def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
     for name, language, text in BLOCK.findall(on_loopback((ROOT / "docs/tutorial.md").read_text())):
         file = lab.folder("lab1") / name
@@ -123,8 +129,7 @@ def test_the_commands_of_the_tutorial_print_what_it_shows(lab: Lab) -> None:
                 else:
                     code, output = lab.run(machine, command)
                     assert code == (RUN_FAILED if "expansion failed" in shown else 0), f"{command}\n{output}"
-                matches = doctest.OutputChecker().check_output(shown, output, doctest.ELLIPSIS)
-                assert matches, f"{command}\n--- shown:\n{shown}--- printed:\n{output}"
+                assert fits(shown, output), f"{command}\n--- shown:\n{shown}--- printed:\n{output}"
     assert list(lab.nodes) == ["lab1", "lab2", "lab3"]
     for machine in list(lab.nodes):
         lab.wait_for_node(machine)

@@ -13,7 +13,7 @@ from meshflow.cli.submission import load_submission
 @command("submit")
 @workflow_arguments
 @waiting_options
-@click.option("-k", "--keep-data", is_flag=True, help="Keep the data store after the run has completed.")
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
 @click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
 @click.option("--at", "moment", metavar="MOMENT", help="Start at this time: 2026-12-24T18:00 (local), or with +01:00.")
