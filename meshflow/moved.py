@@ -150,6 +150,7 @@ _ROOMS = (
         "cells:notebook entering:importer importing:import_guard neighbours:local_modules patches:module_state "
         "program script snapshot",
     ),
+    ("models", "sources.state", "caller:call_settings module_values"),
     ("network", "network", "pieces:transport zap:doors"),
     ("node", "node", "aide:monitor service_manager:loop"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),

@@ -7,6 +7,7 @@ from types import FunctionType
 from typing import Any
 
 from meshflow.interpreter import user_code
+from meshflow.moved import stored_as
 from meshflow.pickling import pickler, random_streams
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.sources import program
@@ -120,6 +121,7 @@ def numbered(keywords: Mapping[str, object] | None, numbers: Mapping[str, int]) 
     return Reduced((_begin, (dict(keywords) if keywords else None, numbers)))
 
 
+@stored_as("meshflow.models.caller")
 def _begin(keywords: object, numbers: Mapping[str, int]) -> object:
     random_streams.begin(numbers, [*random_streams.of_code])
     return keywords

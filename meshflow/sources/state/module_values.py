@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import when_imported
 from meshflow.interpreter.variable_reads import as_read
+from meshflow.moved import stored_as
 from meshflow.pickling import pickler, random_streams
 from meshflow.sources.state import settings
 from meshflow.sources.state.mutations import attributes, is_array
@@ -38,6 +39,7 @@ _CONTAINERS = (list, dict, set, deque)
 _MISSING = object()
 
 
+@stored_as("meshflow.models.module_values")
 class Value(NamedTuple):
     """A pickled value."""
 
@@ -50,6 +52,7 @@ class Value(NamedTuple):
     """False: the import may give the same value, so it does not matter if it cannot be unpickled."""
 
 
+@stored_as("meshflow.models.module_values")
 class Values(Mapping[str, object]):
     """Those of one module by name: `gain`, or `Detector.gain` for an attribute of a class."""
 
