@@ -43,6 +43,7 @@ from meshflow.pickling.kept_value import StandIn
 from meshflow.session.calls.calls import CallOptions, Calls, CallSender, cancel_all, describe_counts, program_code
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed
+from meshflow.sources.program import ProgramCode
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -117,7 +118,7 @@ class Executor(futures.Executor):
             self._max_workers = max_workers or max(1, slots)  # Libraries such as dask read this attribute.
             self._pool = pool = _Pool(sender, self._max_workers, resources.pop_all())
             program = program_code(client.mesh.clone)
-        self._calls = Calls(lambda: pool, partial(_ExecutorFuture, pool), program=program, expect=pool.expect)
+        self._calls = _ExecutorCalls(pool, program)
         weakref.finalize(self, pool.shut_down, wait=False).atexit = False
 
     def __reduce__(self) -> NoReturn:
@@ -153,11 +154,11 @@ class Executor(futures.Executor):
         """
         self._pool.check()
         try:
-            return self._calls.submit(self._options, self._with_initializer(fn), args, kwargs)
+            future: futures.Future[T] = self._calls.submit(self._options, self._with_initializer(fn), args, kwargs)
         except PickleFailed as problem:
-            failed: futures.Future[T] = futures.Future()
-            failed.set_exception(problem)
-            return failed
+            future = futures.Future()
+            future.set_exception(problem)
+        return future
 
     def map(
         self,
@@ -239,7 +240,7 @@ class _Pool:
         self._pid = os.getpid()
         self._is_shut_down = False
         self._is_done = threading.Event()
-        # Registered after the exit function of the maker, which ends all calls. Exit functions run in reverse order.
+        # Registered after the exit function of the sender, which ends all calls. Exit functions run in reverse order.
         atexit.register(self._at_exit)
 
     def check(self) -> None:
@@ -265,27 +266,27 @@ class _Pool:
             self._pending[future.call] = future
         future.add_done_callback(self._ended)
 
-    def make(self, calls: Sequence[Call], code: bytes) -> None:
-        """Make calls."""
+    def send(self, calls: Sequence[Call], code: bytes) -> None:
+        """Send calls."""
         with self._lock:
             if self.broken or calls[0] not in self._pending:
                 self.check()
             accepted = [call.mark for call in calls if isinstance(call.mark, CallFuture)]
             self._pending.update(zip(calls, accepted, strict=True))
         try:
-            self._sender.make(calls, code)
+            self._sender.send(calls, code)
         except BaseException:
             self._forget(calls)
             raise
         for future in accepted:
             future.add_done_callback(self._ended)
 
-    def end(self, calls: Sequence[Call]) -> None:
+    def cancel(self, calls: Sequence[Call]) -> None:
         """End calls, even if they run."""
-        self._sender.end(calls)
+        self._sender.cancel(calls)
 
     def close(self) -> None:
-        """Do nothing, because `shut_down` closes the maker after the last call."""
+        """Do nothing, because `shut_down` closes the sender after the last call."""
 
     def _ended(self, future: futures.Future[Any]) -> None:
         assert isinstance(future, CallFuture)
@@ -309,7 +310,7 @@ class _Pool:
         for future in pending.values():
             with suppress(futures.InvalidStateError):
                 future.set_exception(problem)
-        self._sender.end(list(pending))
+        self._sender.cancel(list(pending))
 
     def shut_down(self, *, wait: bool = True, cancel_futures: bool = False) -> None:
         """As `Executor.shutdown`. Without `wait`, a thread closes everything, and the program ends only after that."""
@@ -336,7 +337,7 @@ class _Pool:
 
     def cancel_all(self) -> None:
         """End all calls, including running ones."""
-        self._sender.end(list(self._pending))
+        self._sender.cancel(list(self._pending))
 
     def _finish(self) -> None:
         try:
@@ -349,12 +350,27 @@ class _Pool:
         atexit.unregister(self._at_exit)
 
 
+class _ExecutorCalls(Calls):
+    """Calls that are sent through a pool, which also knows those that wait for their arguments."""
+
+    def __init__(self, pool: _Pool, program: ProgramCode) -> None:
+        super().__init__(lambda: pool, program)
+        self.pool = pool
+
+    def _create_future(self, call: Call) -> "_ExecutorFuture":
+        future = call.mark = _ExecutorFuture(call, self)
+        return future
+
+    def _create_deferred_future(self, call: Call) -> "_ExecutorFuture":
+        future = self._create_future(call)
+        self.pool.expect(future)
+        return future
+
+
 class _ExecutorFuture(CallFuture[Any]):
     """The future of a call. Its exceptions are those that users of executors know."""
 
-    def __init__(self, pool: _Pool, call: Call) -> None:
-        super().__init__(call)
-        self._pool = pool
+    owner: _ExecutorCalls
 
     def set_exception(self, exception: BaseException | None) -> None:
         """Fail with an exception, or with the matching one that users of executors know."""
@@ -362,7 +378,7 @@ class _ExecutorFuture(CallFuture[Any]):
             broken = futures.BrokenExecutor(str(exception))
             broken.__cause__ = exception
             super().set_exception(broken)
-            self._pool.set_broken(exception)
+            self.owner.pool.set_broken(exception)
         elif isinstance(exception, CallFailed):
             super().set_exception(CallBroke(exception.message))
         else:

@@ -51,7 +51,7 @@ _ROOMS = (
         "earlier_runs:retry key_change:key_rotation page_client:http_client retry_plan:retry store_only:offline",
     ),
     ("client", "services", "aide_process:monitor private_node"),
-    ("client", "session.calls", "async_calls call_future:future call_spans:tracing calls chained_calls:dependencies"),
+    ("client", "session.calls", "async_calls call_future:future call_spans:calls calls chained_calls:dependencies"),
     (
         "client",
         "session.connection",

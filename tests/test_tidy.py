@@ -79,7 +79,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "textual": ("cli/commands/top_screen.py",),
     "rich": ("cli/",),
     "prometheus_client": ("web/metrics.py",),
-    "opentelemetry": ("session/calls/tracing.py", "session/runs/tracing.py", "processes/runner/tracing.py"),
+    "opentelemetry": ("session/calls/calls.py", "session/runs/tracing.py", "processes/runner/tracing.py"),
     "IPython": ("views/notebook.py",),
     "uvicorn": ("cli/commands/web.py",),
 }

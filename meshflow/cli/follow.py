@@ -120,7 +120,7 @@ def follow_run(
                 raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
     finally:
         shown.clear()
-    run.ended_as(following.view)
+    run.record_end(following.view)
     ended_at = time.monotonic()
     try:
         if on_end is not None:

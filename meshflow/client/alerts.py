@@ -33,6 +33,7 @@ from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.late_runs import LateRuns
 
 if TYPE_CHECKING:
+    from meshflow.client.async_run_handle import AsyncRunHandle
     from meshflow.session.runs.session import Session
 
 _LOG = logging.getLogger("meshflow.client")
@@ -54,7 +55,7 @@ class AlertOptions(TypedDict, total=False):
     smtp: str
     sender: str
     longer_than: str | float | timedelta | None
-    run: str | RunHandle
+    run: "str | RunHandle | AsyncRunHandle"
     workflow: str
 
 
@@ -219,6 +220,14 @@ class Alert:
 
     def __exit__(self, *exception: object) -> None:
         self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        from asyncio import to_thread
+
+        await to_thread(self.close)
 
     @property
     def is_active(self) -> bool:

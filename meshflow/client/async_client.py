@@ -1,4 +1,4 @@
-"""The client for programs that run in an event loop. It has the methods of `Client`, and none of them blocks the loop.
+"""The client for programs that run in an event loop. It has all that `Client` has, and no method blocks the loop.
 
     async with AsyncClient() as client:
         print(await client.submit(math.factorial, 20))
@@ -20,11 +20,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from datetime import datetime
 from functools import partial
+from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, cast, overload
 
-from meshflow.client.async_run_handle import AsyncRunHandle
-from meshflow.client.client import Client
+from meshflow.client.async_run_handle import AsyncPageRun, AsyncRetryPlan, AsyncRunHandle, awaitable_run
+from meshflow.client.async_wrappers import AsyncSchedules, awaitable
+from meshflow.client.client import Client, PageClient, is_page_address
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.models.workflow import Workflow
@@ -32,19 +34,17 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.kept_value import KeptValue, StandIn
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
-from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture, Bridge, as_completed, gather
+from meshflow.session.calls.async_calls import AsyncCalls, AsyncCallScope, AsyncFuture, as_completed, gather
 from meshflow.session.calls.calls import CallOptions, Options, program_code
 from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription, Subscription
-from meshflow.sources.program import ProgramCode
+from meshflow.session.runs.handle import RunHandle
 from meshflow.views.follower import RunUpdate
-from meshflow.views.nodes import NodeReport
-from meshflow.views.references import LAST
 
 if TYPE_CHECKING:
-    from meshflow.client.alerts import Alert
+    from meshflow.client.alerts import Alert, AlertOptions
     from meshflow.core.notices import Notice
-    from meshflow.session.connection.loop import ClientLoop
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,77 +54,124 @@ _NOT_OPEN = "this client is not open: use it in `async with`, or await it"
 
 
 class AsyncClient:
-    """The connection of one event loop to a mesh. Use it in `async with`, or await it and close it yourself."""
+    """The connection of one event loop to a mesh. Use it in `async with`, or await it and close it yourself.
 
-    def __init__(
-        self, config: Config | None = None, connect: str | None = None, *, client: Client | None = None
-    ) -> None:
-        """For the arguments `config` and `connect`, see `Client`. `client` is an existing client whose mesh is used. It
-        stays open, and may be used in the meantime."""
-        self._config = config
-        self._connect = connect
-        self._given = client
-        self._thread: ThreadPoolExecutor | None = None
-        self._client: Client | None = None
-        self._bridge: Bridge | None = None
-        self._loop: ClientLoop | None = None
-        self._alerts: list[Alert] = []
+    With the address of a page, it is an `AsyncPageClient`."""
+
+    @overload
+    def __new__(
+        cls, address: str, /, *, token: str = "", certificate: str | PathLike[str] | None = None
+    ) -> "AsyncPageClient": ...
+
+    @overload
+    def __new__(
+        cls,
+        config: Config | None = None,
+        connect: str | None = None,
+        *,
+        mesh: Mesh | None = None,
+        client: Client | None = None,
+    ) -> Self: ...
+
+    def __new__(cls, config: Any = None, *arguments: Any, **keywords: Any) -> Any:
+        """The arguments are those of `Client`. `client` is an existing client whose mesh is used. It stays open, and
+        may be used in the meantime."""
+        return super().__new__(AsyncPageClient if cls is AsyncClient and is_page_address(config) else cls)
+
+    if not TYPE_CHECKING:  # Type checkers read `__new__`.
+
+        def __init__(
+            self,
+            config: Config | None = None,
+            connect: str | None = None,
+            *,
+            mesh: Mesh | None = None,
+            client: Client | None = None,
+        ) -> None:
+            def open_client() -> Client:
+                if client is None:
+                    return Client(config, connect, mesh=mesh)
+                return Client(client.config, mesh=client.connections.clone())
+
+            self._open_client = open_client
+
+    _open_client: Callable[[], Client]
+    _thread: ThreadPoolExecutor | None = None
+    _opened: Client | None = None
+    _calls: AsyncCalls | None = None
+    _alerts: "tuple[Alert, ...]" = ()
 
     def __repr__(self) -> str:
-        client, bridge = self._client, self._bridge  # The thread of displays may be here while the loop closes them.
-        if client is None or bridge is None:
+        client, calls = self._opened, self._calls  # The thread of displays may be here while the loop closes them.
+        if client is None:
             return f"<{type(self).__name__}: not open>"
-        return f"<{type(self).__name__}: {client.told()}; {bridge.told()}>"
+        return f"<{type(self).__name__}: {'; '.join(each.describe() for each in (client, calls) if each)}>"
 
     def _ipython_display_(self) -> None:
         """In a notebook: the nodes and the open runs, which are updated in place."""
         from meshflow.session.runs.notebook import show_client
 
-        show_client(self._client, self)
+        show_client(self._opened, self)
 
-    def __await__(self) -> Generator[Any, None, "AsyncClient"]:
+    def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
 
-    async def __aenter__(self) -> "AsyncClient":
+    async def __aenter__(self) -> Self:
         self._thread = ThreadPoolExecutor(1, "meshflow-async")
         try:
-            self._client, self._loop, program = await self.perform(self._open)
-            self._bridge = Bridge(asyncio.get_running_loop(), self._loop, program)
+            self._opened = await self.perform(self._open_client)
+            await self._start_calls()
         except BaseException:
-            self._thread.shutdown(wait=False)
+            await self.close()
             raise
         return self
 
     async def __aexit__(self, *exception: object) -> None:
         await self.close()
 
-    def _open(self) -> "tuple[Client, ClientLoop, ProgramCode]":
-        given = self._given
-        client = Client(given.config, mesh=given.mesh.clone()) if given else Client(self._config, self._connect)
-        return client, client.mesh.start_loop(), program_code(client.mesh.clone)
+    async def _start_calls(self) -> None:
+        connections = self.connections
+        self._calls = AsyncCalls(await self.perform(connections.loop), program_code(connections.clone))
 
     async def close(self) -> None:
         """Disconnect from the mesh. Runs continue; calls that have not ended are ended."""
-        alerts, self._alerts = self._alerts, []
+        alerts, self._alerts = self._alerts, ()
         for alert in alerts:  # Their functions may still use this client.
             await asyncio.to_thread(alert.close)
-        client, bridge, thread = self._client, self._bridge, self._thread
-        self._client = self._bridge = self._loop = None
-        if client is not None and bridge is not None and thread is not None:
-            bridge.hand_over()
-            await self.perform(bridge.close)
-            await self.perform(client.close)
-            self._thread = None
-            thread.shutdown(wait=False)
+        client, calls, thread = self._opened, self._calls, self._thread
+        self._opened = self._calls = self._thread = None
+        if thread is None:
+            return
+        if calls is not None:
+            calls.flush()
+        closings = [thread.submit(each.close) for each in (calls, client) if each is not None]
+        thread.shutdown(wait=False)
+        for closing in closings:
+            await asyncio.shield(asyncio.wrap_future(closing))
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client was closed, or is not open yet."""
+        return self._opened is None
+
+    @property
+    def config(self) -> Config:
+        """The configuration of the open client."""
+        return self._blocking.config
+
+    def describe(self) -> str:
+        """The living nodes, in words."""
+        return self._blocking.describe()
 
     # --- functions ---
 
     @property
     def calling(self) -> AsyncCallScope:
         """An object that submits functions without further options."""
-        if self._bridge is None:
+        if self._calls is None:
+            _ = self.connections  # A client of a page says what it cannot do.
             raise RuntimeError(_NOT_OPEN)
-        return AsyncCallScope(self._bridge, CallOptions())
+        return AsyncCallScope(self._calls, CallOptions())
 
     def options(self, **changes: Unpack[Options]) -> AsyncCallScope:
         """An object that submits functions with these options, the fields of `calls.CallOptions`."""
@@ -166,11 +213,7 @@ class AsyncClient:
             return self._submit_workflow(workflow, *arguments, **keywords)
         return self.calling.submit(workflow, *arguments, **keywords)
 
-    async def _submit_workflow(
-        self, workflow: str | Path | Workflow | WorkflowFunction[...], *arguments: Any, **keywords: Any
-    ) -> AsyncRunHandle:
-        submitted = await self.perform(partial(self._opened.submit, workflow, *arguments, **keywords))
-        return AsyncRunHandle(self, submitted)
+    _submit_workflow = awaitable_run(cast(Callable[..., RunHandle], Client.submit))
 
     async def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[AsyncFuture[T]]:
         """Call a function for each element, or for each row of several iterables; the shortest iterable counts. Returns
@@ -178,12 +221,7 @@ class AsyncClient:
         meantime."""
         return await self.calling.map(function, *iterables)
 
-    async def map_durable(
-        self, function: Callable[..., Any], /, *iterables: Iterable[Any], **options: Any
-    ) -> AsyncRunHandle:
-        """Call a function for each element as a run, which continues without this client; as `Client.map_durable`."""
-        start = partial(self._opened.map_durable, function, *iterables, **options)
-        return AsyncRunHandle(self, await self.perform(start))
+    map_durable = awaitable_run(Client.map_durable)
 
     @overload
     async def gather(  # type: ignore[overload-overlap]  # A future can be iterated over.
@@ -210,13 +248,13 @@ class AsyncClient:
 
     async def gather(self, futures: Any, *, return_exceptions: bool = False) -> Any:
         """Wait for futures, and return their results in order, as `asyncio.gather` does. With `return_exceptions`,
-        errors are returned in place of results. For a single future, a dict or nested lists, see `calls.gather`."""
+        errors are returned in place of results. For a single future, a dict or nested lists, see `Client.gather`."""
         return await gather(futures, return_exceptions=return_exceptions)
 
     def as_completed(
         self, futures: Iterable[AsyncFuture[T]], timeout_s: float | None = None
     ) -> AsyncGenerator[AsyncFuture[T], None]:
-        """The futures in the order in which they end; as `async_calls.as_completed`."""
+        """The futures in the order in which they end; as `Client.as_completed`."""
         return as_completed(futures, timeout_s)
 
     async def keep(self, value: T) -> KeptValue[T]:
@@ -230,9 +268,28 @@ class AsyncClient:
 
     # --- runs and nodes ---
 
-    async def run(self, reference: str = LAST) -> AsyncRunHandle:
-        """The run with this reference; as `Client.run`."""
-        return AsyncRunHandle(self, await self.perform(partial(self._opened.run, reference)))
+    ask = awaitable(Client.ask)
+    load = awaitable(Client.load)
+    nodes = awaitable(Client.nodes)
+    open_jobs = awaitable(Client.open_jobs)
+    run = awaitable_run(Client.run)
+    runs = awaitable(Client.runs)
+    stop_node = awaitable(Client.stop_node)
+    submit_packed = awaitable_run(Client.submit_packed)
+    with_current_counts = awaitable(Client.with_current_counts)
+
+    @property
+    def schedules(self) -> AsyncSchedules:
+        """The schedules of the mesh, which start runs regularly."""
+        return AsyncSchedules(self.perform, self._blocking.schedules)
+
+    def handle(self, record: RunRecord) -> AsyncRunHandle:
+        """The handle of the run with this record."""
+        return self.wrap(self._blocking.handle(record))
+
+    def wrap(self, run: RunHandle) -> AsyncRunHandle:
+        """A run of a `Client`, for use in this event loop."""
+        return AsyncRunHandle(self, run)
 
     async def retry(
         self,
@@ -247,59 +304,64 @@ class AsyncClient:
         handle = run if isinstance(run, AsyncRunHandle) else await self.run(run)
         return await handle.retry(arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again)
 
-    async def runs(
-        self, *, is_open: bool | None = None, workflow: str | None = None, limit: int | None = None
-    ) -> list[RunRecord]:
-        """Workflow runs, newest first; as `Client.runs`."""
-        return await self.perform(partial(self._opened.runs, is_open=is_open, workflow=workflow, limit=limit))
+    async def plan_retry(
+        self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any
+    ) -> AsyncRetryPlan:
+        """The tasks that a retry of the run would run again; as `Client.plan_retry`."""
+        return AsyncRetryPlan(self, await self.perform(partial(self._blocking.plan_retry, run, arguments, **options)))
 
     async def on(
-        self, when: str | Sequence[str], call: "Callable[[Notice], object] | None" = None, /, **options: Any
+        self,
+        when: str | Sequence[str],
+        call: "Callable[[Notice], object] | None" = None,
+        /,
+        **options: "Unpack[AlertOptions]",
     ) -> "Alert":
-        """Tell of runs that end or wait; as `Client.on`. `call` runs in this event loop, and may be async."""
+        """Report runs that end or wait; as `Client.on`. `call` runs in this event loop, and may be async. The result
+        can be used in `async with`."""
         loop = asyncio.get_running_loop()
 
-        async def tell(notice: "Notice") -> None:
+        async def notify(notice: "Notice") -> None:
             assert call is not None
             if inspect.isawaitable(result := call(notice)):
                 await result
 
-        def tell_in_loop(notice: "Notice") -> None:
-            asyncio.run_coroutine_threadsafe(tell(notice), loop).result()
+        def notify_in_loop(notice: "Notice") -> None:
+            asyncio.run_coroutine_threadsafe(notify(notice), loop).result()
 
-        if isinstance(run := options.get("run"), AsyncRunHandle):
-            options["run"] = run.id
-        alert = await self.perform(partial(self._opened.on, when, tell_in_loop if callable(call) else call, **options))
-        self._alerts = [*(each for each in self._alerts if each.is_active), alert]
+        alert = await self.perform(
+            partial(self._blocking.on, when, notify_in_loop if callable(call) else call, **options)
+        )
+        self._alerts = (*(each for each in self._alerts if each.is_active), alert)
         return alert
-
-    async def nodes(self) -> list[NodeReport]:
-        """The nodes of the mesh, with their current work."""
-        return await self.perform(self._opened.nodes)
-
-    async def stop_node(self, reference: str) -> bool:
-        """Drain a node; as `Client.stop_node`."""
-        return await self.perform(partial(self._opened.stop_node, reference))
 
     async def events(self) -> AsyncIterator[JobEvent]:
         """The events of all runs from now on, without end."""
-        async with aclosing(self.listen(MeshSubscription)) as told:
-            async for news in told:
-                if isinstance(news, JobEvent):
-                    yield news
+        async with aclosing(self.listen(MeshSubscription)) as updates:
+            async for update in updates:
+                if isinstance(update, JobEvent):
+                    yield update
 
-    async def listen(self, start: Callable[[Mesh], Subscription]) -> AsyncGenerator[RunUpdate, None]:
-        """The news from the listeners that `start` returns. They listen in the loop of this client. The generator must
-        be closed."""
-        loop = self._hosting
-        listening, is_done = start(cast(Mesh, loop)), False
+    async def listen(
+        self, subscribe: Callable[[Mesh], Subscription], timeout_s: float | None = None
+    ) -> AsyncGenerator[RunUpdate, None]:
+        """The updates of the subscription that `subscribe` returns. It lives in the loop of this client until the
+        generator is closed.
+
+        Raises:
+            TimeoutError: there is no end after this number of seconds.
+        """
+        loop = self.connections.loop()
+        until = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+        subscription, is_done = subscribe(cast(Mesh, loop)), False
         try:
             while not is_done:
-                news, is_done = await asyncio.wrap_future(loop.step(listening))
-                for each in news:
-                    yield each
+                async with asyncio.timeout_at(until):
+                    updates, is_done = await asyncio.wrap_future(loop.step(subscription))
+                for update in updates:
+                    yield update
         finally:
-            loop.unsubscribe(listening)
+            loop.unsubscribe(subscription)
 
     async def ended(self, run: RunId) -> RunRecord:
         """The record of a run, once it has ended.
@@ -307,24 +369,62 @@ class AsyncClient:
         Raises:
             NotFound: there is no such run, or no longer.
         """
-        return await asyncio.wrap_future(self._hosting.wait(run))
+        return await asyncio.wrap_future(self.connections.loop().wait(run))
+
+    # --- the thread ---
 
     @property
-    def _hosting(self) -> "ClientLoop":
-        if self._loop is None:
-            raise RuntimeError(_NOT_OPEN)
-        return self._loop
+    def connections(self) -> Connections:
+        """As `Client.connections`. Their methods block, so call them by `perform`."""
+        return self._blocking.connections
 
     @property
-    def _opened(self) -> Client:
-        if self._client is None:
-            raise RuntimeError(_NOT_OPEN)
-        return self._client
+    def mesh(self) -> Mesh:
+        """A connection for requests from any thread: `await client.perform(client.mesh.nodes)`."""
+        return self.connections.shared
 
     async def perform(self, act: Callable[[], T]) -> T:
-        """The result of a function that uses the connection. The function is called in the thread of this
-        connection."""
+        """The result of a function that may block. It is called in the thread of this client."""
         if self._thread is None:
             raise RuntimeError(_NOT_OPEN)
         context = contextvars.copy_context()  # A run belongs to the caller's current span.
         return await asyncio.get_running_loop().run_in_executor(self._thread, context.run, act)
+
+    _perform = perform
+
+    @property
+    def _client(self) -> Self:
+        return self
+
+    @property
+    def _blocking(self) -> Client:
+        if self._opened is None:
+            raise RuntimeError(_NOT_OPEN)
+        return self._opened
+
+
+class AsyncPageClient(AsyncClient):
+    """What `AsyncClient(address)` returns: the client of a page; see `PageClient`."""
+
+    def __init__(self, address: str, *, token: str = "", certificate: str | PathLike[str] | None = None) -> None:
+        self._open_client = partial(PageClient, address, token=token, certificate=certificate)
+
+    def _ipython_display_(self) -> None:
+        print(repr(self))
+
+    async def runs(  # type: ignore[override]  # As in `PageClient`.
+        self, *, is_open: bool | None = None, **filters: str | int | None
+    ) -> list[dict[str, Any]]:
+        """The newest runs; as `PageClient.runs`."""
+        return await self.perform(partial(cast(PageClient, self._blocking).runs, is_open=is_open, **filters))
+
+    async def nodes(self) -> list[dict[str, Any]]:  # type: ignore[override]
+        """The nodes of the mesh; as `PageClient.nodes`."""
+        return await self.perform(cast(PageClient, self._blocking).nodes)
+
+    def wrap(self, run: RunHandle) -> AsyncRunHandle:
+        """A run of a `PageClient`, for use in this event loop."""
+        return AsyncPageRun(self, run)
+
+    async def _start_calls(self) -> None:
+        """A page makes no calls."""

@@ -1,15 +1,28 @@
-"""One workflow run, for programs that run in an event loop. It is built on `RunHandle`."""
+"""One workflow run, for programs that run in an event loop. It has all that `RunHandle` has.
+
+Requests run in the thread of the client. Waiting and following take no thread: the loop of the client does them.
+"""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
-from contextlib import aclosing
-from functools import partial
-from typing import TYPE_CHECKING, Any
+import inspect
+import threading
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import aclosing, suppress
+from functools import partial, wraps
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, TypeVar, cast
+from weakref import WeakSet
 
+from meshflow.client.async_wrappers import AsyncDocument, AsyncWrapper, awaitable
+from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
+from meshflow.moved import former_names
 from meshflow.protocol.records import RunRecord, State
 from meshflow.queue.models import JobEvent
-from meshflow.session.runs.handle import RunHandle
+from meshflow.session.connection.mesh import Mesh
+from meshflow.session.connection.subscriptions import RunSubscription
+from meshflow.session.runs.handle import RetryPlan, RunHandle
+from meshflow.session.runs.unserved_queues import QueueMonitor, check_intervals
 from meshflow.views.follower import RunUpdate
 from meshflow.views.output import Line
 from meshflow.views.references import WaitTimeout
@@ -17,15 +30,39 @@ from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.client.async_client import AsyncClient
-    from meshflow.session.runs.results import RunFile
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_PAGE_POLL_S = 0.1, 2.0
+"""The pause between two requests to a page about an open run grows from the first to the second value."""
+
+_checking_queues: "WeakSet[AsyncClient]" = WeakSet()
+"""The clients whose thread checks the queues of a run. Checks for a thousand runs at once would hold up requests."""
 
 
-class AsyncRunHandle:
-    """One workflow run; see `RunHandle`."""
+def awaitable_run(
+    method: Callable[Concatenate[Any, P], RunHandle],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, "AsyncRunHandle"]]:
+    """`awaitable` for a method that returns a run, which becomes one of `self._client`."""
+    start = awaitable(method)
+
+    @wraps(method)
+    async def call(self: Any, /, *arguments: P.args, **keywords: P.kwargs) -> "AsyncRunHandle":
+        handle: AsyncRunHandle = self._client.wrap(await start(self, *arguments, **keywords))
+        return handle
+
+    vars(call)["__signature__"] = inspect.signature(method).replace(return_annotation="AsyncRunHandle")
+    return call
+
+
+@former_names(ended_as="record_end")
+class AsyncRunHandle(AsyncWrapper[RunHandle]):
+    """One workflow run; see `RunHandle`. Its properties that need a request are coroutines here."""
 
     def __init__(self, client: "AsyncClient", handle: RunHandle) -> None:
+        super().__init__(client.perform, handle)
         self._client = client
-        self._handle = handle
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self.name!r}>"
@@ -34,115 +71,246 @@ class AsyncRunHandle:
         """In a notebook: the progress of the run, which is updated in place until its end."""
         from meshflow.session.runs.notebook import show_run
 
-        show_run(self._handle, type(self).__name__)
+        show_run(self._blocking, type(self).__name__)
+
+    cancel = awaitable(RunHandle.cancel)
+    explain = awaitable(RunHandle.explain)
+    files = awaitable(RunHandle.files)
+    pause = awaitable(RunHandle.pause)
+    record_end = awaitable(RunHandle.record_end)
+    resume = awaitable(RunHandle.resume)
+    retry = awaitable_run(RunHandle.retry)
+    stop = awaitable(RunHandle.stop)
+    task_names = awaitable(RunHandle.task_names)
+    view = awaitable(RunHandle.view)
+
+    @property
+    def session(self) -> "AsyncClient":
+        """The client that the run was found or submitted with."""
+        return self._client
 
     @property
     def id(self) -> RunId:
         """The run id: 24 hex digits."""
-        return self._handle.id
+        return self._blocking.id
 
     @property
     def name(self) -> str:
         """The name of the workflow."""
-        return self._handle.name
+        return self._blocking.name
+
+    @property
+    def store(self) -> AsyncDocument:
+        """The document of the run; as `RunHandle.store`."""
+        return AsyncDocument(self._perform, self._blocking.store)
 
     async def record(self) -> RunRecord:
-        """The current record of the run in the store. It may be slightly older than the run itself."""
-        return await self._client.perform(lambda: self._handle.record)
+        """The current record of the run in the store. It may be a moment older than the run."""
+        return await self._perform(lambda: self._blocking.record)
 
     async def state(self) -> State:
         """The state of the run now."""
-        return (await self.record()).state
+        return await self._perform(lambda: self._blocking.state)
 
     async def reason(self) -> str:
         """The reason for the state of the run; empty if none is needed."""
-        return (await self.record()).reason
-
-    async def view(self) -> RunView:
-        """The current state of the run from its logs, with its dag runs and tasks."""
-        return await self._client.perform(self._handle.view)
+        return await self._perform(lambda: self._blocking.reason)
 
     async def wait(self, timeout_s: float | None = None) -> State:
-        """Wait for the end of the run, and return its final state. None: no time limit.
+        """Wait for the end of the run, and return its final state; as `RunHandle.wait`.
 
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
         try:
             async with asyncio.timeout(timeout_s):
-                record = await self._client.ended(self.id)
+                return await self._final_state()
         except TimeoutError:
-            raise WaitTimeout(f"run {self.id} did not end within {timeout_s:g} s; it continues") from None
+            if timeout_s == 0 and (state := await self.state()).is_final:
+                return state
+            raise _timeout(self.id, timeout_s) from None
+
+    async def _final_state(self) -> State:
+        monitoring = asyncio.create_task(self._monitor_queues())
+        try:
+            record = await self._client.ended(self.id)
+        finally:
+            monitoring.cancel()
+        self._blocking.record_end(record)
         return record.state
+
+    async def _monitor_queues(self) -> None:
+        with suppress(MeshflowError, RuntimeError):  # The wait itself reports a closed client.
+            monitor = QueueMonitor(self._client.mesh, self.id)
+            for interval_s in check_intervals():
+                await asyncio.sleep(interval_s)
+                if self._client not in _checking_queues:
+                    _checking_queues.add(self._client)
+                    try:
+                        await self._perform(monitor.check)
+                    finally:
+                        _checking_queues.discard(self._client)
 
     async def result(self, task: str | None = None, dag: str | None = None) -> Any:
         """The result of a task that has ended, or of the run; as `RunHandle.result`."""
         if task is None:
             await self.wait()
-        return await self._client.perform(partial(self._handle.result, task, dag))
-
-    async def files(self) -> "list[RunFile]":
-        """The files that the completed steps of the run have made; as `RunHandle.files`."""
-        return await self._client.perform(self._handle.files)
+        return await self._perform(partial(self._blocking.result, task, dag))
 
     async def results(self, timeout_s: float | None = None, *, return_exceptions: bool = False) -> list[Any]:
         """The results of all calls, for a run that `map_durable` has started; as `RunHandle.results`."""
         await self.wait(timeout_s)
-        return await self._client.perform(partial(self._handle.results, return_exceptions=return_exceptions))
+        return await self._perform(partial(self._blocking.results, return_exceptions=return_exceptions))
+
+    def follow(
+        self, *, with_output: bool = True, with_events: bool = True, mesh: Mesh | None = None
+    ) -> "AsyncRunSubscription":
+        """Follow the run from its beginning; as `RunHandle.follow`. `mesh` is the connection for `catch_up`."""
+        loop = cast(Mesh, self._client.connections.loop())  # It knows the names of nodes without requests.
+        subscription = self._blocking.follow(with_output=with_output, with_events=with_events, mesh=loop)
+        subscription.mesh = mesh or self._client.mesh
+        return AsyncRunSubscription(self._client, subscription)
 
     async def events(self, *, follow: bool = True) -> AsyncIterator[JobEvent]:
         """The events of the run and its jobs, from the beginning. With `follow`, until the run ends."""
-        if not follow:
-            for event in await self._client.perform(lambda: list(self._handle.events(follow=False))):
-                yield event
-            return
-        async with aclosing(self._followed(with_output=False)) as told:
-            async for news in told:
-                if isinstance(news, JobEvent):
-                    yield news
+        updates = self._updates(with_output=False) if follow else self._read(self._blocking.events, follow=False)
+        async with aclosing(updates):
+            async for update in updates:
+                if isinstance(update, JobEvent):
+                    yield update
 
     async def logs(
-        self, *, follow: bool = False, task: str | None = None, attempt: int | None = None
+        self, *, follow: bool = False, task: str | None = None, attempt: int | None = None, view: RunView | None = None
     ) -> AsyncIterator[Line]:
         """The output of the tasks, line by line; as `RunHandle.logs`."""
-        if not follow:
-            for line in await self._client.perform(lambda: list(self._handle.logs(task=task, attempt=attempt))):
+        lines = (
+            self._new_lines(task, attempt)
+            if follow
+            else self._read(self._blocking.logs, task=task, attempt=attempt, view=view)
+        )
+        async with aclosing(lines):
+            async for line in lines:
                 yield line
-            return
-        async with aclosing(self._followed(with_output=True)) as told:
-            async for news in told:
-                if isinstance(news, Line) and news.is_of(task, attempt):
-                    yield news
 
-    def _followed(self, *, with_output: bool) -> AsyncGenerator[RunUpdate, None]:
-        return self._client.listen(lambda mesh: self._handle.follow(with_output=with_output, mesh=mesh))
+    async def flows(self) -> "AsyncIterator[tuple[str, AsyncRunHandle]]":
+        """The names and the runs of the started flows of a run of flows."""
+        async for name, run in self._read(self._blocking.flows):
+            yield name, self._client.wrap(run)
 
-    async def stop(self, reason: str = "") -> bool:
-        """End the run gently; as `RunHandle.stop`."""
-        return await self._client.perform(partial(self._handle.stop, reason))
-
-    async def cancel(self, reason: str = "") -> bool:
-        """End the run at once; as `RunHandle.cancel`."""
-        return await self._client.perform(partial(self._handle.cancel, reason))
-
-    async def pause(self) -> bool:
-        """Start no further task; as `RunHandle.pause`."""
-        return await self._client.perform(self._handle.pause)
-
-    async def resume(self) -> bool:
-        """Let a paused run continue; as `RunHandle.resume`."""
-        return await self._client.perform(self._handle.resume)
-
-    async def retry(
+    async def plan_retry(
         self,
         arguments: Mapping[str, Any] | None = None,
         *,
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
-    ) -> "AsyncRunHandle":
-        """Run incomplete and changed tasks again, as a new run; as `RunHandle.retry`."""
-        retry = partial(
-            self._handle.retry, arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again
+    ) -> "AsyncRetryPlan":
+        """The plan of a `retry`; as `RunHandle.plan_retry`."""
+        return await self._client.plan_retry(
+            await self._client.load(self.id),
+            arguments,
+            same_code=same_code,
+            rerun_at_most_once=rerun_at_most_once,
+            again=again,
         )
-        return AsyncRunHandle(self._client, await self._client.perform(retry))
+
+    async def _read(self, method: Callable[..., Iterable[T]], **keywords: object) -> AsyncGenerator[T, None]:
+        for item in await self._perform(lambda: list(method(**keywords))):
+            yield item
+
+    async def _new_lines(self, task: str | None, attempt: int | None) -> AsyncGenerator[Line, None]:
+        async with aclosing(self._updates(with_output=True)) as updates:
+            async for update in updates:
+                if isinstance(update, Line) and update.is_of(task, attempt):
+                    yield update
+
+    async def _updates(self, *, with_output: bool) -> AsyncGenerator[RunUpdate, None]:
+        subscription = self.follow(with_output=with_output)
+        async with aclosing(subscription.until_done()) as updates:
+            async for update in updates:
+                yield update
+        await self.record_end(subscription.view)
+
+
+class AsyncPageRun(AsyncRunHandle):
+    """A run, as a page shows it; see `PageRun`."""
+
+    def _ipython_display_(self) -> None:
+        print(repr(self))
+
+    async def _final_state(self) -> State:
+        pause_s, longest_s = _PAGE_POLL_S
+        while not (state := await self.state()).is_final:
+            await asyncio.sleep(pause_s)
+            pause_s = min(1.5 * pause_s, longest_s)
+        return state
+
+    async def _new_lines(self, task: str | None, attempt: int | None) -> AsyncGenerator[Line, None]:
+        """A line may take hours, so the thread that waits for it must not keep the program from ending."""
+        lines = self._blocking.logs(follow=True, task=task, attempt=attempt)
+
+        def read(future: Future[Line | None]) -> None:
+            if future.set_running_or_notify_cancel():
+                try:
+                    future.set_result(next(lines, None))
+                except Exception as problem:
+                    future.set_exception(problem)
+
+        while True:
+            future = Future[Line | None]()
+            threading.Thread(target=read, args=(future,), name="meshflow-page", daemon=True).start()
+            if (line := await asyncio.wrap_future(future)) is None:
+                return
+            yield line
+
+
+class AsyncRunSubscription(AsyncWrapper[RunSubscription]):
+    """Follows one run; see `RunSubscription`."""
+
+    def __init__(self, client: "AsyncClient", subscription: RunSubscription) -> None:
+        super().__init__(client.perform, subscription)
+        self._client = client
+        self.view = subscription.view
+        """The state of the run, as far as it was followed."""
+        self.bars = subscription.bars
+
+    catch_up = awaitable(RunSubscription.catch_up)
+
+    @property
+    def is_done(self) -> bool:
+        """Whether no more updates will come."""
+        return self._blocking.is_done
+
+    async def until_done(self, timeout_s: float | None = None) -> AsyncGenerator[RunUpdate, None]:
+        """All updates as they arrive, until the end. `timeout_s` None: no time limit.
+
+        Raises:
+            WaitTimeout: the time is over.
+            NotFound: the run does not exist, or no longer exists.
+        """
+        try:
+            async with aclosing(self._client.listen(lambda _: self._blocking, timeout_s)) as updates:
+                async for update in updates:
+                    yield update
+        except TimeoutError:
+            raise _timeout(self.view.run, timeout_s) from None
+
+
+class AsyncRetryPlan(AsyncWrapper[RetryPlan]):
+    """What a retry would do; see `RetryPlan`."""
+
+    def __init__(self, client: "AsyncClient", plan: RetryPlan) -> None:
+        super().__init__(client.perform, plan)
+        self._client = client
+        self.again, self.kept_count, self.doubts = plan.again, plan.kept_count, plan.doubts
+        self.note, self.is_same_code, self.other_versions = plan.note, plan.is_same_code, plan.other_versions
+        self.document = plan.document
+
+    def __str__(self) -> str:
+        return str(self._blocking)
+
+    start = awaitable_run(RetryPlan.start)
+
+
+def _timeout(run: RunId, timeout_s: float | None) -> WaitTimeout:
+    return WaitTimeout(f"run {run} did not end within {timeout_s:g} s; it continues")

@@ -13,23 +13,29 @@ messages to nodes are only hints, and may be lost. A client may stop waiting at 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from datetime import datetime
+from os import PathLike
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack, overload
+from threading import Lock
+from typing import TYPE_CHECKING, Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overload
+from urllib.parse import quote, urlencode
 
+from meshflow.config.config import Config
 from meshflow.errors import UsageError
-from meshflow.protocol.records import RunRecord
+from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.requests import Request
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session, given_config
+from meshflow.views.references import LAST
 
-__all__ = ["Client", "given_config"]
+__all__ = ["Client", "PageClient", "given_config"]
 
 if TYPE_CHECKING:
     from meshflow.client.alerts import Alert, AlertOptions
+    from meshflow.client.http_client import PageRun
     from meshflow.client.retry import PlannedRetry
     from meshflow.client.schedules import Schedules
-    from meshflow.config.config import Config
     from meshflow.core.notices import Notice
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
@@ -40,6 +46,8 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 T = TypeVar("T")
 K = TypeVar("K")
+
+_alerts_lock = Lock()
 
 
 class Client(Session):
@@ -52,31 +60,25 @@ class Client(Session):
     _alerts: "tuple[Alert, ...]" = ()
 
     @overload
-    def __new__(cls, address: str, /, *, token: str = "", certificate: str | None = None) -> Self: ...
+    def __new__(
+        cls, address: str, /, *, token: str = "", certificate: str | PathLike[str] | None = None
+    ) -> "PageClient": ...
 
     @overload
-    def __new__(
-        cls, config: "Config | None" = None, connect: str | None = None, *, mesh: Mesh | None = None
-    ) -> Self: ...
+    def __new__(cls, config: Config | None = None, connect: str | None = None, *, mesh: Mesh | None = None) -> Self: ...
 
     def __new__(cls, config: Any = None, *arguments: Any, **keywords: Any) -> Any:
-        """The client, or one of a page."""
-        if isinstance(config, str) and config.startswith(("https://", "http://")):
-            from meshflow.client.http_client import PageClient
-
-            return PageClient(config, *arguments, **keywords)
-        return super().__new__(cls)
+        """A client; for the address of a page, of the subclass `PageClient`."""
+        if not is_page_address(config) or issubclass(cls, PageClient):
+            return super().__new__(cls)
+        # Python calls `__init__` only for an instance of `cls`.
+        return super().__new__(PageClient) if cls is Client else PageClient(config, *arguments, **keywords)
 
     def __repr__(self) -> str:
-        if self._is_closed:
+        if self.is_closed:
             return f"<{type(self).__name__}: closed>"
-        calls = "no calls yet" if self._calls is None else self._calls.told()
-        return f"<{type(self).__name__}: {self.told()}; {calls}>"
-
-    def told(self) -> str:
-        """The living nodes, in words."""
-        living = self._first.living()
-        return f"{sum(member.slots for member in living)} slots on {', '.join(member.name for member in living)}"
+        calls = "no calls yet" if self._calls is None else self._calls.describe()
+        return f"<{type(self).__name__}: {self.describe()}; {calls}>"
 
     def close(self) -> None:
         """Disconnect from the mesh. Runs continue; calls that have not ended are ended. Alerts (`on`) send their last
@@ -101,8 +103,8 @@ class Client(Session):
         /,
         **options: "Unpack[AlertOptions]",
     ) -> "Alert":
-        """Tell of runs that end or wait from now on, as long as this client is open. `cancel()` of the result takes
-        this back. What fails is tried again three times, then the logger `meshflow.client` says so.
+        """Report runs that end or wait from now on, as long as this client is open. `cancel()` of the result ends
+        this. A notice that fails is tried again three times, and then logged to `meshflow.client`.
 
             client.on("failed", print)
             client.on("waiting", longer_than="10m", email="me@lab.example")
@@ -115,13 +117,13 @@ class Client(Session):
                 the settings. With `run` or `workflow` (a name), only these runs count; otherwise all of the mesh.
 
         Raises:
-            UsageError: an argument is not valid, or nobody would be told.
+            UsageError: an argument is not valid, or there is no recipient.
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
         """
         from meshflow.client.alerts import start_alert
 
         alert = start_alert(self, when, call, **options)
-        with self._lock:
+        with _alerts_lock:
             self._alerts = (*(each for each in self._alerts if each.is_active), alert)
         return alert
 
@@ -133,13 +135,10 @@ class Client(Session):
         from meshflow.session.calls.calls import CallOptions, Calls, CallScope, program_code
 
         if self._calls is None:  # If two threads come here at once, the later one uses the existing object.
-            made = Calls(self.loop, program=program_code(self._another))
-            vars(self).setdefault("_calls", made)
+            calls = Calls(self.connections.loop, program_code(self.connections.clone))
+            vars(self).setdefault("_calls", calls)
         assert self._calls is not None
         return CallScope(self._calls, CallOptions())
-
-    def _another(self) -> Mesh:
-        return self.mesh.clone()
 
     def options(self, **changes: "Unpack[Options]") -> "CallScope":
         """An object that makes calls with these options: `client.options(queue="gpu").submit(train, 7)`. The options
@@ -219,23 +218,33 @@ class Client(Session):
     def gather(self, futures: Iterable[Any], *, return_exceptions: bool = False) -> list[Any]: ...
 
     def gather(self, futures: Any, *, return_exceptions: bool = False) -> Any:
-        """Wait for futures, and return their results in order. For a single future, a dict or nested lists, see
-        `calls.gather`."""
+        """Wait for futures, and return their results in order. For a single future, this is its result. For a dict or
+        nested lists, it is the same structure with results in it. Ctrl-C ends the calls.
+
+        Raises:
+            The error of the first failed call, unless `return_exceptions` is set: then errors are returned in place of
+                results.
+        """
         from meshflow.session.calls.calls import gather
 
         __tracebackhide__ = True  # As in `CallFuture.result`.
         return gather(futures, return_exceptions=return_exceptions)
 
     def as_completed(self, futures: "Iterable[Future[T]]", timeout_s: float | None = None) -> "Iterator[Future[T]]":
-        """The futures in the order in which they end; see `calls.as_completed`."""
+        """The futures in the order in which they end. Ctrl-C while waiting ends the calls.
+
+        Raises:
+            TimeoutError: not all have ended after this number of seconds.
+        """
         from meshflow.session.calls.calls import as_completed
 
         return as_completed(futures, timeout_s)
 
     def cancel(self, futures: "CallFuture[Any] | Iterable[CallFuture[Any]]") -> None:
         """End one call or several, even if they are running. Their futures are cancelled, and their processes ended."""
-        if self._calls is not None:
-            self._calls.cancel([futures] if isinstance(futures, Future) else futures)
+        from meshflow.session.calls.calls import cancel_all
+
+        cancel_all([futures] if isinstance(futures, Future) else futures)
 
     @overload
     def submit(  # type: ignore[overload-overlap]  # A decorated workflow can be called too: it counts as workflow.
@@ -331,3 +340,103 @@ class Client(Session):
         from meshflow.client.retry import PlannedRetry
 
         return PlannedRetry(self, run, arguments, **options)
+
+
+class PageClient(Client):
+    """What `Client(address)` returns: a client of the page at `address`, such as `https://lab1.example.org:8420` or,
+    behind a proxy, with a path. It submits the workflows that the page lists, and reads and ends runs. Results and
+    lists arrive as JSON. All that needs a connection to a node raises `UsageError`.
+
+    `token` is the one that `meshflow web` has printed; it may also be in the address. `certificate` is a file with the
+    certificate of the page or of its authority, if this computer does not trust it already. For a proxy, the address
+    may have `USER:PASSWORD@`, or a second `?token=`, as JupyterHub wants.
+    """
+
+    _WHY_UNCONNECTED = (
+        "a client of a page cannot do this: it has submit (of a workflow's name), run, runs and nodes, and its runs "
+        "have state, reason, wait, result, logs, stop, cancel, pause and resume; for the rest, connect to a node: "
+        "meshflow.Client(connect='host:port')"
+    )
+
+    def __init__(self, address: str, *, token: str = "", certificate: str | PathLike[str] | None = None) -> None:
+        """Raises:
+        UsageError: the address is not complete, the certificate cannot be read, or a token would go over the network
+            without encryption.
+        """
+        from meshflow.client.http_client import PageConnection
+
+        self.config = Config()
+        self._page = PageConnection(address, token, certificate)
+        self._is_closed = False
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {self._page.host}>"
+
+    def _ipython_display_(self) -> None:
+        print(repr(self))
+
+    def describe(self) -> str:
+        """The page, in words."""
+        return f"the page at {self._page.host}"
+
+    def close(self) -> None:
+        """There is nothing to release: each request has its own connection."""
+        self._is_closed = True
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether the client was closed."""
+        return self._is_closed
+
+    def submit(  # type: ignore[override]  # Only names.
+        self, workflow: str, /, arguments: Mapping[str, Any] | None = None, *refused: Never, **options: Never
+    ) -> "PageRun":
+        """Submit a workflow by its name.
+
+        Raises:
+            NotFound: the page knows no such workflow.
+            UsageError: an argument is wrong, or this is not a name, or there are further options.
+            MeshflowError: the page or its mesh does not answer.
+        """
+        if refused or options or not isinstance(workflow, str | Path):
+            raise UsageError(self._WHY_UNCONNECTED)
+        return self.run(self._page.request("/runs", {"workflow": workflow, "arguments": arguments or {}})["id"])
+
+    def run(self, reference: str = LAST) -> "PageRun":
+        """The run with this id, the beginning of an id, or the name of its workflow.
+
+        Raises:
+            NotFound: there is none.
+        """
+        from meshflow.client.http_client import PageRun
+
+        return PageRun(self, self._page, self._page.request(f"/runs/{quote(reference, safe='')}"))
+
+    def runs(  # type: ignore[override]  # JSON in place of records.
+        self, *, is_open: bool | None = None, **filters: str | int | None
+    ) -> list[dict[str, Any]]:
+        """The newest runs, as in `meshflow status -o json`. `filters`: `workflow`, `state`, `q`, `limit`."""
+        query = {name: value for name, value in filters.items() if value is not None}
+        if is_open is not None:
+            if "state" in query:
+                raise UsageError("give either is_open or state")
+            query["state"] = ",".join(state.value for state in State if state.is_final != is_open)
+        return list(self._page.request(f"/runs?{urlencode(query)}")["items"])
+
+    def nodes(self) -> list[dict[str, Any]]:  # type: ignore[override]  # As `runs`.
+        """The nodes of the mesh, as in `meshflow nodes -o json`."""
+        return list(self._page.request("/mesh")["nodes"]["items"])
+
+    def ask(self, path: Request | str, content: Mapping[str, Any] | None = None) -> Any:
+        """The answer of the page's API (`docs/web.md`) for a path. With `content`, this is a POST. Raises as
+        `submit`."""
+        return self._page.request(path, content) if isinstance(path, str) else super().ask(path)
+
+    def events(self, path: str = "") -> Iterator[Any]:
+        """The documents of a path of the API that answers with server-sent events. Raises as `submit`."""
+        return self._page.stream(path) if path else super().events()
+
+
+def is_page_address(value: object) -> bool:
+    """Whether the first argument of a client is the address of a page."""
+    return isinstance(value, str) and value.startswith(("https://", "http://"))

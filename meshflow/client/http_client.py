@@ -1,6 +1,6 @@
-"""A client for `meshflow web`: submits workflows and reads runs over HTTPS, from any computer and operating system.
+"""The requests of `PageClient` to `meshflow web`, and its runs. They work from any computer and operating system.
 
-It needs neither ZeroMQ nor the key of the mesh. The workflows are those that the page lists. Results arrive as JSON.
+They need neither ZeroMQ nor the key of the mesh.
 """
 
 import base64
@@ -16,48 +16,42 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 from urllib.parse import quote, unquote, urlencode, urlsplit
 
 from meshflow.errors import MeshflowError, UsageError
+from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
+from meshflow.moved import names_of
 from meshflow.passwords import hide_passwords
-from meshflow.protocol.records import State
+from meshflow.protocol.records import RunRecord, State, Stop
+from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.session import Session
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
-from meshflow.views.references import LAST, NotFound, WaitTimeout
+from meshflow.views.references import NotFound, WaitTimeout
+from meshflow.views.run import RunView
+
+__getattr__ = names_of("meshflow.client.client", "PageClient")
 
 _ANSWER_S = 150.0
 """The page imports workflows in a new process, for which it allows two minutes."""
 _SHORTEST_S, _LONGEST_S = 0.1, 2.0
-"""The pause between two questions about an open run grows from the first to the second value."""
+"""The pause between two requests about an open run grows from the first to the second value."""
 _MAX_RECONNECTS = 5
 """How often in a row the connection may break while output is read."""
 
 
-class _Unreachable(MeshflowError):
-    """The connection has failed, or a proxy cannot reach the page."""
+class PageConnection:
+    """Sends requests to the API of a page. The arguments and errors are those of `PageClient`."""
 
-
-class PageClient:
-    """The connection to a page at `address`, such as `https://lab1.example.org:8420` or, behind a proxy, with a path.
-
-    `token` is the one that `meshflow web` has printed; it may also be in the address. `certificate` is a file with the
-    certificate of the page or of its authority, if this computer does not trust it already. For a proxy, the address
-    may have `USER:PASSWORD@`, or a second `?token=`, as JupyterHub wants.
-    """
-
-    def __init__(self, address: str, *, token: str = "", certificate: str | os.PathLike[str] | None = None) -> None:
-        """Raises:
-        UsageError: the address is not complete, the certificate cannot be read, or a token would go over the network
-            without encryption.
-        """
+    def __init__(self, address: str, token: str, certificate: str | os.PathLike[str] | None) -> None:
         try:
             parts = urlsplit(address)
-            self._host, self._port = parts.hostname or "", parts.port
+            self.host, self._port = parts.hostname or "", parts.port
         except ValueError:
             parts = urlsplit("")
-        if parts.scheme not in ("http", "https") or not self._host:
+        if parts.scheme not in ("http", "https") or not self.host:
             raise UsageError(
                 f"the address of a page is like https://lab1.example.org:8420, not {hide_passwords(address)!r}"
             )
@@ -73,68 +67,29 @@ class PageClient:
             self._headers["Cookie"] = f"meshflow_token={token}"
         if not all(text.isascii() and text.isprintable() for text in self._headers.values()):
             raise UsageError("the token has characters that no token has")
-        if parts.scheme == "http" and "Authorization" in self._headers and not _is_local(self._host):
+        if parts.scheme == "http" and "Authorization" in self._headers and not _is_local(self.host):
             raise UsageError("a token or password is only sent to an address with https://, or to this computer")
         self._path = quote(parts.path.removesuffix("/index.html").rstrip("/"), safe="/%:@+,;=")
         self._tls = _tls_context(certificate) if parts.scheme == "https" else None
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self._host}>"
-
-    def close(self) -> None:
-        """Do nothing: each request has its own connection."""
-
-    def submit(self, workflow: str, /, arguments: Mapping[str, Any] | None = None) -> "PageRun":
-        """Submit a workflow by its name.
-
-        Raises:
-            NotFound: the page knows no such workflow.
-            UsageError: an argument is wrong.
-            MeshflowError: the page or its mesh does not answer.
-        """
-        if _has_bytes(arguments):
-            raise UsageError("JSON has no bytes, so they cannot be an argument here; send a text")
-        sent = self.ask("/runs", {"workflow": workflow, "arguments": arguments or {}})
-        return self.run(sent["id"])
-
-    def run(self, reference: str = LAST) -> "PageRun":
-        """The run with this id, the beginning of an id, or the name of its workflow.
-
-        Raises:
-            NotFound: there is none.
-        """
-        return PageRun(self, self.ask(f"/runs/{quote(reference, safe='')}"))
-
-    def runs(self, **filters: str) -> list[dict[str, Any]]:
-        """The newest runs, as in `meshflow status -o json`. `filters`: `workflow`, `state`, `q`, `limit`."""
-        return list(self.ask(f"/runs?{urlencode(filters)}")["items"])
-
-    def nodes(self) -> list[dict[str, Any]]:
-        """The nodes of the mesh, as in `meshflow nodes -o json`."""
-        return list(self.ask("/mesh")["nodes"]["items"])
-
-    def ask(self, path: str, content: Mapping[str, Any] | None = None) -> dict[str, Any]:
+    def request(self, path: str, content: Mapping[str, Any] | None = None) -> dict[str, Any]:
         """The answer of the API (`docs/web.md`). With `content`, this is a POST.
 
-        Raises: as `submit`.
+        Raises: as `PageClient.submit`.
         """
+        if _has_bytes(content):
+            raise UsageError("JSON has no bytes, so they cannot be an argument here; send a text")
         with self._open(path, content, "application/json") as answer:
-            return self._document(answer)
+            return self._read(answer)
 
-    def events(self, path: str) -> Iterator[dict[str, Any]]:
+    def stream(self, path: str) -> Iterator[dict[str, Any]]:
         """The documents of an answer with server-sent events.
 
-        Raises: as `submit`.
+        Raises: as `PageClient.submit`.
         """
         with self._open(path, None, "text/event-stream") as answer:
             if answer.status != http.client.OK or answer.headers.get_content_type() == "text/html":
-                self._document(answer)
+                self._read(answer)
             for line in answer:
                 if line.startswith(b"data: ") and line.endswith(b"\n"):
                     event = loads(line.removeprefix(b"data: ").decode())
@@ -147,9 +102,9 @@ class PageClient:
         body = None if content is None else dumps(jsonable(content, is_exact=True)).encode()
         headers = {**self._headers, "Accept": media, **({"Content-Type": MEDIA_TYPE} if body else {})}
         connection = (
-            http.client.HTTPConnection(self._host, self._port, timeout=_ANSWER_S)
+            http.client.HTTPConnection(self.host, self._port, timeout=_ANSWER_S)
             if self._tls is None
-            else http.client.HTTPSConnection(self._host, self._port, timeout=_ANSWER_S, context=self._tls)
+            else http.client.HTTPSConnection(self.host, self._port, timeout=_ANSWER_S, context=self._tls)
         )
         try:
             with closing(connection):
@@ -160,13 +115,13 @@ class PageClient:
                     yield answer
         except ssl.SSLCertVerificationError as problem:
             raise MeshflowError(
-                f"the certificate of {self._host} is not trusted: {problem.verify_message}; it must be made for this "
+                f"the certificate of {self.host} is not trusted: {problem.verify_message}; it must be made for this "
                 "name, and Client(..., certificate=FILE) takes it, or that of its authority"
             ) from None
         except (OSError, http.client.HTTPException, UnicodeError) as problem:
-            raise _Unreachable(f"the page at {self._host} does not answer: {problem}") from None
+            raise _Unreachable(f"the page at {self.host} does not answer: {problem}") from None
 
-    def _document(self, answer: http.client.HTTPResponse) -> dict[str, Any]:
+    def _read(self, answer: http.client.HTTPResponse) -> dict[str, Any]:
         text = answer.read().decode(errors="replace")
         with suppress(ValueError):
             content = loads(text)
@@ -180,22 +135,39 @@ class PageClient:
         )
         is_down = answer.status in (502, 503, 504)
         raise (_Unreachable if is_down else MeshflowError)(
-            f"{self._host}{self._path}/ has answered {answer.status} {answer.reason} ({' '.join(words.split())!r}), "
+            f"{self.host}{self._path}/ has answered {answer.status} {answer.reason} ({' '.join(words.split())!r}), "
             "and not as MeshFlow does: "
             + ("a proxy cannot reach the page" if is_down else "check the path, and whether a proxy wants a login")
         )
 
 
-class PageRun:
-    """A run, as the page shows it."""
+class PageRun(RunHandle):
+    """A run, as the page shows it. All that needs a connection to a node raises `UsageError`."""
 
-    def __init__(self, client: PageClient, document: dict[str, Any]) -> None:
-        self._client = client
+    def __init__(self, client: Session, page: PageConnection, document: dict[str, Any]) -> None:
+        self._client, self._definitions = client, None
+        self._page = page
         self._document = document
-        self.id: str = document["id"]
+
+    @property
+    def _record(self) -> RunRecord:  # type: ignore[override]  # It cannot be set.
+        return self._client.load(self.id)
+
+    def _repr_pretty_(self, printer: Any, is_cycle: bool) -> None:
+        printer.text(repr(self))
+
+    def _ipython_display_(self) -> None:
+        print(repr(self))
+
+    @property
+    def id(self) -> RunId:
         """The run id: 24 hex digits."""
-        self.name: str = document["name"]
+        return RunId(self._document["id"])
+
+    @property
+    def name(self) -> str:
         """The name of the workflow."""
+        return str(self._document["name"])
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id} of {self.name!r}: {self._document['state']}>"
@@ -204,7 +176,7 @@ class PageRun:
     def state(self) -> State:
         """The state of the run now."""
         if not State(self._document["state"]).is_final:
-            self._document = self._client.ask(f"/runs/{self.id}")
+            self._document = self._page.request(f"/runs/{self.id}")
         return State(self._document["state"])
 
     @property
@@ -227,7 +199,7 @@ class PageRun:
             pause_s = min(1.5 * pause_s, _LONGEST_S)
         return state
 
-    def result(self, task: str | None = None) -> Any:
+    def result(self, task: str | None = None, dag: str | None = None) -> Any:
         """What the run or one of its tasks has returned, in the forms of JSON; NaN and infinity are floats. Without
         `task`, wait for the end of the run.
 
@@ -235,12 +207,16 @@ class PageRun:
             NotFound: there is no such result.
             MeshflowError: the run did not complete.
         """
+        if task is None and dag is not None:
+            return super().result(task, dag)
         if task is None:
             self.wait()
-        query = "" if task is None else f"?{urlencode({'task': task})}"
-        return self._client.ask(f"/runs/{self.id}/result{query}")["value"]
+        query = "" if task is None else "?" + urlencode({"task": task if dag is None else f"{dag}/{task}"})
+        return self._page.request(f"/runs/{self.id}/result{query}")["value"]
 
-    def logs(self, *, follow: bool = False, task: str | None = None, attempt: int | None = None) -> Iterator[Line]:
+    def logs(
+        self, *, follow: bool = False, task: str | None = None, attempt: int | None = None, view: RunView | None = None
+    ) -> Iterator[Line]:
         """All lines that the tasks have printed. With `follow`, further lines until the run ends. If the connection
         breaks, a new one continues with the next line."""
         query = {"task": task, "attempt": attempt, "follow": int(follow)}
@@ -250,7 +226,7 @@ class PageRun:
         while True:
             received: Counter[tuple[object, ...]] = Counter()
             try:
-                for event in self._client.events(path):
+                for event in self._page.stream(path):
                     for line in map(_line, event["items"]):
                         stream = (line.flow, line.dag, line.task, line.attempt, line.stream)
                         received[stream] += 1
@@ -266,21 +242,18 @@ class PageRun:
                     raise
             time.sleep(_SHORTEST_S * 2**breaks)
 
-    def stop(self) -> None:
-        """Stop the run: no new task starts, and running tasks finish."""
-        self._client.ask(f"/runs/{self.id}/stop", {})
+    def _end(self, stop: Stop, reason: str) -> bool:
+        if reason:
+            raise UsageError("a page takes no reason for the end of a run; leave it out")
+        action = "stop" if stop is Stop.STOP else "cancel"
+        return not self._page.request(f"/runs/{self.id}/{action}", {})["has_ended"]
 
-    def cancel(self) -> None:
-        """End the run at once, and kill its running tasks."""
-        self._client.ask(f"/runs/{self.id}/cancel", {})
+    def _pause(self, at: float | None) -> bool:
+        return bool(self._page.request(f"/runs/{self.id}/{'resume' if at is None else 'pause'}", {})["accepted"])
 
-    def pause(self) -> None:
-        """Start no further task until `resume`."""
-        self._client.ask(f"/runs/{self.id}/pause", {})
 
-    def resume(self) -> None:
-        """Let a paused run continue."""
-        self._client.ask(f"/runs/{self.id}/resume", {})
+class _Unreachable(MeshflowError):
+    """The connection has failed, or a proxy cannot reach the page."""
 
 
 def _has_bytes(value: object) -> bool:

@@ -6,7 +6,7 @@ import sys
 import threading
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
-from typing import TYPE_CHECKING, NoReturn
+from typing import Self
 
 from meshflow.client.client import Client, given_config
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
@@ -25,9 +25,9 @@ meshes."""
 
 def local(
     slots: int | None = None, *, queues: Sequence[str] = DEFAULT_QUEUES, config: Config | None = None
-) -> "LocalMesh":
-    """Start a node on this machine that ends with the block and leaves no files. Calls can import everything that this
-    program can import.
+) -> "LocalClient":
+    """A client for a `with` block, which starts a node on this machine. The node ends with the block and leaves no
+    files. Calls can import everything that this program can import.
 
         with meshflow.local() as client:
             print(client.gather(client.map(len, ["a", "bc"])))
@@ -42,38 +42,41 @@ def local(
         raise UsageError(f"slots must be a whole number above 0, or None for one for each core, not {slots!r}")
     if isinstance(queues, str) or not queues or not all(isinstance(name, str) and name for name in queues):
         raise UsageError(f"queues must be a list of names, such as ['task', 'gpu'], not {queues!r}")
-    return LocalMesh(given_config(config), NodePlan("local", tuple(queues), slots or 0))
+    return LocalClient(given_config(config), NodePlan("local", tuple(queues), slots or 0))
 
 
-class LocalMesh:
-    """A mesh of one node for a `with` block. The block gets a client of the mesh."""
+class LocalClient(Client):
+    """What `local` returns: a client whose `with` block starts and ends a mesh of one node."""
+
+    _WHY_UNCONNECTED = (
+        "the mesh of meshflow.local() is not started; write: with meshflow.local() as client: client.submit(...)      "
+        "or, where no block lasts, as in a notebook: client = meshflow.shared_client()"
+    )
 
     def __init__(self, config: Config, plan: NodePlan) -> None:
-        self._config = config
+        self.config = config
         self._plan = plan
-        self._opened = ExitStack()
+        self._resources = ExitStack()
 
-    def __enter__(self) -> Client:
+    def __repr__(self) -> str:
+        text = super().__repr__().replace(type(self).__name__, "Client", 1)
+        return "<Client: not started>" if self._connections is None else text
+
+    def __enter__(self) -> Self:
         """Raises:
         NodeDidNotStart: the node ended at once, or was not ready in time; the text contains its output.
         """
         libraries = [os.path.abspath(folder) for folder in sys.path if os.path.isdir(folder or os.curdir)]
-        with ExitStack() as opened:
-            mesh = opened.enter_context(PrivateMesh(self._config, [self._plan], libraries))
-            client = opened.enter_context(Client(self._config, mesh=mesh.connect()))
-            self._opened = opened.pop_all()
-        return client
+        vars(self).pop("_calls", None)  # Those of an earlier block are closed.
+        with ExitStack() as resources:
+            mesh = resources.enter_context(PrivateMesh(self.config, [self._plan], libraries))
+            super().__init__(self.config, mesh=mesh.connect())
+            resources.callback(self.close)
+            self._resources = resources.pop_all()
+        return self
 
     def __exit__(self, *exception: object) -> None:
-        self._opened.close()
-
-    if not TYPE_CHECKING:  # For mypy, this attribute does not exist.
-
-        def __getattr__(self, name: str) -> NoReturn:
-            raise AttributeError(
-                f"meshflow.local() has no {name!r} before its mesh is started; write: with meshflow.local() as client: "
-                f"client.{name}...      or, where no block lasts, as in a notebook: client = meshflow.shared_client()"
-            )
+        self._resources.close()
 
 
 def shared_client(connect: str | None = None) -> Client:
@@ -93,20 +96,21 @@ def shared_client(connect: str | None = None) -> Client:
         if key in _shared and _shared[key][0].is_closed:
             _shared.pop(key)[1].close()
         if key not in _shared:
-            opened = ExitStack()
-            client, _ = open_client(opened, connect)
-            _shared[key] = client, opened
+            resources = ExitStack()
+            client, _ = open_client(resources, connect)
+            _shared[key] = client, resources
             shared_clients[key] = client
-            atexit.register(_close, key[0], opened)
+            atexit.register(_close, key[0], resources)
         return _shared[key][0]
 
 
 def open_client(
-    opened: ExitStack, connect: str | None, *, slots: int | None = None, queues: Sequence[str] = DEFAULT_QUEUES
+    resources: ExitStack, connect: str | None, *, slots: int | None = None, queues: Sequence[str] = DEFAULT_QUEUES
 ) -> tuple[Client, bool]:
     """A client of the requested mesh, and whether this is a new local mesh. The mesh is that of the node at `connect`,
     or else the one that the configuration names or that runs on this host. Only if there is none, a local mesh is
-    started. A mesh from `shared_client` counts as running if it has these slots and queues. `opened` closes the client.
+    started. A mesh from `shared_client` counts as running if it has these slots and queues. `resources` closes the
+    client.
 
     Raises:
         NoMesh: a mesh was named, and does not answer: work that was meant for it must not begin here.
@@ -115,18 +119,18 @@ def open_client(
     """
     config = Config.from_file(None, strict=False)
     try:
-        return opened.enter_context(Client(config, connect)), False
+        return resources.enter_context(Client(config, connect)), False
     except NoMesh:
         if connect or config.settings.mesh.connect or config.settings.mesh.join:
             raise
-    if (shared_clients := find_shared_client(connect)) is not None:
-        serving = [member.slots for member in shared_clients.mesh.living() if set(queues) <= {*member.queues}]
+    if (shared := find_shared_client(connect)) is not None:
+        serving = [member.slots for member in shared.mesh.living() if set(queues) <= {*member.queues}]
         if sum(serving) >= (slots or 1):
             with suppress(NoMesh):  # This mesh has ended.
-                return opened.enter_context(Client(config, mesh=shared_clients.mesh.clone())), False
-    return opened.enter_context(local(slots, queues=queues, config=config)), True
+                return resources.enter_context(Client(config, mesh=shared.mesh.clone())), False
+    return resources.enter_context(local(slots, queues=queues, config=config)), True
 
 
-def _close(process_id: int, opened: ExitStack) -> None:
+def _close(process_id: int, resources: ExitStack) -> None:
     if process_id == os.getpid():  # A fork inherits the registration, but must not close the mesh.
-        opened.close()
+        resources.close()

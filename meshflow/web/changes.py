@@ -92,7 +92,7 @@ class News:
             with self._lock:
                 self._lock.wait_for(lambda: self._page_count)
             try:
-                changes = changes or Changes(self._client.listen(), self._note)
+                changes = changes or Changes(self._client.connections.dedicated(), self._note)
                 changes.step()
                 self._problem = changes.problem
             except MeshflowError as problem:

@@ -27,7 +27,7 @@ class AskedStore:
         self.asked: list[StoreAsk] = []
         self.refuse: Callable[[StoreAsk], str] = lambda ask: ""
 
-    def send(self) -> list[Send]:
+    def flush_requests(self) -> list[Send]:
         """What the client sends now."""
         sent = self.asks.flush(self.now)
         self.asked += [each.message for each in sent if isinstance(each.message, StoreAsk)]
@@ -35,7 +35,7 @@ class AskedStore:
 
     def answer(self, sent: Sequence[Send] | None = None) -> None:
         """Nodes answer what was sent; None: what is sent now, and whatever comes of that."""
-        while messages := self.send() if sent is None else sent:
+        while messages := self.flush_requests() if sent is None else sent:
             for each in messages:
                 assert isinstance(each.message, StoreAsk)
                 error = self.refuse(each.message)

@@ -21,7 +21,7 @@ from meshflow.client.client import Client
 from meshflow.protocol.records import State
 from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.session.connection.mesh import NoMesh
-from meshflow.session.runs import notebook
+from meshflow.session.runs import notebook, unserved_queues
 from meshflow.system import linux
 from meshflow.views.notebook import DisplayContent
 from meshflow.views.references import WaitTimeout
@@ -112,6 +112,7 @@ def test_clients_and_futures_show_what_they_do(run: Run) -> None:
 def test_a_notebook_shows_clients_futures_and_runs_until_they_end(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     looks: list[Callable[[], DisplayContent]] = []
     monkeypatch.setattr(notebook, "show", looks.append)
+    monkeypatch.setattr("meshflow.views.notebook.show", looks.append)
 
     async def act(client: AsyncClient) -> None:
         future = client.submit(abs, -1)
@@ -326,6 +327,87 @@ def test_a_run_that_takes_longer_than_one_wants_to_wait_goes_on_and_is_cancelled
         assert (await waiting).is_final
 
     run(act)
+
+
+@task
+def reciprocal(number: int) -> float:
+    return 1 / number
+
+
+@workflow
+def inverting(number: int) -> None:
+    reciprocal(number)
+
+
+def test_a_failed_run_is_explained_and_retried_by_a_plan(run: Run) -> None:
+    async def act(client: AsyncClient) -> None:
+        failed = await client.submit(inverting, {"number": 0})
+        assert (await failed.wait(), await failed.state(), await failed.wait(0)) == (State.FAILED,) * 3
+        assert "ZeroDivisionError" in (await failed.explain("reciprocal")).traceback
+        assert "reciprocal" in await failed.task_names()
+        assert (failed.session, [each async for each in failed.flows()]) == (client, [])
+        plan = await failed.plan_retry(same_code=True)
+        assert ([each.task for each in plan.again], plan.document()["kept"]) == (["reciprocal"], 0)
+        assert "reciprocal" in str(plan)
+        retried = await plan.start()
+        await retried.wait()
+        assert (await client.handle(await client.load(retried.id)).record()).retry_of == failed.id
+
+    run(act)
+
+
+def test_a_run_is_followed_and_its_document_is_used(run: Run) -> None:
+    async def act(client: AsyncClient) -> None:
+        handle = await client.submit(squaring, {"number": 4}, keep_data=True)
+        subscription = handle.follow()
+        updates = [update async for update in subscription.until_done(PATIENCE_S)]
+        assert (subscription.is_done, subscription.view.state) == (True, State.COMPLETED)
+        assert len(await handle.follow().catch_up()) == len(updates)
+        assert await handle.store.set("sample.name", "S41")
+        assert (await handle.store.get("sample"), await handle.store.get("number")) == ({"name": "S41"}, 4)
+
+    run(act)
+
+
+def test_waiting_warns_of_a_queue_without_nodes(
+    run: Run, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(unserved_queues, "_FIRST_CHECK_S", 0.01)
+
+    async def act(client: AsyncClient) -> None:
+        handle = await client.submit(squaring, {"number": 2}, queue="unserved")
+        assert handle.id in [record.run for record in await client.open_jobs()]
+        with pytest.raises(WaitTimeout):
+            _ = [update async for update in handle.follow().until_done(0.01)]
+        waiting = asyncio.create_task(handle.wait())
+        async with asyncio.timeout(PATIENCE_S):
+            while "'unserved', which no node serves" not in caplog.text:
+                await asyncio.sleep(0.01)
+        await handle.cancel()
+        assert (await waiting).is_final
+
+    run(act)
+
+
+def test_schedules_are_added_paused_and_removed(run: Run) -> None:
+    async def act(client: AsyncClient) -> None:
+        added = await client.schedules.add("0 6 1 1 *", EXAMPLES / "simple.py", timezone="UTC")
+        await client.schedules.pause(added.id)
+        assert [(each.id, each.is_paused) for each in await client.schedules.all()] == [(added.id, True)]
+        await client.schedules.remove(added.id)
+        assert await client.schedules.all() == []
+
+    run(act)
+
+
+def test_an_async_client_takes_a_connection(client: Client) -> None:
+    async def act() -> None:
+        async with AsyncClient(client.config, mesh=client.mesh.clone()) as mine:
+            assert (mine.config, mine.is_closed, mine.describe()) == (client.config, False, client.describe())
+            assert await mine.submit(abs, -1) == len(await mine.perform(mine.mesh.nodes))
+        assert mine.is_closed
+
+    asyncio.run(act())
 
 
 def test_nodes(run: Run) -> None:

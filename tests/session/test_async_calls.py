@@ -1,18 +1,20 @@
-"""Futures of an event loop, with a maker of calls that does what it is told."""
+"""Futures of an event loop, with a fake sender of calls."""
 
 import asyncio
 import gc
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
 import pytest
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture, Bridge, as_completed, gather
+from meshflow.session.calls.async_calls import AsyncCalls, AsyncCallScope, AsyncFuture, as_completed, gather
 from meshflow.session.calls.calls import CallOptions
+from meshflow.session.connection import call_results
 
 
-class FakeMaker:
+class FakeSender:
     """Keeps what it is handed."""
 
     def __init__(self) -> None:
@@ -20,12 +22,12 @@ class FakeMaker:
         self.ended: list[Call] = []
         self.is_closed = False
 
-    def make(self, calls: Sequence[Call], code: bytes) -> None:
+    def send(self, calls: Sequence[Call], code: bytes) -> None:
         self.made.append(calls)
         if self.is_closed:
             self.close()
 
-    def end(self, calls: Sequence[Call]) -> None:
+    def cancel(self, calls: Sequence[Call]) -> None:
         self.ended += calls
 
     def close(self) -> None:
@@ -40,17 +42,10 @@ class FakeMaker:
 
 
 def settle(call: Call, outcome: Any) -> None:
-    mark: Any = call.mark
-    call.mark = None
-    if mark is None:
-        return
-    if isinstance(outcome, BaseException):
-        mark.set_exception(outcome)
-    else:
-        mark.set_result(outcome)
+    call_results.settle(call, not isinstance(outcome, BaseException), outcome)
 
 
-Act = Callable[[AsyncCallScope, FakeMaker], Awaitable[None]]
+Act = Callable[[AsyncCallScope, FakeSender], Awaitable[None]]
 
 
 def run(act: Act) -> list[dict[str, Any]]:
@@ -60,10 +55,10 @@ def run(act: Act) -> list[dict[str, Any]]:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(lambda _, context: complaints.append(context))
-        maker = FakeMaker()
-        bridge = Bridge(loop, maker)
-        await act(AsyncCallScope(bridge, CallOptions()), maker)
-        bridge.close()
+        sender = FakeSender()
+        calls = AsyncCalls(sender)
+        await act(AsyncCallScope(calls, CallOptions()), sender)
+        calls.close()
         await asyncio.sleep(0)
 
     asyncio.run(main())
@@ -71,14 +66,14 @@ def run(act: Act) -> list[dict[str, Any]]:
 
 
 def test_calls_of_one_turn_go_together_but_for_the_first_which_goes_at_once() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        futures = [calling.submit(abs, number) for number in range(300)]
-        assert [len(calls) for calls in maker.made] == [1, 128, 128]
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        futures = [scope.submit(abs, number) for number in range(300)]
+        assert [len(calls) for calls in sender.made] == [1, 128, 128]
         await asyncio.sleep(0)
-        assert [len(calls) for calls in maker.made] == [1, 128, 128, 43]
-        calling.submit(abs, 1)
-        assert len(maker.made) == 5
-        for number, call in enumerate(maker.calls):
+        assert [len(calls) for calls in sender.made] == [1, 128, 128, 43]
+        scope.submit(abs, 1)
+        assert len(sender.made) == 5
+        for number, call in enumerate(sender.calls):
             settle(call, number)
         assert await gather(futures) == list(range(300))
 
@@ -86,41 +81,41 @@ def test_calls_of_one_turn_go_together_but_for_the_first_which_goes_at_once() ->
 
 
 def test_what_goes_together_is_of_one_function_and_in_order() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         for function in (abs, abs, abs, len, len, abs):
-            calling.submit(function, ())  # type: ignore[arg-type]
+            scope.submit(function, ())  # type: ignore[arg-type]
         await asyncio.sleep(0)
-        names = [[call.function.name for call in calls] for calls in maker.made]
+        names = [[call.function.name for call in calls] for calls in sender.made]
         assert names == [["abs"], ["abs", "abs"], ["len", "len"], ["abs"]]
 
     run(act)
 
 
 def test_a_call_that_becomes_ready_while_the_client_is_being_closed_ends_like_all_others() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         argument = asyncio.get_running_loop().create_future()
-        future = calling.submit(abs, argument)
-        loop, close = asyncio.get_running_loop(), maker.close
+        future = scope.submit(abs, argument)
+        loop, close = asyncio.get_running_loop(), sender.close
 
         def close_slowly() -> None:
-            maker.close = close  # type: ignore[method-assign]
+            sender.close = close  # type: ignore[method-assign]
             close()
             loop.call_soon_threadsafe(argument.set_result, 1)
             asyncio.run_coroutine_threadsafe(asyncio.wait([future]), loop).result()
 
-        maker.close = close_slowly  # type: ignore[method-assign]
-        await asyncio.to_thread(calling._bridge.close)
+        sender.close = close_slowly  # type: ignore[method-assign]
+        await asyncio.to_thread(scope._calls.close)
         assert str(future.exception()) == "closed"
 
     assert run(act) == []
 
 
 def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        first, second = calling.submit(abs, 1), calling.submit(abs, 2)
-        calling._bridge.close()
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        first, second = scope.submit(abs, 1), scope.submit(abs, 2)
+        scope._calls.close()
         with pytest.raises(RuntimeError, match="closed"):
-            calling.submit(abs, 3)
+            scope.submit(abs, 3)
         for future in (first, second):
             with pytest.raises(RuntimeError, match="closed"):
                 await future
@@ -129,26 +124,26 @@ def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
 
 
 def test_the_first_error_is_raised_at_once_and_of_others_nobody_complains() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        long, bad, worse = (calling.submit(abs, number) for number in range(3))
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        long, bad, worse = (scope.submit(abs, number) for number in range(3))
         gathering = asyncio.ensure_future(gather([long, bad, worse]))
         await asyncio.sleep(0)
-        settle(maker.calls[1], ValueError("bad"))
+        settle(sender.calls[1], ValueError("bad"))
         with pytest.raises(ValueError, match="bad"):
             await gathering
         assert not long.done()
-        settle(maker.calls[2], ValueError("worse"))
-        settle(maker.calls[0], 7)
+        settle(sender.calls[2], ValueError("worse"))
+        settle(sender.calls[0], 7)
         assert await long == 7
 
     assert run(act) == []
 
 
 def test_of_several_that_have_failed_before_the_first_is_raised_and_of_others_nobody_complains() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        futures = [calling.submit(abs, number) for number in range(3)]
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        futures = [scope.submit(abs, number) for number in range(3)]
         await asyncio.sleep(0)
-        for number, call in enumerate(maker.calls):
+        for number, call in enumerate(sender.calls):
             settle(call, ValueError(number))
         await asyncio.wait(futures)
         with pytest.raises(ValueError, match="0"):
@@ -160,14 +155,14 @@ def test_of_several_that_have_failed_before_the_first_is_raised_and_of_others_no
 
 
 def test_errors_stand_in_the_place_of_results_if_that_is_wanted() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        futures = [calling.submit(abs, number) for number in range(3)]
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        futures = [scope.submit(abs, number) for number in range(3)]
         gathering = asyncio.ensure_future(gather([*futures, futures[0]], return_exceptions=True))
         await asyncio.sleep(0)
         error = ValueError("bad")
         futures[2].cancel()
-        settle(maker.calls[1], error)
-        settle(maker.calls[0], 5)
+        settle(sender.calls[1], error)
+        settle(sender.calls[0], 5)
         found = await gathering
         assert found[:2] == [5, error]
         assert isinstance(found[2], asyncio.CancelledError)
@@ -177,22 +172,22 @@ def test_errors_stand_in_the_place_of_results_if_that_is_wanted() -> None:
 
 
 def test_one_that_is_cancelled_cancels_who_gathers_and_not_the_others() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        first, second = (calling.submit(abs, number) for number in range(2))
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        first, second = (scope.submit(abs, number) for number in range(2))
         gathering = asyncio.ensure_future(gather([first, second]))
         await asyncio.sleep(0)
         first.cancel()
         with pytest.raises(asyncio.CancelledError):
             await gathering
-        assert (len(maker.ended), second.done()) == (1, False)
+        assert (len(sender.ended), second.done()) == (1, False)
 
     assert run(act) == []
 
 
 def test_other_awaitables_are_gathered_too() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        future = calling.submit(abs, 1)
-        settle(maker.calls[0], 1)
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        future = scope.submit(abs, 1)
+        settle(sender.calls[0], 1)
         assert await gather([future, asyncio.sleep(0, 2)]) == [1, 2]
         assert await gather([]) == []
         assert await gather(future) == 1
@@ -202,21 +197,69 @@ def test_other_awaitables_are_gathered_too() -> None:
 
 
 def test_futures_come_as_they_end_those_that_have_ended_first() -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
-        futures: list[AsyncFuture[int]] = [calling.submit(abs, number) for number in range(4)]
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        futures: list[AsyncFuture[int]] = [scope.submit(abs, number) for number in range(4)]
         await asyncio.sleep(0)
-        settle(maker.calls[2], 2)
+        settle(sender.calls[2], 2)
         await futures[2]
         told: list[AsyncFuture[int]] = []
         async for future in as_completed(futures):
             told.append(future)
             if len(told) == 1:
-                settle(maker.calls[3], 3)
+                settle(sender.calls[3], 3)
             if len(told) == 2:
                 futures[0].cancel()
-                settle(maker.calls[1], 1)
+                settle(sender.calls[1], 1)
         assert told == [futures[2], futures[3], futures[0], futures[1]]
         with pytest.raises(TimeoutError):
-            await anext(as_completed([calling.submit(abs, 5)], 0.0))
+            await anext(as_completed([scope.submit(abs, 5)], 0.0))
+
+    assert run(act) == []
+
+
+def test_a_result_is_released_with_its_future_without_the_garbage_collector() -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        future, result = scope.submit(abs, 1), {1}
+        reference = weakref.ref(result)
+        settle(sender.calls[0], result)
+        await gather([future])
+        del future, result
+        assert reference() is None
+
+    gc.disable()
+    try:
+        run(act)
+    finally:
+        gc.enable()
+
+
+def test_a_dependent_call_is_sent_without_a_turn_of_the_loop() -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        first = scope.submit(abs, 1)
+        scope.submit(abs, first)
+        settle(sender.calls[0], 1)
+        assert (len(sender.calls), first.done()) == (2, False)
+
+    assert run(act) == []
+
+
+def test_an_error_that_a_dependent_call_passes_on_causes_no_warning() -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        last = scope.submit(abs, scope.submit(abs, 1))
+        settle(sender.calls[0], ValueError("cold"))
+        await asyncio.wait([last])
+        assert str(last.exception()) == "cold"
+        gc.collect()
+
+    assert run(act) == []
+
+
+def test_cancelling_a_map_ends_the_calls_that_it_has_sent() -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
+        mapping = asyncio.ensure_future(scope.map(abs, range(10**9)))
+        await asyncio.sleep(0)
+        mapping.cancel()
+        await asyncio.wait([mapping])
+        assert sender.ended == sender.calls != []
 
     assert run(act) == []

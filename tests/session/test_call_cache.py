@@ -21,7 +21,7 @@ MAGNITUDE: Any = abs
 """The function that is called, of which types say nothing: the results here are in lists."""
 
 
-class Maker(AskedStore):
+class FakeSender(AskedStore):
     """Looks for calls in the store at once, unless that `is_silent`, and makes the others by itself."""
 
     def __init__(self) -> None:
@@ -31,7 +31,7 @@ class Maker(AskedStore):
         self.cache = CallCache(self.asks, self.call)
         self.is_silent = False
 
-    def make(self, calls: Sequence[Call], code: bytes) -> None:
+    def send(self, calls: Sequence[Call], code: bytes) -> None:
         if isinstance(calls[0], KeyedCall):
             self.cache.add(calls, code)
             self.turn()
@@ -42,7 +42,7 @@ class Maker(AskedStore):
         while self.cache.is_due:
             self.cache.flush(self.now)
             if self.is_silent:
-                self.send()
+                self.flush_requests()
             else:
                 self.answer()
 
@@ -58,7 +58,7 @@ class Maker(AskedStore):
             except ValueError as problem:
                 future.set_exception(problem)
 
-    def end(self, calls: Sequence[Call]) -> None:
+    def cancel(self, calls: Sequence[Call]) -> None:
         raise AssertionError("nothing is ended here")
 
     def close(self) -> None:
@@ -73,80 +73,80 @@ def key_of_magnitude(number: int) -> str:
 
 
 @pytest.fixture
-def maker() -> Maker:
-    return Maker()
+def sender() -> FakeSender:
+    return FakeSender()
 
 
 @pytest.fixture
-def calling(maker: Maker) -> Iterator[CallScope]:
-    with closing(Calls(lambda: maker)) as calls:
+def scope(sender: FakeSender) -> Iterator[CallScope]:
+    with closing(Calls(lambda: sender)) as calls:
         yield CallScope(calls, CallOptions(cache=True))
 
 
-def test_what_was_called_before_is_not_called_again(calling: CallScope, maker: Maker) -> None:
-    first = calling.map(MAGNITUDE, [-1, -2])
-    again = calling.map(MAGNITUDE, [-2, -3, -1])
+def test_what_was_called_before_is_not_called_again(scope: CallScope, sender: FakeSender) -> None:
+    first = scope.map(MAGNITUDE, [-1, -2])
+    again = scope.map(MAGNITUDE, [-2, -3, -1])
     assert [future.result() for future in first] == [[1], [2]]
     assert [future.result() for future in again] == [[2], [3], [1]]
     assert [future.is_cached for future in [*first, *again]] == [False, False, True, False, True]
-    assert maker.made == [(-1,), (-2,), (-3,)]
+    assert sender.made == [(-1,), (-2,), (-3,)]
 
 
-def test_another_client_finds_it_too(maker: Maker) -> None:
+def test_another_client_finds_it_too(sender: FakeSender) -> None:
     for is_cached in (False, True):
-        with closing(Calls(lambda: maker)) as calls:
+        with closing(Calls(lambda: sender)) as calls:
             future = CallScope(calls, CallOptions(cache=True)).submit(MAGNITUDE, -5)
             assert (future.result(), future.is_cached, future.done()) == ([5], is_cached, True)
 
 
-def test_without_the_option_nothing_is_kept_or_found(calling: CallScope, maker: Maker) -> None:
-    plain = calling.options(cache=False)
-    for each in (plain, calling, plain):
+def test_without_the_option_nothing_is_kept_or_found(scope: CallScope, sender: FakeSender) -> None:
+    plain = scope.options(cache=False)
+    for each in (plain, scope, plain):
         each.submit(MAGNITUDE, -1).result()
-    assert len(maker.made) == 3
+    assert len(sender.made) == 3
 
 
-def test_a_call_that_raises_is_made_again(calling: CallScope, maker: Maker) -> None:
+def test_a_call_that_raises_is_made_again(scope: CallScope, sender: FakeSender) -> None:
     def fail(_: object) -> int:
         raise ValueError("broken")
 
-    maker.function = fail
+    sender.function = fail
     for _ in range(2):
         with pytest.raises(ValueError, match="broken"):
-            calling.submit(MAGNITUDE, -1).result()
-    assert len(maker.made) == 2
+            scope.submit(MAGNITUDE, -1).result()
+    assert len(sender.made) == 2
 
 
-def test_what_is_kept_is_what_was_returned_before_anybody_could_change_it(calling: CallScope) -> None:
-    first = calling.submit(MAGNITUDE, -1)
+def test_what_is_kept_is_what_was_returned_before_anybody_could_change_it(scope: CallScope) -> None:
+    first = scope.submit(MAGNITUDE, -1)
     first.result().append(99)
-    assert calling.submit(MAGNITUDE, -1).result() == [1]
+    assert scope.submit(MAGNITUDE, -1).result() == [1]
 
 
-def test_what_cannot_be_pickled_is_not_kept(calling: CallScope, maker: Maker) -> None:
-    maker.function = lambda _: threading.Lock()
+def test_what_cannot_be_pickled_is_not_kept(scope: CallScope, sender: FakeSender) -> None:
+    sender.function = lambda _: threading.Lock()
     for _ in range(2):
-        future = calling.submit(MAGNITUDE, -1)
+        future = scope.submit(MAGNITUDE, -1)
         assert len(future.result()) == 1
         assert not future.is_cached
 
 
-def test_what_is_too_large_for_a_message_is_kept_in_parts(calling: CallScope, maker: Maker) -> None:
-    maker.function = lambda _: b"x" * (MAX_BYTES + 1)
+def test_what_is_too_large_for_a_message_is_kept_in_parts(scope: CallScope, sender: FakeSender) -> None:
+    sender.function = lambda _: b"x" * (MAX_BYTES + 1)
     for is_cached in (False, True):
-        future = calling.submit(MAGNITUDE, -1)
+        future = scope.submit(MAGNITUDE, -1)
         assert (future.result(), future.is_cached) == ([b"x" * (MAX_BYTES + 1)], is_cached)
 
 
-def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(calling: CallScope, maker: Maker) -> None:
-    maker.function = lambda _: bytes(MAX_BYTES + 1)
-    maker.refuse = lambda ask: "away" if isinstance(ask.requests[0], PutBlob) else ""
+def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(scope: CallScope, sender: FakeSender) -> None:
+    sender.function = lambda _: bytes(MAX_BYTES + 1)
+    sender.refuse = lambda ask: "away" if isinstance(ask.requests[0], PutBlob) else ""
     for _ in range(2):
-        future = calling.submit(MAGNITUDE, -1)
+        future = scope.submit(MAGNITUDE, -1)
         assert (future.result(), future.is_cached) == ([bytes(MAX_BYTES + 1)], False)
 
 
-def test_what_cannot_be_named_is_called(calling: CallScope) -> None:
+def test_what_cannot_be_named_is_called(scope: CallScope) -> None:
     class Odd:
         def __reduce__(self) -> tuple[object, ...]:
             if threading.current_thread() is threading.main_thread() and self.count:
@@ -155,55 +155,57 @@ def test_what_cannot_be_named_is_called(calling: CallScope) -> None:
 
         count = 0
 
-    assert calling.submit(MAGNITUDE, Odd()).result() == [0]
+    assert scope.submit(MAGNITUDE, Odd()).result() == [0]
 
 
-def test_what_cannot_be_read_back_is_called(calling: CallScope, maker: Maker) -> None:
+def test_what_cannot_be_read_back_is_called(scope: CallScope, sender: FakeSender) -> None:
     key = key_of_magnitude(-1)
-    maker.store.perform(keep(key, b"nonsense", time.time()))
-    assert calling.submit(MAGNITUDE, -1).result() == [1]
-    assert len(maker.made) == 1
+    sender.store.perform(keep(key, b"nonsense", time.time()))
+    assert scope.submit(MAGNITUDE, -1).result() == [1]
+    assert len(sender.made) == 1
 
 
-def test_what_was_used_is_kept_for_another_period(calling: CallScope, maker: Maker) -> None:
+def test_what_was_used_is_kept_for_another_period(scope: CallScope, sender: FakeSender) -> None:
     key = key_of_magnitude(-1)
     now = time.time()
-    maker.store.perform([PutBlob(generation(now - PERIOD_S), key, dumps("before"))])
-    assert calling.submit(MAGNITUDE, -1).result() == "before"
-    calling.submit(MAGNITUDE, -2).result()
-    assert maker.store.perform(look_up(key, now))[0] == dumps("before")
+    sender.store.perform([PutBlob(generation(now - PERIOD_S), key, dumps("before"))])
+    assert scope.submit(MAGNITUDE, -1).result() == "before"
+    scope.submit(MAGNITUDE, -2).result()
+    assert sender.store.perform(look_up(key, now))[0] == dumps("before")
 
 
-def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(calling: CallScope, maker: Maker) -> None:
-    maker.is_silent = True
-    first = calling.submit(MAGNITUDE, -1)
+def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(
+    scope: CallScope, sender: FakeSender
+) -> None:
+    sender.is_silent = True
+    first = scope.submit(MAGNITUDE, -1)
     assert not first.done()
-    maker.now = maker.asks.deadline()
-    maker.send()
+    sender.now = sender.asks.deadline()
+    sender.flush_requests()
     assert first.result(0) == [1]
-    assert calling.submit(MAGNITUDE, -1).result(0) == [1]
-    assert len(maker.made) == 2
+    assert scope.submit(MAGNITUDE, -1).result(0) == [1]
+    assert len(sender.made) == 2
 
 
 def test_results_are_kept_in_parts_that_fit_into_a_message_and_not_without_end(
-    calling: CallScope, maker: Maker, monkeypatch: pytest.MonkeyPatch
+    scope: CallScope, sender: FakeSender, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshflow.session.connection.call_cache._WAITING_BYTES", 25_000)
-    maker.cache = CallCache(maker.asks, maker.call, 10_000)
-    maker.function = lambda number: bytes(4000)
-    calling.map(MAGNITUDE, range(10))
-    kept = [ask for ask in maker.asked if any(isinstance(each, PutBlob) for each in ask.requests)]
+    sender.cache = CallCache(sender.asks, sender.call, 10_000)
+    sender.function = lambda number: bytes(4000)
+    scope.map(MAGNITUDE, range(10))
+    kept = [ask for ask in sender.asked if any(isinstance(each, PutBlob) for each in ask.requests)]
     assert [len(ask.requests) // 2 for ask in kept] == [2, 2, 2]
-    assert not maker.cache.is_saving
+    assert not sender.cache.is_saving
 
 
 def test_what_is_looked_for_when_the_client_is_closed_is_not_lost(
-    calling: CallScope, maker: Maker, monkeypatch: pytest.MonkeyPatch
+    scope: CallScope, sender: FakeSender, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    maker.is_silent = True
-    asked = calling.submit(MAGNITUDE, -1)
-    monkeypatch.setattr(maker, "turn", lambda: None)
-    not_asked = calling.submit(MAGNITUDE, -2)
-    maker.cache.close()
-    maker.asks.close(maker.now)
+    sender.is_silent = True
+    asked = scope.submit(MAGNITUDE, -1)
+    monkeypatch.setattr(sender, "turn", lambda: None)
+    not_asked = scope.submit(MAGNITUDE, -2)
+    sender.cache.close()
+    sender.asks.close(sender.now)
     assert (asked.result(0), not_asked.result(0)) == ([1], [2])

@@ -22,16 +22,16 @@ class Point(NamedTuple):
     y: object
 
 
-class Maker:
+class FakeSender:
     """Keeps the calls that it is to make."""
 
     def __init__(self) -> None:
         self.made: list[Call] = []
 
-    def make(self, calls: Sequence[Call], code: bytes) -> None:
+    def send(self, calls: Sequence[Call], code: bytes) -> None:
         self.made += calls
 
-    def end(self, calls: Sequence[Call]) -> None:
+    def cancel(self, calls: Sequence[Call]) -> None:
         for call in calls:
             outcome: Any = call.mark
             outcome.abandon()
@@ -47,46 +47,46 @@ class Maker:
 
 
 @pytest.fixture
-def maker() -> Maker:
-    return Maker()
+def sender() -> FakeSender:
+    return FakeSender()
 
 
 @pytest.fixture
-def calls(maker: Maker) -> Calls:
-    return Calls(lambda: maker)
+def calls(sender: FakeSender) -> Calls:
+    return Calls(lambda: sender)
 
 
 def submit(calls: Calls, *arguments: Any, **keywords: Any) -> futures.Future[Any]:
     return calls.submit(CallOptions(), print, arguments, keywords)
 
 
-def test_a_call_goes_when_all_its_futures_have_results_wherever_they_stand(calls: Calls, maker: Maker) -> None:
+def test_a_call_goes_when_all_its_futures_have_results_wherever_they_stand(calls: Calls, sender: FakeSender) -> None:
     one, two = futures.Future[int](), futures.Future[int]()
     submit(calls, one, [two, (3, {"key": one})], Point(two, 4), last=two)
     one.set_result(1)
-    assert maker.arguments() == []
+    assert sender.arguments() == []
     two.set_result(2)
-    assert maker.arguments() == [((1, [2, (3, {"key": 1})], Point(2, 4)), {"last": 2})]
+    assert sender.arguments() == [((1, [2, (3, {"key": 1})], Point(2, 4)), {"last": 2})]
 
 
-def test_what_is_changed_after_a_call_was_submitted_does_not_matter(calls: Calls, maker: Maker) -> None:
+def test_what_is_changed_after_a_call_was_submitted_does_not_matter(calls: Calls, sender: FakeSender) -> None:
     late, values = futures.Future[int](), [1, 2]
     submit(calls, values, late)
     values.append(3)
     late.set_result(0)
-    assert maker.arguments() == [(([1, 2], 0), None)]
+    assert sender.arguments() == [(([1, 2], 0), None)]
 
 
-def test_rows_of_a_map_wait_each_for_its_own(calls: Calls, maker: Maker) -> None:
+def test_rows_of_a_map_wait_each_for_its_own(calls: Calls, sender: FakeSender) -> None:
     late = futures.Future[int]()
     made = calls.map(CallOptions(), print, [(1,), (late,), (3,)])
-    assert maker.arguments() == [((1,), None), ((3,), None)]
+    assert sender.arguments() == [((1,), None), ((3,), None)]
     late.set_result(2)
-    assert maker.arguments() == [((2,), None)]
+    assert sender.arguments() == [((2,), None)]
     assert len(made) == 3
 
 
-def test_an_error_is_handed_on_at_once_through_any_number_of_calls(calls: Calls, maker: Maker) -> None:
+def test_an_error_is_handed_on_at_once_through_any_number_of_calls(calls: Calls, sender: FakeSender) -> None:
     first = futures.Future[int]()
     last = first
     for _ in range(3000):
@@ -94,7 +94,7 @@ def test_an_error_is_handed_on_at_once_through_any_number_of_calls(calls: Calls,
     first.set_exception(KeyError("first"))
     with pytest.raises(KeyError, match="first"):
         last.result(0)
-    assert maker.made == []
+    assert sender.made == []
 
 
 def test_a_cancellation_is_handed_on(calls: Calls) -> None:

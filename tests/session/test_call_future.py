@@ -9,14 +9,14 @@ import pytest
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import dump_arguments
-from meshflow.session.calls.calls import gather
+from meshflow.session.calls.calls import Calls, gather
 from meshflow.session.calls.future import CallFuture
 
 PATIENCE_S = 10.0
 
 
 def future() -> CallFuture[int]:
-    return CallFuture(Call(Function("f", "f"), b""))
+    return CallFuture(Call(Function("f", "f"), b""), Calls(list))
 
 
 def test_it_has_no_condition_if_nobody_waits() -> None:

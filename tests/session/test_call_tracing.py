@@ -12,7 +12,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 from meshflow.session.calls.async_calls import AsyncCallScope
 from meshflow.session.calls.calls import CallOptions, Calls, CallScope, CallSender
-from tests.session.test_async_calls import FakeMaker, run, settle
+from tests.session.test_async_calls import FakeSender, run, settle
 
 
 @pytest.fixture
@@ -32,27 +32,27 @@ def told(exported: InMemorySpanExporter) -> list[tuple[str, dict[str, Any], str 
 
 
 def test_a_call_or_a_map_is_a_span_until_its_last_result(exported: InMemorySpanExporter) -> None:
-    maker = FakeMaker()
-    calling = CallScope(Calls(lambda: cast(CallSender, maker)), CallOptions())
-    calling.submit(abs, 0)
+    sender = FakeSender()
+    scope = CallScope(Calls(lambda: cast(CallSender, sender)), CallOptions())
+    scope.submit(abs, 0)
     with trace.get_tracer("program").start_as_current_span("request"):
-        calling.submit(abs, 1)
-        calling.map(abs, [2, 3, 4])[2].cancel()
-        calling.map(abs, [])
-    for call, outcome in zip(maker.calls, [0, 1, ValueError("cold")], strict=False):
+        scope.submit(abs, 1)
+        scope.map(abs, [2, 3, 4])[2].cancel()
+        scope.map(abs, [])
+    for call, outcome in zip(sender.calls, [0, 1, ValueError("cold")], strict=False):
         settle(call, outcome)
     assert told(exported) == [("call abs", {"meshflow.queue": "task", "meshflow.calls": 1}, None)]
-    settle(maker.calls[3], 3)
+    settle(sender.calls[3], 3)
     facts = {"meshflow.queue": "task", "meshflow.calls": 3, "meshflow.failed": 1, "meshflow.cancelled": 1}
     assert told(exported)[1:] == [("map abs", facts, "ValueError: cold")]
     assert len(exported.get_finished_spans()) == 3  # The first call was made outside of any span.
 
 
 def test_so_it_is_in_an_event_loop(exported: InMemorySpanExporter) -> None:
-    async def act(calling: AsyncCallScope, maker: FakeMaker) -> None:
+    async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         with trace.get_tracer("program").start_as_current_span("request"):
-            futures = [calling.submit(abs, 1), *await calling.map(abs, [2, 3])]
-        for call in maker.calls:
+            futures = [scope.submit(abs, 1), *await scope.map(abs, [2, 3])]
+        for call in sender.calls:
             settle(call, 1)
         await asyncio.gather(*futures)
 

@@ -18,6 +18,7 @@ from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import make_key
 from meshflow.packing.calls import Callee, dump_arguments, dump_function
 from meshflow.protocol.requests import WriteOutput
+from meshflow.session.calls.calls import Calls
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection import loop
 from meshflow.session.connection.call_results import CallFailed
@@ -29,7 +30,7 @@ ABS = Function("abs", "abs")
 
 def call(number: int = 1) -> tuple[Call, CallFuture[Any]]:
     made = Call(ABS, dump_arguments((number,)))
-    future: CallFuture[Any] = CallFuture(made)
+    future: CallFuture[Any] = CallFuture(made, Calls(list))
     made.mark = future
     return made, future
 
@@ -57,7 +58,7 @@ def start() -> Iterator[Callable[..., ClientLoop]]:
 def test_calls_that_wait_fail_when_the_client_is_closed(start: Callable[..., ClientLoop]) -> None:
     thread = start()
     made, future = call()
-    thread.make([made], b"")
+    thread.send([made], b"")
     thread.close()
     with pytest.raises(CallFailed, match="was closed"):
         future.result(PATIENCE_S)
@@ -67,10 +68,10 @@ def test_calls_that_come_after_the_close_fail_at_once(start: Callable[..., Clien
     thread = start()
     thread.close()
     made, future = call()
-    thread.make([made], b"")
+    thread.send([made], b"")
     with pytest.raises(CallFailed, match="was closed"):
         future.result(0.0)
-    thread.end([made])
+    thread.cancel([made])
     thread.close()
 
 
@@ -93,9 +94,9 @@ def test_who_waits_for_a_run_is_told_that_the_client_was_closed_but_not_that_the
 def test_calls_that_wait_are_cancelled(start: Callable[..., ClientLoop]) -> None:
     thread = start()
     made, future = call()
-    thread.make([made], b"")
-    thread.end([made])
-    thread.end([made])
+    thread.send([made], b"")
+    thread.cancel([made])
+    thread.cancel([made])
     with pytest.raises(CancelledError):
         future.result(PATIENCE_S)
     assert future.cancelled()
@@ -111,8 +112,8 @@ def test_the_client_may_be_closed_by_the_callback_of_a_future(start: Callable[..
         told.set_result(None)
 
     future.add_done_callback(close)
-    thread.make([made], b"")
-    thread.end([made])
+    thread.send([made], b"")
+    thread.cancel([made])
     told.result(PATIENCE_S)
     thread._thread.join(PATIENCE_S)
     assert not thread._thread.is_alive()
@@ -125,13 +126,13 @@ def test_a_callback_that_calls_again_when_all_is_over_is_refused(start: Callable
     refused: Future[None] = Future()
 
     def again(_: object) -> None:
-        thread.end([made])
+        thread.cancel([made])
         with pytest.raises(RuntimeError, match="no further calls"):
-            thread.make([call()[0]], b"")
+            thread.send([call()[0]], b"")
         refused.set_result(None)
 
     future.add_done_callback(again)
-    thread.make([made], b"")
+    thread.send([made], b"")
     thread._stop(PATIENCE_S)
     refused.result(0.0)
 
@@ -141,12 +142,12 @@ def test_if_the_thread_fails_no_call_hangs(start: Callable[..., ClientLoop], mon
     thread = start()
     monkeypatch.setattr(thread._caller, "flush", lambda now: 1 / 0)
     made, future = call()
-    thread.make([made], b"")
+    thread.send([made], b"")
     with pytest.raises(CallFailed):
         future.result(PATIENCE_S)
     late, too_late = call()
     thread._thread.join(PATIENCE_S)
-    thread.make([late], b"")
+    thread.send([late], b"")
     with pytest.raises(CallFailed):
         too_late.result(0.0)
 
@@ -164,7 +165,7 @@ def test_a_program_whose_mesh_does_not_answer_is_told_once(
 
     with caplog.at_level(logging.WARNING, "meshflow.calls"):
         thread = start(seeds)
-        thread.make([call()[0]], b"")
+        thread.send([call()[0]], b"")
         for _ in range(20):
             assert asked.acquire(timeout=PATIENCE_S)
     assert len([message for message in caplog.messages if "no node answers" in message]) == 1

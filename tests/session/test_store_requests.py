@@ -20,7 +20,7 @@ def ask(mesh, key):
 def test_what_is_asked_is_answered_once_in_order():
     mesh = AskedStore()
     first, second = ask(mesh, "a"), ask(mesh, "b")
-    sent = mesh.send()
+    sent = mesh.flush_requests()
     assert [each.message.requests[0].run for each in sent] == ["a", "b"]
     mesh.answer(sent)
     mesh.answer(sent)
@@ -32,14 +32,14 @@ def test_what_is_asked_is_answered_once_in_order():
 def test_what_a_node_was_asked_that_is_gone_or_out_of_touch_is_asked_again():
     mesh = AskedStore()
     told = ask(mesh, "a")
-    (lost,) = mesh.send()
+    (lost,) = mesh.flush_requests()
     other = BOB if lost.to == ALICE else ALICE
     mesh.asks.broke(other)
-    assert mesh.send() == []
+    assert mesh.flush_requests() == []
     mesh.asks.broke(lost.to)
-    assert mesh.send() == [lost]
+    assert mesh.flush_requests() == [lost]
     mesh.asks.set_members([member(other)])
-    (again,) = mesh.send()
+    (again,) = mesh.flush_requests()
     assert again.to == other
     mesh.answer([again])
     assert told == [(None,)]
@@ -49,7 +49,7 @@ def test_without_a_node_one_is_waited_for():
     mesh = AskedStore()
     mesh.asks.set_members([])
     told = ask(mesh, "a")
-    assert mesh.send() == []
+    assert mesh.flush_requests() == []
     assert mesh.asks.deadline() == mesh.now + ANSWER_S
     mesh.asks.set_members([member(BOB)])
     assert mesh.asks.deadline() == 0.0
@@ -60,12 +60,12 @@ def test_without_a_node_one_is_waited_for():
 def test_a_node_that_is_silent_or_has_no_store_now_is_not_the_next_to_be_asked():
     mesh = AskedStore()
     silent = ask(mesh, "a")
-    (first,) = mesh.send()
+    (first,) = mesh.flush_requests()
     mesh.now += ANSWER_S
-    assert mesh.send() == []
+    assert mesh.flush_requests() == []
     assert silent == [None]
     refused = ask(mesh, "b")
-    (second,) = mesh.send()
+    (second,) = mesh.flush_requests()
     assert second.to != first.to
     mesh.refuse = lambda ask: "it is away"
     mesh.answer([second])

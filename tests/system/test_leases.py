@@ -47,7 +47,7 @@ d.define({PythonTask("quick", lambda data, store, signal, context: None): None})
 
 def caller_of(client: Client) -> Caller:
     """The machine in the client."""
-    thread: Any = client.calling._calls.start()
+    thread: Any = client.calling._calls.sender()
     caller: Caller = thread._caller
     return caller
 

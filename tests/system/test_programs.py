@@ -18,7 +18,7 @@ TYPED = """
 import asyncio
 from collections.abc import Awaitable, Iterator
 from concurrent.futures import Future
-from typing import assert_type
+from typing import Any, assert_type
 
 import meshflow
 from meshflow.session.calls.async_calls import AsyncFuture
@@ -61,6 +61,10 @@ with meshflow.Client() as client:
     client.submit(half, "three")  # wrong
 
 
+assert_type(meshflow.Client("https://lab1.example.org").nodes(), list[dict[str, Any]])
+local_client: meshflow.Client = meshflow.local()
+
+
 async def main() -> None:
     async with meshflow.AsyncClient(connect="host:1") as client:
         assert_type(client.submit(half, 3), AsyncFuture[float])
@@ -73,6 +77,10 @@ async def main() -> None:
             assert_type(future.result(), float)
         async for line in (await client.run()).logs(follow=True):
             assert_type(line.text, str)
+        assert_type(await client.stop_node("lab1"), bool)
+        assert_type(await client.map_durable(half, [1], retries=1), AsyncRunHandle)
+        assert_type(await (await client.run()).task_names(), list[str])
+        await client.runs(limit="3")  # wrong
         client.submit(half, "three")  # wrong
 
 

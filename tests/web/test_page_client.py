@@ -1,5 +1,6 @@
 """A client over the page's API, as on a laptop that has nothing of the mesh."""
 
+import asyncio
 import socket
 import ssl
 import subprocess
@@ -8,6 +9,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from ipaddress import ip_address
@@ -20,8 +22,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from meshflow import Client
-from meshflow.client.http_client import PageClient
+from meshflow import AsyncClient, Client, RunHandle
+from meshflow.client.client import PageClient
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.records import State
 from meshflow.views.references import NotFound, WaitTimeout
@@ -74,6 +76,45 @@ def test_runs_are_waited_for_read_and_ended(address: str) -> None:
         waiting.cancel()
         with pytest.raises(NotFound, match="nothing"):
             far.run("nothing")
+
+
+def test_a_client_of_a_page_is_a_client_that_refuses_what_needs_a_node(address: str) -> None:
+    with Client(address) as remote:
+        run = remote.run("simple")
+        assert (isinstance(remote, Client), isinstance(run, RunHandle), remote.is_closed) == (True, True, False)
+        assert [each["id"] for each in remote.runs(is_open=True, workflow=None)] == [OPEN.run]
+        assert (remote.run(OPEN.run).pause(), run.stop()) == (True, False)
+        uses = [
+            *(partial(getattr, remote, name) for name in ("mesh", "connections", "calling")),
+            *(remote.options, remote.open_jobs, remote.events, remote.schedules.all),
+            *(partial(method, abs, [1]) for method in (remote.submit, remote.map, remote.map_durable)),
+            *(partial(method, RUN) for method in (remote.load, remote.retry, remote.stop_node)),
+            partial(remote.submit, "simple", queue="gpu"),
+            partial(remote.on, "failed", print),
+            *(run.view, run.explain, run.events, run.follow, run.files, run.results, run.task_names, run.plan_retry),
+            *(lambda: run.record, lambda: run.store.get("key"), lambda: list(run.flows())),
+        ]
+        for use in uses:
+            with pytest.raises(UsageError, match="a client of a page cannot do this"):
+                use()
+    assert remote.is_closed
+
+
+def test_an_async_client_uses_a_page(address: str) -> None:
+    async def main() -> None:
+        async with AsyncClient(address) as remote:
+            run = await remote.run("simple")
+            assert (run.id, await run.wait()) == (RUN, State.COMPLETED)
+            assert [line.text async for line in run.logs(follow=True)] == ["The value is: 5"]
+            assert [each["id"] for each in await remote.runs(state="completed")] == [RUN]
+            waiting = await remote.run(OPEN.run)
+            assert "gpu" in await waiting.reason()
+            with pytest.raises(WaitTimeout):
+                await waiting.wait(0.01)
+            with pytest.raises(UsageError, match="a client of a page cannot do this"):
+                remote.submit(abs, 1)
+
+    asyncio.run(main())
 
 
 def test_it_needs_no_module_that_only_linux_has(address: str) -> None:

@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 
-from meshflow.client.http_client import PageClient
+from meshflow.client.client import PageClient
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import flow_run_id
 from meshflow.session.runs.return_values import final_results, load_result

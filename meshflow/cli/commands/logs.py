@@ -158,7 +158,7 @@ def _followed(
             shown.tick(time.monotonic(), [bar for bar in following.bars() if is_selected(bar, task, attempt)])
     finally:
         shown.clear()
-    run.ended_as(following.view)
+    run.record_end(following.view)
 
 
 def _silence(record: RunRecord, task: str | None, attempt: int | None) -> str:

@@ -8,17 +8,21 @@
 
 A call is worth as much as the program that waits for it: when the client is closed, its calls are ended. What is to
 outlive the program is a workflow.
+
+`Calls` is the only implementation. `async_calls.py` adapts it and its futures to an event loop.
 """
 
+import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from concurrent import futures
 from contextlib import nullcontext
 from dataclasses import fields
 from functools import lru_cache
 from operator import methodcaller
-from typing import Any, Literal, ParamSpec, Protocol, TypedDict, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Protocol, Self, TypedDict, TypeVar, Unpack, overload
 from weakref import WeakSet
 
 from meshflow.core.caller.call_batches import Call, Function
@@ -27,15 +31,16 @@ from meshflow.errors import UsageError
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
 from meshflow.packing.placeholders import taken_apart
+from meshflow.passwords import hide_passwords
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import StandIn
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
-from meshflow.session.calls.dependencies import AwaitedCall, AwaitedCalls
+from meshflow.session.calls.dependencies import DeferredCall, DeferredCalls
 from meshflow.session.calls.future import CallFuture
-from meshflow.session.calls.tracing import trace_calls, traced_since
 from meshflow.session.connection.call_cache import KeyedCall, arguments_key, function_key
+from meshflow.session.connection.call_results import settle
 from meshflow.session.connection.mesh import Mesh
 from meshflow.sources.program import ProgramCode
 from meshflow.sources.snapshot import Snapshot
@@ -43,11 +48,10 @@ from meshflow.sources.state import call_settings
 
 P = ParamSpec("P")
 T = TypeVar("T")
-K = TypeVar("K")
 
-_PORTION = 1024
+_BATCH_COUNT = 1024
 """The number of calls that are submitted together, so that nodes can start the first calls while the last ones are
-pickled."""
+pickled. An event loop does its other work in between."""
 
 
 class CallOptions(Struct):
@@ -106,8 +110,6 @@ class Options(TypedDict, total=False):
 class PreparedFunction:
     """A function that is ready to be called on the mesh."""
 
-    __slots__ = ("_copies_generators", "_function", "_held", "_key", "_numbers", "_streams", "code", "module_count")
-
     def __init__(
         self,
         options: CallOptions,
@@ -115,10 +117,10 @@ class PreparedFunction:
         trailer: bytes = b"",
         module_count: int = 0,
         profile: bytes = b"",
-        of_modules: Sequence[random_streams.Stream] = (),
+        module_streams: Sequence[random_streams.Stream] = (),
     ) -> None:
         """`trailer` describes the modules that the function imports (`sources/program.py`). It is not older than
-        `module_count`. `profile` is that of the program, and `of_modules` are the random generators in its modules.
+        `module_count`. `profile` is that of the program, and `module_streams` are the random generators in its modules.
 
         Raises:
         TypeError: it cannot be called, or only within an event loop. UsageError: it is a workflow, which is no call.
@@ -127,21 +129,23 @@ class PreparedFunction:
         if isinstance(function, WorkflowFunction):
             raise UsageError(f"{function.name!r} is a workflow: start a run of it by client.submit(workflow, {{...}})")
         self.module_count = module_count
+        self.pending_trailer: futures.Future[bytes] | None = None
+        """A trailer that a thread is still creating. Calls are sent only with it."""
         managed_count = manager_proxies.pickled_count
-        thread, own = call_settings.current(), list[object]()
-        digest, self.code = dump_function(function, thread.trailer + trailer, own)
+        thread, own_generators = call_settings.current(), list[object]()
+        digest, self.code = dump_function(function, thread.trailer + trailer, own_generators)
         if options.cache:
             from meshflow.dependencies.calls import ObservedFunction  # Few programs need it.
 
             digest, self.code = dump_function(ObservedFunction(function), thread.trailer + trailer, [])
-        self._streams = thread.generators(own, of_modules)
+        self._streams = thread.generators(own_generators, module_streams)
         self._copies_generators = hasattr(type(function), "copies_generators")
         self._numbers: dict[int, dict[str, int]] = {}
         """Those of the calls that wait for their arguments, by `id`."""
         digest = here(digest)
         self._held = None if managed_count == manager_proxies.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
-        self._function = _described(digest, name, options, profile)
+        self._function = _function_record(digest, name, options, profile)
         self._key = function_key(function) if options.cache else None
 
     def call(
@@ -175,7 +179,7 @@ class PreparedFunction:
             return Call(self._function, pickler.dump_simple((arguments, None)))
         return None
 
-    def bring(self, trailer: bytes, call: Call) -> None:
+    def attach(self, trailer: bytes, call: Call) -> None:
         """Add the modules that the function imports to a call that was made without them."""
         if not self.code.endswith(trailer):
             before = self._function.digest
@@ -185,7 +189,7 @@ class PreparedFunction:
         depth = call.function.depth
         call.function = replace(self._function, depth=depth) if depth else self._function
 
-    def blank(self) -> Call:
+    def empty_call(self) -> Call:
         """A call without arguments, for use with `fill`."""
         call = Call(self._function, b"") if self._key is None else KeyedCall(self._function, b"")
         if self._streams:  # In the order of submission, not in that of the results.
@@ -194,14 +198,14 @@ class PreparedFunction:
 
     def fill(self, call: Call, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None) -> None:
         """Give a call its arguments. Raises as `call`."""
-        made = self.call(arguments, keywords, self._numbers.pop(id(call), None))
-        call.data, call.held = made.data, made.held
-        if isinstance(call, KeyedCall) and isinstance(made, KeyedCall):
-            call.key, call.stream = made.key, made.stream
+        filled = self.call(arguments, keywords, self._numbers.pop(id(call), None))
+        call.data, call.held = filled.data, filled.held
+        if isinstance(call, KeyedCall) and isinstance(filled, KeyedCall):
+            call.key, call.stream = filled.key, filled.stream
 
 
 @lru_cache  # Two options are compared quickly if they are the same object.
-def _described(digest: str, name: str, options: CallOptions, profile: bytes) -> Function:
+def _function_record(digest: str, name: str, options: CallOptions, profile: bytes) -> Function:
     queue, priority, timeout_s = options.queue, options.priority, options.timeout_s
     return Function(digest, name, queue, priority, timeout_s, at_most_once=options.at_most_once, profile=profile)
 
@@ -222,12 +226,12 @@ def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
 
 
 class CallSender(Protocol):
-    """Makes calls in its own thread; `client_loop.ClientLoop` is one."""
+    """Sends calls to nodes, in a thread of its own; `ClientLoop` is one."""
 
-    def make(self, calls: Sequence[Call], code: bytes) -> None:
-        """Make calls of one function with the pickled code `code`. The `mark` of each call is its `Outcome`."""
+    def send(self, calls: Sequence[Call], code: bytes) -> None:
+        """Send calls of one function with the pickled code `code`. The `mark` of each call is its `Outcome`."""
 
-    def end(self, calls: Sequence[Call]) -> None:
+    def cancel(self, calls: Sequence[Call]) -> None:
         """Cancel the futures of calls, and end the calls even if they run."""
 
     def counts(self) -> tuple[int, int]:
@@ -238,173 +242,241 @@ class CallSender(Protocol):
 
 
 class Calls:
-    """Makes calls over a mesh. Any thread may use it. `hire` starts the object that makes them, and `outcome` creates
-    the future of a call. `program` knows the modules that functions import; None: they only import installed modules.
-    `expect` is called with futures whose calls are submitted later, because they wait for others."""
+    """Submits calls, from any thread. `start_sender` is called for the first one. `program` knows the modules that
+    functions import; None: they only import installed modules."""
 
-    def __init__(
-        self,
-        hire: Callable[[], CallSender],
-        outcome: Callable[[Call], "CallFuture[Any]"] | None = None,
-        *,
-        program: ProgramCode | None = None,
-        expect: "Callable[[CallFuture[Any]], None]" = lambda _: None,
-    ) -> None:
-        self._hire = hire
+    def __init__(self, start_sender: Callable[[], CallSender], program: ProgramCode | None = None) -> None:
+        self.is_closed = False
+        self._start_sender = start_sender
         self._program = program
-        self._outcome = outcome or CallFuture
         self._lock = threading.Lock()
-        self._maker: CallSender | None = None
-        self._expect = expect
-        self._awaited = AwaitedCalls()
-        self._is_closed = False
+        self._sender: CallSender | None = None
+        self._deferred = DeferredCalls()
 
     def submit(
-        self, options: CallOptions, function: Callable[..., T], arguments: tuple[Any, ...], keywords: Mapping[str, Any]
-    ) -> CallFuture[T]:
-        """One call.
+        self,
+        options: CallOptions,
+        function: Callable[..., Any],
+        arguments: tuple[Any, ...],
+        keywords: Mapping[str, Any],
+    ) -> Any:
+        """Submit one call, and return its future.
 
         Raises:
             PickleFailed: the function or an argument cannot be pickled.
             NoMesh: no node answers.
         """
-        prepared = self._prepared(options, function)
+        prepared = self._prepare(options, function)
         try:
-            future = self._future(self._complete(prepared, prepared.call(arguments, keywords)))
+            call = prepared.call(arguments, keywords)
         except ArgumentsAwaited:
-            return self._submit_later(self.start(), prepared, arguments, keywords)
-        self.start().make([future.call], prepared.code)
+            return self._defer(prepared, arguments, keywords)
+        self._add_modules(prepared, call)
+        future = self._create_future(call)
+        if prepared.pending_trailer is None:
+            self._send(call, prepared.code)
+        else:
+            _send_with_trailer(self.sender(), prepared, call)
         return future
 
     def map(
         self, options: CallOptions, function: Callable[..., T], rows: Iterable[tuple[Any, ...]]
     ) -> list[CallFuture[T]]:
-        """Submit a call for each row of arguments. Raises as `submit`, and all exceptions of `rows`. After an
-        exception, the calls that were already submitted are cancelled."""
-        prepared = self._prepared(options, function)
-        maker = self.start()
-        made: list[CallFuture[T]] = []
-        calls: list[Call] = []
+        """Submit a call for each row of arguments. Raises as `map_steps`."""
+        submitted: list[CallFuture[T]] = []
+        for _ in self.map_steps(options, function, rows, submitted):
+            pass
+        return submitted
+
+    def map_steps(
+        self, options: CallOptions, function: Callable[..., Any], rows: Iterable[tuple[Any, ...]], submitted: list[Any]
+    ) -> Generator[futures.Future[bytes] | None, None, None]:
+        """Submit a call for each row, and append its future to `submitted`. This yields None after each batch, and a
+        pending trailer when it needs one. Raises as `submit`, and all exceptions of `rows`; then, and if it is closed
+        early, the calls are cancelled."""
+        prepared = self._prepare(options, function)
+        if (pending := prepared.pending_trailer) is not None:
+            yield pending  # With the modules, the random generators in them become known.
+            prepared = self._prepare_with(options, function, pending.result(), prepared.module_count)
+        sender = self.sender()
+        batch: list[Call] = []
         code, named_count = prepared.code, -1
         try:
             for row in rows:
-                if (call := prepared.plain_call(row)) is None:
+                if named_count < 0 or (call := prepared.plain_call(row)) is None:
                     try:
                         call = prepared.call(row)
                     except ArgumentsAwaited:
-                        made.append(self._submit_later(maker, prepared, row, {}))
+                        submitted.append(self._defer(prepared, row, {}))
+                        if len(submitted) % _BATCH_COUNT == 0:
+                            yield None
                         continue
                     if (count := len(pickler.named) + len(pickler.mentioned)) != named_count:
-                        named_count, call = count, self._complete(prepared, call)
+                        named_count = count
+                        self._add_modules(prepared, call)
+                        if (pending := prepared.pending_trailer) is not None:
+                            yield pending
+                            prepared.attach(pending.result(), call)
                 if prepared.code is not code:
-                    if calls:
-                        maker.make(calls, code)
-                    calls, code = [], prepared.code
-                made.append(self._future(call))
-                calls.append(call)
-                if len(calls) == _PORTION or type(call.data) is not bytes:  # Pickling large values takes long.
-                    maker.make(calls, code)
-                    calls = []
-            if calls:
-                maker.make(calls, code)
+                    if batch:
+                        sender.send(batch, code)
+                    batch, code = [], prepared.code
+                submitted.append(self._create_future(call))
+                batch.append(call)
+                if len(batch) == _BATCH_COUNT or type(call.data) is not bytes:  # Pickling large values takes long.
+                    self.sender().send(batch, code)
+                    batch = []
+                    yield None
+            if batch:
+                sender.send(batch, code)
         except BaseException:
-            for future in made:
+            for future in submitted:
                 future.cancel()
             raise
-        return made
 
-    def cancel(self, ended: Iterable[CallFuture[Any]]) -> None:
-        """End these calls, even if they are running."""
-        cancel_all(ended)
-
-    def end(self, calls: Sequence[Call]) -> None:
-        """End calls. Their futures are cancelled where possible."""
+    def cancel(self, calls: Sequence[Call]) -> None:
+        """End calls, even if they run. Their futures are cancelled where possible."""
         with self._lock:
-            maker = self._maker
-        if maker is not None and calls:
-            maker.end(calls)
+            sender = self._sender
+        if sender is not None and calls:
+            sender.cancel(calls)
 
     def close(self) -> None:
         """End all calls that have not ended."""
         with self._lock:
-            self._is_closed = True
-            maker, self._maker = self._maker, None
-        if maker is not None:
-            maker.close()
-        self._awaited.close()
+            self.is_closed = True
+            sender, self._sender = self._sender, None
+        if sender is not None:
+            sender.close()
+        self._deferred.close()
 
-    def told(self) -> str:
+    def describe(self) -> str:
         """The number of running and waiting calls, in words."""
         with self._lock:
-            maker = self._maker
-        return describe_counts(*((0, 0) if maker is None else maker.counts()))
+            sender = self._sender
+        return describe_counts(*((0, 0) if sender is None else sender.counts()))
 
-    def start(self) -> CallSender:
-        """The object that makes calls. It is started if necessary.
+    def sender(self) -> CallSender:
+        """The object that sends the calls. It is started if necessary.
 
         Raises:
             NoMesh: no node answers.
+            RuntimeError: the client was closed.
         """
         with self._lock:
-            if self._is_closed:
+            if self.is_closed:
                 raise RuntimeError("cannot call after the client was closed")
-            if self._maker is None:
-                self._maker = self._hire()
-            return self._maker
+            if self._sender is None:
+                self._sender = self._start_sender()
+            return self._sender
 
-    def _prepared(self, options: CallOptions, function: Callable[..., object]) -> PreparedFunction:
+    def _prepare(self, options: CallOptions, function: Callable[..., object]) -> PreparedFunction:
         if self._program is None:
             return PreparedFunction(options, function)
-        count = self._program.module_count()
-        trailer, profile = self._program.trailer(function), self._program.profile(function)
-        return PreparedFunction(options, function, trailer, count, profile, self._program.values.generators)
+        count, trailer = self._program.module_count(), self._trailer(self._program, function)
+        if isinstance(trailer, bytes):
+            return self._prepare_with(options, function, trailer, count)
+        prepared = self._prepare_with(options, function, b"", count)
+        prepared.pending_trailer = trailer
+        return prepared
 
-    def _complete(self, prepared: PreparedFunction, call: Call) -> Call:
-        """Add modules to a call, if one of its arguments belongs to a module that was not sent before. Returns the
-        call."""
+    def _prepare_with(
+        self, options: CallOptions, function: Callable[..., object], trailer: bytes, module_count: int
+    ) -> PreparedFunction:
+        assert self._program is not None
+        profile, generators = self._program.profile(function), self._program.values.generators
+        return PreparedFunction(options, function, trailer, module_count, profile, generators)
+
+    def _add_modules(self, prepared: PreparedFunction, call: Call) -> None:
+        """Add modules to a call, if one of its arguments belongs to a module that was not sent before."""
         if self._program is not None and prepared.module_count != (count := self._program.module_count()):
             prepared.module_count = count
-            prepared.bring(self._program.trailer(None), call)
-        return call
+            if isinstance(trailer := self._trailer(self._program, None), bytes):
+                prepared.pending_trailer = None
+                prepared.attach(trailer, call)
+            else:
+                prepared.pending_trailer = trailer
 
-    def _submit_later(
-        self, maker: CallSender, prepared: PreparedFunction, arguments: tuple[Any, ...], keywords: Mapping[str, Any]
-    ) -> CallFuture[Any]:
+    def _defer(self, prepared: PreparedFunction, arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
         """Submit a call as soon as the futures among its arguments have results."""
-        awaited = AwaitedCall(prepared, arguments, keywords)
-        if not all(isinstance(each, futures.Future) for each in awaited.futures):
+        sender, deferred = self.sender(), DeferredCall(prepared, arguments, keywords)
+        deferred.futures = list(map(self._dependency, deferred.futures))
+        future = self._create_deferred_future(deferred.call)
+
+        def send() -> None:
+            self._add_modules(prepared, deferred.call)
+            _send_with_trailer(sender, prepared, deferred.call)
+
+        self._deferred.add(deferred, send)
+        return future
+
+    # --- what an event loop or an executor does differently ---
+
+    def _create_future(self, call: Call) -> Any:
+        """The future for the program. The `mark` of the call becomes its `CallFuture`."""
+        call.mark = CallFuture(call, self)
+        return call.mark
+
+    def _create_deferred_future(self, call: Call) -> Any:
+        return self._create_future(call)
+
+    def _trailer(self, program: ProgramCode, function: object) -> bytes | futures.Future[bytes]:
+        """`ProgramCode.trailer`, which may read files and write to the store."""
+        return program.trailer(function)
+
+    def _dependency(self, future: Any) -> Any:
+        """What a call waits for if this future is among its arguments."""
+        if not isinstance(future, futures.Future):
             raise ArgumentsAwaited("a future of an event loop", "await it, or submit the call with an AsyncClient")
-        future = self._future(awaited.call)
-        self._expect(future)
-
-        def hand_over() -> None:
-            prepared.bring(b"", self._complete(prepared, awaited.call))
-            maker.make([awaited.call], prepared.code)
-
-        self._awaited.add(awaited, future, hand_over)
         return future
 
-    def _future(self, call: Call) -> CallFuture[Any]:
-        future = call.mark = self._outcome(call)
-        future.maker = self
-        return future
+    def _send(self, call: Call, code: bytes) -> None:
+        self.sender().send([call], code)
 
 
-class CallScope:
-    """Submits functions with certain options; `Client.options` makes one."""
+def _send_with_trailer(sender: CallSender, prepared: PreparedFunction, call: Call) -> None:
+    """Send a call with the latest modules of its function, as soon as no trailer is pending. An error goes to its
+    future. A sender that is closed by then ends the call."""
+
+    def send(pending: futures.Future[bytes] | None = None) -> None:
+        try:
+            prepared.attach(b"" if pending is None else pending.result(), call)
+            sender.send([call], prepared.code)
+        except Exception as problem:
+            settle(call, False, problem)
+
+    if (pending := prepared.pending_trailer) is None:
+        send()
+    else:
+        pending.add_done_callback(send)
+
+
+class BaseCallScope:
+    """What the scopes of both clients share."""
 
     def __init__(self, calls: Calls, options: CallOptions) -> None:
         self._calls = calls
         self._options = options
 
-    def options(self, **changes: Unpack[Options]) -> "CallScope":
-        """The same object with other options; see `CallOptions`."""
-        return CallScope(self._calls, self._options.changed(changes))
+    def options(self, **changes: Unpack[Options]) -> Self:
+        """The same scope with other options; see `CallOptions`."""
+        return type(self)(self._calls, self._options.changed(changes))
+
+    def _submit(self, function: Callable[..., Any], arguments: tuple[Any, ...], keywords: Mapping[str, Any]) -> Any:
+        since_ns = traced_since()
+        future = self._calls.submit(self._options, function, arguments, keywords)
+        if since_ns:
+            trace_calls("call", [future], since_ns)
+        return future
+
+
+class CallScope(BaseCallScope):
+    """Submits functions with certain options; `Client.options` makes one."""
 
     @overload
     def submit(self, function: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> CallFuture[T]: ...
 
-    @overload  # With a future or a kept value as one of the first two arguments. For mypy, the one above matches all.
+    @overload  # With a future or a kept value among the first two arguments. For mypy, the one above matches all.
     def submit(  # type: ignore[overload-cannot-match]
         self, function: Callable[..., T], one: StandIn, /, *arguments: Any, **keywords: Any
     ) -> CallFuture[T]: ...
@@ -414,106 +486,118 @@ class CallScope:
         self, function: Callable[..., T], one: Any, two: StandIn, /, *arguments: Any, **keywords: Any
     ) -> CallFuture[T]: ...
 
-    def submit(self, function: Callable[..., T], /, *arguments: Any, **keywords: Any) -> CallFuture[T]:
+    def submit(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
         """Call a function on the mesh; as `Client.submit`."""
-        since_ns = traced_since()
-        future = self._calls.submit(self._options, function, arguments, keywords)
-        if since_ns:
-            trace_calls("call", [future], since_ns)
-        return future
+        return self._submit(function, arguments, keywords)
 
     def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[CallFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `Client.map`."""
         since_ns = traced_since()
         # A generator runs code of the user, whose garbage may be large.
         with rarely_collected if all(type(each) in (list, range, tuple) for each in iterables) else nullcontext():
-            made = self._calls.map(self._options, function, zip(*iterables, strict=False))
+            submitted = self._calls.map(self._options, function, zip(*iterables, strict=False))
         if since_ns:
-            trace_calls("map", made, since_ns)
-        return made
+            trace_calls("map", submitted, since_ns)
+        return submitted
 
 
-def describe_counts(out_count: int, waiting_count: int) -> str:
+def describe_counts(running_count: int, waiting_count: int) -> str:
     """The number of running and waiting calls, in words. Calls that are about to start count as running."""
-    return f"{out_count:,} calls run, {waiting_count:,} wait"
+    return f"{running_count:,} calls run, {waiting_count:,} wait"
 
 
-def cancel_all(ended: Iterable[CallFuture[Any]]) -> None:
+# --- waiting in a thread ---
+
+
+def cancel_all(cancelled: Iterable[CallFuture[Any]]) -> None:
     """End calls of any clients, even if they are running."""
-    calls: dict[Calls, list[Call]] = {}
-    for future in ended:
+    by_owner: dict[Calls, list[Call]] = {}
+    for future in cancelled:
         if not future.done():
-            calls.setdefault(future.maker, []).append(future.call)
-    for maker, own in calls.items():
-        maker.end(own)
+            by_owner.setdefault(future.owner, []).append(future.call)
+    for owner, calls in by_owner.items():
+        owner.cancel(calls)
 
 
-@overload
-def gather(  # type: ignore[overload-overlap]  # A dict may be taken for the list of its keys.
-    waited: dict[K, Any], *, return_exceptions: bool = False
-) -> dict[K, Any]: ...
-
-
-@overload
-def gather(waited: Iterable[futures.Future[T]], *, return_exceptions: Literal[False] = False) -> list[T]: ...
-
-
-@overload
-def gather(waited: Iterable[futures.Future[T]], *, return_exceptions: Literal[True]) -> list[T | BaseException]: ...
-
-
-@overload
-def gather(waited: futures.Future[T], *, return_exceptions: Literal[False] = False) -> T: ...
-
-
-@overload
-def gather(waited: futures.Future[T], *, return_exceptions: Literal[True]) -> T | BaseException: ...
-
-
-@overload
-def gather(waited: Iterable[Any], *, return_exceptions: bool = False) -> list[Any]: ...
-
-
-def gather(waited: Any, *, return_exceptions: bool = False) -> Any:
-    """Wait for futures, and return their results in order. For a single future, this is its result. For a dict or
-    nested lists, it is the same structure with results in it. Ctrl-C ends the calls.
-
-    Raises:
-        The error of the first failed call, unless `return_exceptions` is set: then errors are returned in place of
-            results.
-    """
+def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
+    """`Client.gather`."""
     __tracebackhide__ = True  # As in `CallFuture.result`.
-    waited, put_together = taken_apart(waited)
+    awaited, rebuild = taken_apart(awaited)
     try:
-        if not return_exceptions:
-            return put_together(list(map(methodcaller("result"), waited)))
-        futures.wait(waited)
+        if return_exceptions:
+            futures.wait(awaited)
+        return rebuild(results_of(awaited, futures.CancelledError if return_exceptions else None))
     except KeyboardInterrupt:
-        cancel_all(future for future in waited if isinstance(future, CallFuture))
+        cancel_all(future for future in awaited if isinstance(future, CallFuture))
         raise
-    return put_together([future.result() if (error := _error_of(future)) is None else error for future in waited])
 
 
-def as_completed(waited: Iterable[futures.Future[T]], timeout_s: float | None = None) -> Iterator[futures.Future[T]]:
-    """The futures in the order in which they end. Ctrl-C while waiting ends the calls.
+def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) -> list[Any]:
+    """The results of futures of either kind. With `cancelled`, the error for a cancelled future, errors are returned in
+    place of results; otherwise the first one is raised."""
+    __tracebackhide__ = True
+    if cancelled is None:
+        return list(map(methodcaller("result"), awaited))
+    errors = (cancelled() if future.cancelled() else future.exception() for future in awaited)
+    return [future.result() if error is None else error for future, error in zip(awaited, errors, strict=True)]
 
-    Raises:
-        TimeoutError: not all have ended after this number of seconds.
-    """
-    waited = list(waited)
+
+def as_completed(awaited: Iterable[futures.Future[T]], timeout_s: float | None = None) -> Iterator[futures.Future[T]]:
+    """`Client.as_completed`."""
+    awaited = list(awaited)
     # A future that was already returned can be released together with its result.
-    return _ending_if_interrupted(WeakSet(waited), futures.as_completed(waited, timeout_s))
+    return _cancel_on_interrupt(WeakSet(awaited), futures.as_completed(awaited, timeout_s))
 
 
-def _ending_if_interrupted(
-    waited: WeakSet[futures.Future[T]], completed: Iterator[futures.Future[T]]
+def _cancel_on_interrupt(
+    awaited: WeakSet[futures.Future[T]], completed: Iterator[futures.Future[T]]
 ) -> Iterator[futures.Future[T]]:
     try:
         yield from completed
     except KeyboardInterrupt:
-        cancel_all(future for future in waited if isinstance(future, CallFuture))
+        cancel_all(future for future in awaited if isinstance(future, CallFuture))
         raise
 
 
-def _error_of(future: futures.Future[Any]) -> BaseException | None:
-    return futures.CancelledError() if future.cancelled() else future.exception()
+# --- spans of OpenTelemetry, in the trace of the program ---
+
+
+def traced_since() -> int:
+    """The wall clock in nanoseconds, if the caller is in a span; otherwise 0. A program without OpenTelemetry pays one
+    look-up in `sys.modules`."""
+    if "opentelemetry.trace" not in sys.modules:
+        return 0
+    from opentelemetry import trace
+
+    return time.time_ns() if trace.get_current_span().get_span_context().is_valid else 0
+
+
+def trace_calls(verb: str, traced: Sequence[Any], since_ns: int) -> None:
+    """Start a child of the current span at `since_ns`, which ends with the last of these calls of one function."""
+    from opentelemetry import trace
+
+    if not traced:
+        return
+    function = traced[0].call.function
+    attributes: dict[str, str | int] = {"meshflow.queue": function.queue, "meshflow.calls": len(traced)}
+    tracer = trace.get_tracer("meshflow")
+    span = tracer.start_span(f"{verb} {function.name}", None, trace.SpanKind.CLIENT, attributes, start_time=since_ns)
+    if not span.is_recording():
+        return
+    lock, counts, total = threading.Lock(), Counter[str](), len(traced)
+
+    def ended(future: Any) -> None:
+        error = future._exception  # After `exception()`, asyncio would not warn of an error that nobody has seen.
+        end = "cancelled" if future.cancelled() else "returned" if error is None else "failed"
+        with lock:
+            counts[end] += 1
+            if end == "failed" and counts[end] == 1:
+                span.set_status(
+                    trace.StatusCode.ERROR, hide_passwords(f"{type(error).__name__}: {error}").partition("\n")[0]
+                )
+            if counts.total() == total:
+                span.set_attributes({f"meshflow.{word}": counts[word] for word in counts if word != "returned"})
+                span.end()
+
+    for future in traced:
+        future.add_done_callback(ended)

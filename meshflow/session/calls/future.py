@@ -15,6 +15,7 @@ from concurrent.futures._base import CANCELLED, FINISHED, PENDING
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.core.caller.call_batches import Call
+from meshflow.moved import former_names
 
 if TYPE_CHECKING:
     from meshflow.session.calls.calls import Calls
@@ -24,15 +25,41 @@ T = TypeVar("T")
 _lock = threading.Lock()
 
 
-class CallFuture(Future[T], Generic[T]):
+@former_names(told="describe")
+class CallStatus:
+    """What both kinds of future say about their `call`."""
+
+    def __repr__(self: Any) -> str:
+        return f"<{type(self).__name__} of {self.call.function.name!r}: {self.describe()}>"
+
+    def _ipython_display_(self: Any) -> None:
+        """In a notebook: the state of the call, which is updated in place until its end."""
+        from meshflow.views.notebook import show_call
+
+        show_call(self)
+
+    def describe(self: Any) -> str:
+        """The state of the call, in a word or two."""
+        if not self.done():
+            return "runs, or is about to" if self.running() else "waits"
+        if self.cancelled():
+            return "was cancelled"
+        if self._exception is not None:
+            return f"raised {type(self._exception).__name__}"
+        return f"returned {type(self._result).__name__}"
+
+    def running(self: Any) -> bool:
+        """Whether the call is on its way to a node, or runs there."""
+        return bool(self.call.batch) and not self.done()
+
+
+class CallFuture(CallStatus, Future[T], Generic[T]):
     """The result of one call, a `concurrent.futures.Future`."""
 
     is_cached: bool = False
     """Whether this is the stored result of an earlier call (`cache=True`)."""
-    maker: "Calls"
-    """The object that has submitted the call, and can end it."""
 
-    def __init__(self, call: Call) -> None:
+    def __init__(self, call: Call, owner: "Calls") -> None:
         # This replaces `__init__` of Future, which creates the condition and two lists. Only a thread that waits needs
         # them.
         self._lazy_condition: threading.Condition | None = None
@@ -41,6 +68,8 @@ class CallFuture(Future[T], Generic[T]):
         self._exception: BaseException | None = None
         self.call = call
         """The call to which this future belongs."""
+        self.owner = owner
+        """The object that has submitted the call, and can end it."""
 
     if not TYPE_CHECKING:  # For type checkers it is the attribute that every Future has.
 
@@ -56,29 +85,6 @@ class CallFuture(Future[T], Generic[T]):
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("the future of a call cannot be sent to another process; send its result()")
-
-    def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self.call.function.name!r}: {self.describe()}>"
-
-    def _ipython_display_(self) -> None:
-        """In a notebook: the state of the call, which is updated in place until its end."""
-        from meshflow.views.notebook import show_call
-
-        show_call(self)
-
-    def describe(self) -> str:
-        """The state of the call, in a word or two."""
-        if not self.done():
-            return "runs, or is about to" if self.running() else "waits"
-        if self.cancelled():
-            return "was cancelled"
-        if self._exception is not None:
-            return f"raised {type(self._exception).__name__}"
-        return f"returned {type(self._result).__name__}"
-
-    def running(self) -> bool:
-        """Whether the call is on its way to a node, or runs there."""
-        return self.call.batch > 0 and not self.done()
 
     def cancel(self) -> bool:
         """Cancel the call if it is still waiting here. False: it is not; `Client.cancel` also ends running calls."""

@@ -11,8 +11,6 @@ Invariants:
 1. Every future is completed, even if the client is closed at this moment, the program ends, or this thread fails. Only
    at the end of a program, threads are no longer told about runs.
 2. Calls wait if no node serves their queue, or if the mesh does not answer, and the log of the program says so.
-
-Wakes a thread that waits for file descriptors. Other threads ring it.
 """
 
 import atexit
@@ -62,39 +60,6 @@ from meshflow.session.connection.task_slot import TaskSlot
 from meshflow.session.connection.waiters import RunWaiters
 from meshflow.sources import notebook
 from meshflow.views.output import ChunkDecoder
-
-
-class Wakeup:
-    """A descriptor that becomes readable when `set` is called. Any thread may call it at any time, even after the
-    alarm was closed: another file may have the same descriptor number by then, and is not touched."""
-
-    def __init__(self) -> None:
-        """Raises OSError: no descriptors are left."""
-        self._fileno = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._lock = threading.Lock()
-
-    def fileno(self) -> int:
-        """The descriptor to wait for; -1 once closed."""
-        return self._fileno
-
-    def set(self) -> None:
-        """Wake the waiting thread. If no thread is waiting, the next wait ends at once."""
-        with self._lock:
-            if self._fileno >= 0:
-                os.eventfd_write(self._fileno, 1)
-
-    def clear(self) -> None:
-        """Make the descriptor unreadable until the next `set`."""
-        with suppress(BlockingIOError):
-            os.eventfd_read(self._fileno)
-
-    def close(self) -> None:
-        """Close the descriptor."""
-        with self._lock:
-            if self._fileno >= 0:
-                os.close(self._fileno)
-                self._fileno = -1
-
 
 _STATUS_S = 1.0
 """The interval at which a node is asked for the living members while there are open calls, and at which keys are
@@ -194,8 +159,8 @@ class ClientLoop:
 
     # --- for the threads of the program ---
 
-    def make(self, calls: Sequence[Call], code: bytes) -> None:
-        """Make these calls of one function with this code. Each has its outcome as its `mark`.
+    def send(self, calls: Sequence[Call], code: bytes) -> None:
+        """Send these calls of one function with this code. Each has its outcome as its `mark`.
 
         Raises:
             RuntimeError: the loop has ended, and this is the callback of a future that was completed for this reason.
@@ -225,10 +190,10 @@ class ClientLoop:
         self._post(add)
         return future
 
-    def end(self, calls: Sequence[Call]) -> None:
+    def cancel(self, calls: Sequence[Call]) -> None:
         """End calls, even if they run; their futures are cancelled."""
 
-        def cancel() -> Sequence[Effect]:
+        def abandon() -> Sequence[Effect]:
             for call in calls:
                 future: Any = call.mark
                 call.mark = None
@@ -236,7 +201,7 @@ class ClientLoop:
                     future.abandon()
             return self._caller.cancel(calls)
 
-        self._post(cancel)
+        self._post(abandon)
 
     def step(self, subscription: Subscription) -> "Future[Step]":
         """The next news for a listener. The listener uses this loop as its mesh, and must call `unsubscribe` at the
@@ -593,3 +558,35 @@ class ClientLoop:
                 unserved[queue],
                 served or "there is none",
             )
+
+
+class Wakeup:
+    """A descriptor that becomes readable when `set` is called. Any thread may call it at any time, even after the
+    wakeup was closed: another file may have the same descriptor number by then, and is not touched."""
+
+    def __init__(self) -> None:
+        """Raises OSError: no descriptors are left."""
+        self._fileno = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._lock = threading.Lock()
+
+    def fileno(self) -> int:
+        """The descriptor to wait for; -1 once closed."""
+        return self._fileno
+
+    def set(self) -> None:
+        """Wake the waiting thread. If no thread is waiting, the next wait ends at once."""
+        with self._lock:
+            if self._fileno >= 0:
+                os.eventfd_write(self._fileno, 1)
+
+    def clear(self) -> None:
+        """Make the descriptor unreadable until the next `set`."""
+        with suppress(BlockingIOError):
+            os.eventfd_read(self._fileno)
+
+    def close(self) -> None:
+        """Close the descriptor."""
+        with self._lock:
+            if self._fileno >= 0:
+                os.close(self._fileno)
+                self._fileno = -1

@@ -1,17 +1,88 @@
-"""The mesh as threads of a program share it that have no connection to themselves.
+"""The connections of one client, which any thread may use.
 
-One for each thread would be thousands of descriptors for some hundred threads.
+The thread that has created the client has its own connection, and so has each thread that receives events. The others
+share a few: one for each would be thousands of descriptors for some hundred threads.
 """
 
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from threading import Semaphore
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
-from meshflow.session.connection.mesh import Mesh
+from meshflow.errors import UsageError
+from meshflow.ids import RunId
+from meshflow.protocol.records import RunRecord
+from meshflow.session.connection.mesh import Mesh, NoMesh
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
+
+    from meshflow.session.connection.loop import ClientLoop
 
 _MAX_COUNT = 8
-"""The maximum number of connections. The store combines requests from several of them."""
+"""The maximum number of shared connections. The store combines requests from several of them."""
+
+
+class Connections:
+    """The connections to the mesh of `first`, which belongs to the current thread. Their methods block."""
+
+    def __init__(self, first: Mesh) -> None:
+        self.first = first
+        self.shared = cast(Mesh, SharedMesh(first))
+        """A connection for requests that any thread may use. It receives no events."""
+        self.is_closed = False
+        self._own = {threading.get_ident(): first}
+        self._loop: ClientLoop | None = None
+        self._lock = threading.Lock()
+
+    def current(self) -> Mesh:
+        """The connection for the requests of this thread.
+
+        Raises:
+            UsageError: the client was closed.
+        """
+        if self.is_closed:
+            raise UsageError("this client was closed; make a new one, and use it within its `with` block")
+        return self._own.get(threading.get_ident(), self.shared)
+
+    def dedicated(self) -> Mesh:
+        """The connection on which this thread can receive events. Raises as `current`."""
+        if self.current() is self.shared:
+            self._own[threading.get_ident()] = self.first.clone()
+        return self.current()
+
+    def clone(self) -> Mesh:
+        """A new connection, which the caller must close. Raises as `current`."""
+        return self.current().clone()
+
+    def loop(self) -> "ClientLoop":
+        """The loop that makes calls, and waits for runs on behalf of threads. It is started if necessary.
+
+        Raises:
+            NoMesh: no node answers.
+        """
+        with self._lock:
+            if self._loop is None:
+                self._loop = self.current().start_loop()
+            return self._loop
+
+    def wait_in_loop(self, run: RunId) -> "Future[RunRecord] | None":
+        """The record of a run as soon as it has ended, for threads without their own connection. None: this thread must
+        subscribe itself."""
+        if self.current() is self.shared:
+            with suppress(NoMesh):  # Subscriptions wait until there is a node again.
+                return self.loop().wait(run)
+        return None
+
+    def close(self) -> None:
+        """Close the loop and all connections."""
+        self.is_closed = True
+        if self._loop is not None:
+            self._loop.close()
+        self.shared.close()
+        for mesh in list(self._own.values()):
+            mesh.close()
 
 
 class SharedMesh:

@@ -64,7 +64,8 @@ class Subscription:
     ) -> None:
         self.problem = ""
         """The reason why no news arrive at the moment; empty if there is no problem."""
-        self._mesh = mesh
+        self.mesh = mesh
+        self._node_name = mesh.node_name
         self._listeners = {listener.run: listener for listener in listeners}
         self._watch = Watch(watched, WATCH_S, with_tasks)
         self._watch_at = 0.0
@@ -83,7 +84,7 @@ class Subscription:
         Raises:
             NotFound: the run does not exist, or no longer exists.
         """
-        now = self._mesh.now()
+        now = self.mesh.now()
         try:
             self._renew_watch(now)
             self.is_reading = self._read_store(now)
@@ -93,7 +94,7 @@ class Subscription:
         except (NoMesh, StoreUnavailable) as problem:
             self.is_reading = False
             self.problem = str(problem)
-            self._mesh.sleep(min(timeout_s, _RETRY_S))
+            self.mesh.sleep(min(timeout_s, _RETRY_S))
         return self.take()
 
     def until_done(self, timeout_s: float | None = None) -> Iterator[RunUpdate]:
@@ -104,10 +105,10 @@ class Subscription:
             WaitTimeout: the time is over.
             NotFound: the run does not exist, or no longer exists.
         """
-        until = None if timeout_s is None else self._mesh.now() + timeout_s
+        until = None if timeout_s is None else self.mesh.now() + timeout_s
         with lent_slot():
             while not self.is_done:
-                rest_s = _STEP_S if until is None else until - self._mesh.now()
+                rest_s = _STEP_S if until is None else until - self.mesh.now()
                 if rest_s <= 0 and not self.is_reading:
                     raise WaitTimeout(f"run {self._watch.run} did not end within {timeout_s:g} s; it continues")
                 yield from self.step(max(0.0, min(rest_s, _STEP_S)))
@@ -119,16 +120,16 @@ class Subscription:
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
             NotFound: there is no such run.
         """
-        now = self._mesh.now()
+        now = self.mesh.now()
         while self._read_store(now):
             pass
         return self.take()
 
     def _renew_watch(self, now: float) -> None:
-        if self.is_watch_due(now, self._mesh.generation):
+        if self.is_watch_due(now, self.mesh.generation):
             for watch in self.watches():
-                self._mesh.hint(watch)
-            self.watched(now, self._mesh.generation)
+                self.mesh.hint(watch)
+            self.watched(now, self.mesh.generation)
 
     def is_watch_due(self, now: float, generation: int) -> bool:
         """Whether pushes must be requested. `generation` is the number of connections to nodes so far."""
@@ -160,7 +161,7 @@ class Subscription:
 
     def _perform(self, requests: list[Request]) -> list[Answer]:
         try:
-            return self._mesh.perform(requests)
+            return self.mesh.perform(requests)
         except TooLargeForMesh:
             if len(requests) > 1:
                 return [answer for request in requests for answer in self._perform([request])]
@@ -169,13 +170,13 @@ class Subscription:
             raise
 
     def _receive(self, timeout_s: float) -> None:
-        wait_s = self.idle_s(self._mesh.now(), timeout_s)
+        wait_s = self.idle_s(self.mesh.now(), timeout_s)
         for _ in range(_MAX_AT_ONCE):
-            news = self._mesh.next_push(wait_s)
+            news = self.mesh.next_push(wait_s)
             if news is None:
                 return
             wait_s = 0.0
-            self.receive(news, self._mesh.now())
+            self.receive(news, self.mesh.now())
 
     def idle_s(self, now: float, timeout_s: float = _STEP_S) -> float:
         """The time until the next question if nothing is received; at most `timeout_s`."""
@@ -244,7 +245,7 @@ class RunSubscription(Subscription):
     def _follow_flow(self, flow: str) -> None:
         run = flow_run_id(self._watch.run, flow)
         if run not in self._flows:
-            self._listeners[run] = self._flows[run] = Follower(run, node_name=self._mesh.node_name, flow=flow)
+            self._listeners[run] = self._flows[run] = Follower(run, node_name=self._node_name, flow=flow)
             self._watch_at = 0.0
 
     def watches(self) -> Sequence[Watch]:
@@ -293,7 +294,7 @@ class MeshSubscription(Subscription):
 
     def _follow(self, run: RunId, *, from_now: bool) -> None:
         self._known[run] = None
-        self._listeners[run] = Follower(run, node_name=self._mesh.node_name, with_output=False, from_now=from_now)
+        self._listeners[run] = Follower(run, node_name=self._node_name, with_output=False, from_now=from_now)
 
     def take(self) -> list[RunUpdate]:
         """The news since the last call."""

@@ -7,6 +7,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
+from weakref import WeakKeyDictionary
 
 from meshflow.core.run.provenance import instant
 from meshflow.core.upkeep.code import UNUSED_S, keep, note
@@ -28,6 +29,9 @@ _MAX_ARGUMENT_BYTES = 4096
 
 _MAX_INLINE_BYTES = 4 * 1024 * 1024
 """If the blobs are larger than this together, they are sent one by one before their run, to keep messages small."""
+
+_noted_at: "WeakKeyDictionary[Session, dict[str, float]]" = WeakKeyDictionary()
+"""When each client last reported to its store that a run needs a snapshot, by snapshot."""
 
 
 def creation_requests(
@@ -79,14 +83,14 @@ def save_snapshot(client: "Session", snapshot: Snapshot) -> None:
         UsageError: the store refuses them.
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
-    now = time.time()
-    if now - client.noted_code.get(snapshot.name, 0.0) < UNUSED_S / 2:
+    now, noted_at = time.time(), _noted_at.setdefault(client, {})
+    if now - noted_at.get(snapshot.name, 0.0) < UNUSED_S / 2:
         return
     if not client.ask(note(snapshot.name, now)):
         for request in keep(snapshot.name, *snapshot.packed(), now):
             if isinstance(answer := client.ask(request), Refused):
                 raise UsageError(f"the code of this program cannot be stored: {answer.reason}")
-    client.noted_code[snapshot.name] = now
+    noted_at[snapshot.name] = now
 
 
 def _abbreviate(value: object) -> object:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from meshflow.core.run.packs import singly
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
+from meshflow.moved import former_names
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunEnded, RunRecord, State, Stop, TaskEnded
@@ -70,6 +71,7 @@ class RetryPlan(Protocol):
         """The plan as a document for programs."""
 
 
+@former_names(ended_as="record_end")
 class RunHandle:
     """One workflow run."""
 
@@ -143,7 +145,7 @@ class RunHandle:
     ) -> RunSubscription:
         """Follow the run from its beginning, for programs that do something else in the meantime. `mesh` is the
         connection to use; None: that of the client. Without events, the view of a large run is ready much sooner."""
-        mesh = mesh or self._client.listen()
+        mesh = mesh or self._client.connections.dedicated()
         follower = Follower(
             self.id,
             node_name=mesh.node_name,
@@ -170,7 +172,7 @@ class RunHandle:
         """
         from meshflow.session.runs.explanation import explain_run
 
-        return explain_run(self, self._client.nodes(), task, with_output=True)
+        return explain_run(self, self._client.mesh.nodes(), task, with_output=True)
 
     def wait(self, timeout_s: float | None = None) -> State:
         """Wait for the end of the run, and return its final state. With None there is no time limit. If the run waits
@@ -179,10 +181,10 @@ class RunHandle:
         Raises:
             WaitTimeout: the time is over; the run continues.
         """
-        monitor, ended = QueueMonitor(self._client.mesh, self.id), self._client.ending(self.id)
+        monitor, ended = QueueMonitor(self._client.mesh, self.id), self._client.connections.wait_in_loop(self.id)
         if ended is None:
             waiter = Waiter(self.id)
-            subscription = Subscription(self._client.listen(), self.id, [waiter], with_tasks=False)
+            subscription = Subscription(self._client.connections.dedicated(), self.id, [waiter], with_tasks=False)
             monitor.wait(lambda seconds: deque(subscription.until_done(seconds), 0), timeout_s)
             self._record = waiter.record
         else:
@@ -208,7 +210,7 @@ class RunHandle:
         the dag run, as in lines and events: `scan:1/expose`. With `follow`, until the run ends. A current `view` may
         save reading the run."""
         if follow:
-            lines = (updates for updates in self._updates() if isinstance(updates, Line))
+            lines = (line for line in self._updates() if isinstance(line, Line))
             return (line for line in lines if line.is_of(task, attempt))
         renumbered = (self._renumber(line, view) for line in self._own_lines(task))
         own = (line for line in renumbered if attempt in (None, line.attempt))
@@ -256,21 +258,25 @@ class RunHandle:
                 if task in (None, each.name, f"{dag.name}/{each.name}")
                 for number in range(1, each.log_attempt + 1)
             ]
-            return (line for ask in requests for line in self._stored_lines(ask))
+            return (line for request in requests for line in self._stored_lines(request))
 
     def _stored_lines(self, request: ReadOutput) -> Iterator[Line]:
         chunks = self._client.ask(request)
         assert isinstance(chunks, tuple)
-        printed = LineAssembler()
-        return iter([*printed.accept(chunks), *printed.flush()])
+        assembler = LineAssembler()
+        return iter([*assembler.accept(chunks), *assembler.flush()])
 
     def _updates(self, *, with_output: bool = True) -> Iterator[RunUpdate]:
         subscription = self.follow(with_output=with_output)
         yield from subscription.until_done()
-        self.ended_as(subscription.view)
+        self.record_end(subscription.view)
 
-    def ended_as(self, view: RunView) -> None:
-        """Store the final state of the run, which a follower has read in the logs. The record gets it later."""
+    def record_end(self, view: RunView | RunRecord) -> None:
+        """Take the final state of the run from a view or record that was made from its logs. The record in the store
+        gets it a moment later."""
+        if isinstance(view, RunRecord):
+            self._record = view
+            return
         self._record = replace(
             self._client.load(self.id),
             state=view.state,

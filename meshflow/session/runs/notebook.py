@@ -41,7 +41,7 @@ class RunRenderer:
 
     def __init__(self, run: "RunHandle", kind: str = "") -> None:
         self._kind = kind or type(run).__name__
-        self._run, mesh = run, run.session.shared_mesh
+        self._run, mesh = run, run.session.connections.shared
         self._follower = Follower(run.id, node_name=mesh.node_name, with_output=False, with_events=False)
         self._subscription = RunSubscription(mesh, self._follower)
         self._explainer = Explainer(self._follower.view, mesh.nodes, mesh.now, first_poll_s=0.0)

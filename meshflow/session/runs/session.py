@@ -1,16 +1,15 @@
-"""A way into a mesh: asking its store, and finding, following and starting runs that are packed already.
+"""The base of `Client`: requests to the store of a mesh; finding, following and starting runs that are already packed.
 
-`Client` is this and more: it finds workflows by name, plans retries, and calls functions.
+`Client` also finds workflows by name, plans retries, and calls functions.
 """
 
 import random
-import threading
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from datetime import datetime
+from operator import attrgetter
 from os import getpid
-from typing import TYPE_CHECKING, Any, NoReturn, Self, cast
+from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
@@ -22,22 +21,28 @@ from meshflow.protocol.structs import replace
 from meshflow.queue.models import JobEvent
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.connection.mesh import Mesh, NoMesh
-from meshflow.session.connection.pool import SharedMesh
+from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription
 from meshflow.session.runs.handle import RetryPlan, RunHandle
 from meshflow.views.nodes import NodeReport
 from meshflow.views.references import LAST, NotFound, find_node, find_run
 
 if TYPE_CHECKING:
-    from concurrent.futures import Future
-
     from meshflow.packing.submission import Submission
-    from meshflow.session.connection.loop import ClientLoop
 
 
 _ID_DIGITS = 24
 _SUGGESTED_COUNT = 1000
 """The number of the newest runs that are searched for a similar name."""
+
+_FORMER_NAMES = {
+    "ending": "connections.wait_in_loop",
+    "listen": "connections.dedicated",
+    "loop": "connections.loop",
+    "shared_mesh": "connections.shared",
+    "told": "describe",
+}
+"""The attributes of version 0.1.0 that have moved. They work, but are not listed."""
 
 shared_clients: "dict[tuple[int, str | None], Session]" = {}
 """The clients from `shared_client`, by process, because the threads of a client do not survive a fork, and by
@@ -46,6 +51,9 @@ arguments."""
 
 class Session:
     """The connection of a program to a mesh. Use it in a `with` block, or close it yourself. Any thread may use it."""
+
+    _WHY_UNCONNECTED = "this client is not connected"
+    _connections: Connections | None = None
 
     def __init__(self, config: Config | None = None, connect: str | None = None, *, mesh: Mesh | None = None) -> None:
         """`connect` is `host:port` of a node; None: the node in the configuration, or else a node of this host, or else
@@ -64,32 +72,32 @@ class Session:
         else:
             self.config = given_config(config)
             mesh.connect()
-        self._first = mesh
-        self._own = {threading.get_ident(): mesh}
-        """The connections that belong to single threads."""
-        self._shared = cast(Mesh, SharedMesh(mesh))
-        self._loop: ClientLoop | None = None
-        self._lock = threading.Lock()
-        self._is_closed = False
-        self.noted_code: dict[str, float] = {}
-        """The time at which the store was last told that a run needs this snapshot, by snapshot."""
+        self._connections = Connections(mesh)
+
+    @property
+    def connections(self) -> Connections:
+        """The connections to the mesh, for tools that send their own messages. Their methods block.
+
+        Raises:
+            UsageError: this client has none.
+        """
+        if self._connections is None:
+            raise UsageError(self._WHY_UNCONNECTED)
+        return self._connections
 
     @property
     def mesh(self) -> Mesh:
-        """The connection for requests to the mesh. The thread that has created the client has its own connection, and
-        so has each listener; the other threads share some.
+        """The one of `connections` for the requests of this thread.
 
         Raises:
             UsageError: the client was closed.
         """
-        if self._is_closed:
-            raise UsageError("this client was closed; make a new one, and use it within its `with` block")
-        return self._own.get(threading.get_ident(), self._shared)
+        return self.connections.current()
 
-    @property
-    def shared_mesh(self) -> Mesh:
-        """A connection for requests that any thread may use. It receives no events."""
-        return self._shared
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            return attrgetter(_FORMER_NAMES[name])(self) if name in _FORMER_NAMES else self.__getattribute__(name)
 
     def _ipython_display_(self) -> None:
         """In a notebook: the nodes and the open runs, which are updated in place."""
@@ -97,30 +105,10 @@ class Session:
 
         show_client(self)
 
-    def listen(self) -> Mesh:
-        """The connection on which this thread can receive events. Raises as `mesh`."""
-        if self.mesh is self._shared:
-            self._own[threading.get_ident()] = self._first.clone()
-        return self.mesh
-
-    def loop(self) -> "ClientLoop":
-        """The loop that makes calls, and waits for runs on behalf of threads. It is started if necessary.
-
-        Raises:
-            NoMesh: no node answers.
-        """
-        with self._lock:
-            if self._loop is None:
-                self._loop = self.mesh.start_loop()
-            return self._loop
-
-    def ending(self, run: RunId) -> "Future[RunRecord] | None":
-        """The record of a run as soon as it has ended, for threads without their own connection. None: this thread must
-        listen itself."""
-        if self.mesh is self._shared:
-            with suppress(NoMesh):  # Listeners wait until there is a node again.
-                return self.loop().wait(run)
-        return None
+    def describe(self) -> str:
+        """The living nodes, in words."""
+        living = self.connections.first.living()
+        return f"{sum(member.slots for member in living)} slots on {', '.join(member.name for member in living)}"
 
     def __enter__(self) -> Self:
         return self
@@ -133,17 +121,13 @@ class Session:
 
     def close(self) -> None:
         """Leave the mesh. Runs continue."""
-        self._is_closed = True
-        if self._loop is not None:
-            self._loop.close()
-        self._shared.close()
-        for mesh in list(self._own.values()):
-            mesh.close()
+        if self._connections is not None:
+            self._connections.close()
 
     @property
     def is_closed(self) -> bool:
         """Whether the client was closed."""
-        return self._is_closed
+        return self._connections is None or self._connections.is_closed
 
     @rarely_collected
     def submit_packed(self, submission: "Submission", *, at: datetime | None = None) -> RunHandle:
@@ -248,7 +232,11 @@ class Session:
 
     def events(self) -> Iterator[JobEvent]:
         """The events of all runs from now on, without end."""
-        return (news for news in MeshSubscription(self.listen()).until_done() if isinstance(news, JobEvent))
+        return (
+            event
+            for event in MeshSubscription(self.connections.dedicated()).until_done()
+            if isinstance(event, JobEvent)
+        )
 
     def ask(self, request: Request) -> Answer:
         """Send one request to the store of the mesh.

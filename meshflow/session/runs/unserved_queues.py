@@ -7,6 +7,7 @@ import logging
 import math
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import count
 
 from meshflow.core.reasons import node_command
 from meshflow.errors import StoreUnavailable
@@ -41,13 +42,13 @@ class QueueMonitor:
             NotFound: the run does not exist, or no longer exists.
         """
         until = math.inf if timeout_s is None else self._mesh.now() + timeout_s
-        interval_s = _FIRST_CHECK_S
-        while (remaining_s := until - self._mesh.now()) > interval_s:
+        for interval_s in check_intervals():
+            if (remaining_s := until - self._mesh.now()) <= interval_s:
+                break
             with suppress(WaitTimeout, TimeoutError):
                 wait(interval_s)
                 return
             self.check()
-            interval_s *= 2
         try:
             wait(max(0.0, remaining_s))
         except (WaitTimeout, TimeoutError):
@@ -67,6 +68,11 @@ class QueueMonitor:
                 self._reported[queue] = None
                 fix = node_command(queue)
                 _LOG.warning("run %s waits on queue %r, which no node serves; start one: %s", self._run, queue, fix)
+
+
+def check_intervals() -> Iterator[float]:
+    """The seconds before each check, without end."""
+    return (_FIRST_CHECK_S * 2**number for number in count())
 
 
 def _needed_queues(mesh: Mesh, run: RunId, waited_for: set[str]) -> Iterator[str]:
