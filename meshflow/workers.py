@@ -73,7 +73,7 @@ def stop_worker(config: Config, *, worker_ids: str | Sequence[str] | None = None
     """Drain the named nodes (None: all): they finish or return their tasks, and leave. This does not wait for the end.
 
     Raises:
-        NotFound: there are nodes, but none with one of the names; the others were told to leave.
+        NotFound: there are nodes, but none with one of the names; the others were asked to leave.
         NoMesh: no node answered, and a particular one was requested, or the store is on another host.
     """
     from meshflow.client.offline import connect_or_offline

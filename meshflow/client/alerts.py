@@ -1,9 +1,9 @@
-"""`Client.on`: a program has itself, a command, a webhook or mail addresses told about runs.
+"""`Client.on`: notices about runs, to a function of the program, a command, a webhook or mail addresses.
 
 Invariants:
-1. Each end after the start of an alert is told once, and each wait once. The store is asked for both, so nothing is
+1. Each end after the start of an alert is reported once, and each wait once. The store is asked for both, so nothing is
    missed while no node answers.
-2. When its client is closed or its program ends, an alert still tells of the runs that have ended by then.
+2. When its client is closed or its program ends, an alert still reports the runs that have ended by then.
 """
 
 import atexit
@@ -43,7 +43,7 @@ _CLOSE_S = 10.0
 """The time for the last notices."""
 
 _NEWEST_COUNT = 20
-"""So many of the newest runs are read at each look; more if all of them are new."""
+"""So many of the newest runs are read at each poll; more if all of them are new."""
 
 
 class AlertOptions(TypedDict, total=False):
@@ -118,7 +118,7 @@ def _seconds(given: str | float | timedelta | None) -> float | None:
 
 
 class RunPoller:
-    """Finds what has happened since the last look: to one run, to those of a workflow, or to all runs.
+    """Finds what has happened since the last poll: to one run, to those of a workflow, or to all runs.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh or its store did not answer; also from the methods.
@@ -132,9 +132,9 @@ class RunPoller:
         self._late = LateRuns(mesh, notices.longer_than_s or 0.0)
         self._late_at = 0.0
         self._open: dict[RunId, RunRecord | None] = {} if run is None else {run: None}
-        """The runs whose end is still to be told."""
+        """The runs whose end is still to be reported."""
         self._seen: set[RunId] | None = None
-        """The newest runs at the last look; None: there was none."""
+        """The newest runs at the last poll; None: there was none."""
         self._oldest_at = -math.inf
         """Runs that were created before this time are old, even if they come back among the newest."""
         if not self._is_single_run:
@@ -146,7 +146,7 @@ class RunPoller:
         return self._is_single_run and not self._open
 
     def ends(self, *, reads_logs: bool = False) -> list[Notice]:
-        """The new ends. A log has its end a moment earlier than the record, so the last look `reads_logs`."""
+        """The new ends. A log has its end a moment earlier than the record, so the last poll `reads_logs`."""
         newest, is_cut = ([], False) if self._is_single_run else self._newest()
         listed = [] if self._is_single_run else self._list(ListRuns(True, workflows_only=True, workflow=self._workflow))
         found = {record.run: record for record in newest if self._is_new(record) or not record.state.is_final}
@@ -235,14 +235,14 @@ class Alert:
         return not self._ended.is_set()
 
     def cancel(self) -> None:
-        """Take it back. Notices that wait are dropped; one that is just being sent may still arrive."""
+        """End it at once. Notices that wait are dropped; one that is just being sent may still arrive."""
         self._is_cancelled = True
         self._ended.set()
         self._notifier.cancel()
         atexit.unregister(self.close)
 
     def close(self) -> None:
-        """Tell of the runs that have ended by now, and end. This waits for up to 10 s."""
+        """Report the runs that have ended by now, and end. This waits for up to 10 s."""
         if self.is_active and self._pid == os.getpid():  # A fork has no threads.
             until = time.monotonic() + _CLOSE_S
             self._ended.set()

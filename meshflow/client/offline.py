@@ -20,7 +20,7 @@ from meshflow.views.nodes import NodeReport
 
 
 class OfflineMesh(Mesh):
-    """A store that is used like a mesh. It has no nodes, and pushes no news."""
+    """A store that is used like a mesh. It has no nodes, and pushes nothing."""
 
     def __init__(self, store: Store) -> None:
         super().__init__(_refuse_dial, list, timeout_s=0.0)

@@ -9,7 +9,7 @@ from threading import Thread
 from meshflow.ids import RunId
 from meshflow.models.signal import TaskSignal
 from meshflow.protocol.records import Stop
-from meshflow.session.connection.task_slot import lent_slot
+from meshflow.session.connection.task_slot import released_slot
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session
 
@@ -48,6 +48,6 @@ def ending_with(signal: TaskSignal, client: Session, whole: RunId, run: RunHandl
 def pause(signal: TaskSignal, seconds: float) -> bool:
     """Wait for this time without using the slot, or until the task is asked to stop. Returns whether it was asked."""
     fileno = signal.stop_fileno()
-    with lent_slot():
+    with released_slot():
         ready, _, _ = select.select([] if fileno is None else [fileno], [], [], seconds)
     return bool(ready)

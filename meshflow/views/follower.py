@@ -1,4 +1,4 @@
-"""Following a run: nodes push news, and missing parts are read from the store.
+"""Following a run: nodes push updates, and missing parts are read from the store.
 
 A follower receives the pushes of nodes (`receive`) and the answers of the store (`answered`). It returns the next
 requests to the store (`requests`), the time of its next check (`deadline`), and the events and printed lines (`take`).
@@ -30,8 +30,8 @@ from meshflow.views.output import Line, LineAssembler
 from meshflow.views.run import DagView, RunView
 
 _QUIET_S = 1.0
-"""If no news of a log arrive for this time, the log is read from the store. The time is long enough to spare the store,
-and short enough for a waiting user."""
+"""If no updates of a log arrive for this time, the log is read from the store. The time is long enough to spare the
+store, and short enough for a waiting user."""
 
 _MAX_QUIET_S = 8.0
 """While a dag run's log has no new entries, the pause between two reads doubles up to this value, so that a run with
@@ -80,7 +80,7 @@ class Follower:
     """Follows one workflow run.
 
     `definitions`, `{dag: definition}`, are known definitions, which need not be fetched. With `from_now`, the follower
-    reports no output, and no events that were logged before its first look. With `flow`, it follows the run of this
+    reports no output, and no events that were logged before its first read. With `flow`, it follows the run of this
     flow as part of a run of flows. Then it reports only output, with the name of the flow. Without
     `with_events`, it only keeps its view up to date, which is several times as fast.
     """
@@ -105,7 +105,7 @@ class Follower:
         self._with_events = with_events and not flow
         self._flow = flow
         self._updates: list[tuple[float, RunUpdate]] = []
-        """The news, with the wall clock times that determine the order of news from different logs."""
+        """The updates, with the wall clock times that determine the order of updates from different logs."""
         self._assembler = LineAssembler()
         self._output_at = 0.0
         """The time of the next read of output, if any output is missing."""
@@ -119,7 +119,7 @@ class Follower:
 
     @property
     def is_done(self) -> bool:
-        """Whether no more news will come."""
+        """Whether no more updates will come."""
         return self._is_complete or self.is_gone
 
     def bars(self) -> list[Line]:
@@ -131,8 +131,8 @@ class Follower:
         is_repeated = any(isinstance(each, Line) and each.attempt > 1 for _, each in self._updates)
         if is_repeated and not self.is_done and not all(log.is_read or log.is_ended for log in self._logs.values()):
             return []  # Only the logs tell how these attempts are counted.
-        news, self._updates = self._updates, []
-        ordered = sorted(news, key=lambda pair: pair[0])
+        updates, self._updates = self._updates, []
+        ordered = sorted(updates, key=lambda pair: pair[0])
         return [self.view.renumber(each) if isinstance(each, Line) else each for _, each in ordered]
 
     def deadline(self, now: float) -> float:
@@ -142,19 +142,19 @@ class Follower:
             return now
         return min((log.read_at for log in self._logs.values() if not log.is_ended), default=now)
 
-    def receive(self, news: Watched, now: float) -> None:
-        """Process news from a node. News of other runs are ignored."""
+    def receive(self, push: Watched, now: float) -> None:
+        """Process a push from a node. Those of other runs are ignored."""
         if self._with_output:
-            own = [chunk for chunk in news.output if workflow_of(chunk.run) == self.run]
+            own = [chunk for chunk in push.output if workflow_of(chunk.run) == self.run]
             self._report_lines(self._assembler.accept(own))
-        if news.batch is None or workflow_of(news.batch.run) != self.run:
+        if push.batch is None or workflow_of(push.batch.run) != self.run:
             return
-        log = self._logs.get(news.batch.run)
+        log = self._logs.get(push.batch.run)
         if log is None:
             # The log that names this dag run is behind. Later, this batch is read with the dag run's own log.
             self._logs[self.run].read_at = now
             return
-        log.hold(news.batch)
+        log.hold(push.batch)
         self._advance(now)
 
     def refresh(self) -> None:

@@ -10,16 +10,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from heapq import nlargest
 from statistics import fmean, median
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from meshflow.protocol.graph import Tasks
 from meshflow.protocol.records import RunRecord, State
 from meshflow.views.graph import stem
 from meshflow.views.run import RunView, TaskView
-
-if TYPE_CHECKING:
-    pass
-
 
 _MIN_ENDED = 3
 _MAX_ENDED = 1000

@@ -1,7 +1,5 @@
-"""Problems of a mesh that a person should solve in time: jobs that no node will run, and hosts that must not fail.
-
-The information about a node.
-"""
+"""The state of nodes, and problems of a mesh that a person should solve in time: jobs that no node will run, and
+hosts that must not fail."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -11,6 +9,9 @@ from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.structs import Struct
+
+_MAX_SKEW_S = 5.0
+"""Clocks may differ by this much. All nodes are asked at once; a busy one may take seconds to answer."""
 
 
 class NodeReport(Struct):
@@ -47,7 +48,8 @@ class CallCounts(Struct):
 
 
 def call_counts(reports: Sequence[NodeReport]) -> list[CallCounts]:
-    """The calls that programs have told the nodes of. Of those at nodes, one runs in each slot, and the others wait."""
+    """The calls that programs have reported to the nodes. Of those at nodes, one runs in each slot, and the others
+    wait."""
     statuses = [report.status for report in reports if report.status is not None]
     slots = Counter(attempt.run for status in statuses for attempt, _, _ in status.running)
     found = []
@@ -57,10 +59,6 @@ def call_counts(reports: Sequence[NodeReport]) -> list[CallCounts]:
         waiting = calls.sent_count + calls.waiting_count - running
         found.append(CallCounts(calls.run, calls.function, calls.queue, running, waiting))
     return found
-
-
-_MAX_SKEW_S = 5.0
-"""Clocks may differ by this much. All nodes are asked at once; a busy one may take seconds to answer."""
 
 
 class Problem(Struct):

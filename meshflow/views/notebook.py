@@ -1,4 +1,4 @@
-"""Shows progress in a notebook, and updates them in place through the display ids of IPython.
+"""Shows progress in a notebook, and updates it in place through the display ids of IPython.
 
 Invariants:
 1. One thread updates all displays, and ends when none is left. A display is left alone when its object has ended, its
@@ -54,7 +54,7 @@ class DisplayContent(Struct):
     is_last: bool = False
 
     def bundle(self) -> dict[str, str]:
-        """The picture as plain text and as HTML, by media type."""
+        """The content as plain text and as HTML, by media type."""
         counts = [str(bar) for bar in self.bars]
         parts = [f"<code>{escape(self.title)}</code>"] if self.title else []
         for bar, count in zip(self.bars, counts, strict=True):
@@ -85,7 +85,7 @@ class Displays:
     def add(
         self, render: Callable[[], DisplayContent], update: Callable[[DisplayContent], None], current: DisplayContent
     ) -> None:
-        """From now on, call `update` whenever `render` returns another picture than the one that is shown."""
+        """From now on, call `update` whenever `render` returns other content than `current`."""
         with self._lock:
             self._live.append(_Display(render, update, current, self._now() + _LIFETIME_S))
             if not self._has_thread:
@@ -134,7 +134,7 @@ _displays = Displays(time.monotonic, _start_thread)
 
 
 def show(render: Callable[[], DisplayContent]) -> None:
-    """Show what `render` returns, and update it until its last picture."""
+    """Show what `render` returns, and update it until its last content."""
     from IPython import display
 
     content = render()
@@ -151,5 +151,5 @@ def show_call(future: "Future[Any] | asyncio.Future[Any]") -> None:
 
 def render_call(future: "Future[Any] | asyncio.Future[Any]") -> DisplayContent:
     """A call as it is now."""
-    is_done = future.done()  # This comes first, so that the last picture shows the end.
+    is_done = future.done()  # This comes first, so that the last content shows the end.
     return DisplayContent(repr(future), is_last=is_done)

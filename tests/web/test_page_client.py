@@ -91,8 +91,8 @@ def test_a_client_of_a_page_is_a_client_that_refuses_what_needs_a_node(address: 
             *(partial(method, RUN) for method in (remote.load, remote.retry, remote.stop_node)),
             partial(remote.submit, "simple", queue="gpu"),
             partial(remote.on, "failed", print),
-            *(run.view, run.explain, run.events, run.follow, run.files, run.results, run.task_names, run.plan_retry),
-            *(lambda: run.record, lambda: run.store.get("key"), lambda: list(run.flows())),
+            *(run.view, run.explain, run.follow, run.files, run.results, run.task_names, run.plan_retry),
+            *(lambda: run.record, lambda: run.store.get("key"), lambda: list(run.flows()), lambda: list(run.events())),
         ]
         for use in uses:
             with pytest.raises(UsageError, match="a client of a page cannot do this"):

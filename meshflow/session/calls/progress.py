@@ -46,11 +46,11 @@ def progress(awaited: Any) -> None:
 
 
 class ProgressRenderer:
-    """Makes the pictures of futures. `now` is the monotonic clock."""
+    """Renders the progress of futures. `now` is the monotonic clock."""
 
     def __init__(self, awaited: list[Any], now: Callable[[], float] = time.monotonic) -> None:
         self.pending = awaited
-        """The futures that had not ended at the last look."""
+        """The futures that had not ended at the last call."""
         names = {future.call.function.name: None for future in awaited if hasattr(future, "call")}
         self._name = next(iter(names)) if len(names) == 1 else "all"
         self._total, self._failed, self._cancelled = len(awaited), 0, 0

@@ -79,14 +79,14 @@ def arguments_key(key: str, arguments: tuple[object, ...], keywords: Mapping[str
 
 
 class CallCache:
-    """Looks up the results of calls in the store, and passes the other calls to `make`. Results larger than `max_bytes`
+    """Looks up the results of calls in the store, and passes the other calls to `send`. Results larger than `max_bytes`
     are stored in parts."""
 
     def __init__(
-        self, store: StoreRequests, make: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
+        self, store: StoreRequests, send: Callable[[Sequence[Call], bytes], None], max_bytes: int = MAX_BYTES
     ) -> None:
         self._store = store
-        self._make = make
+        self._send = send
         self._max_bytes = min(max_bytes, MAX_BYTES)
         self.is_due = False
         """Whether `flush` must be called."""
@@ -107,7 +107,7 @@ class CallCache:
         self.is_due = True
         self._lookups += [(calls[start : start + _BATCH_COUNT], code) for start in range(0, len(calls), _BATCH_COUNT)]
 
-    def keep(self, key: str, result: object, on_done: Callable[[], object] = lambda: None) -> None:
+    def save(self, key: str, result: object, on_done: Callable[[], object] = lambda: None) -> None:
         """Store a result, if that is possible. `on_done` is called when the result may be changed."""
         with suppress(MeshflowError):
             pickled, large = dump_parts(result, buffers.LARGE_BYTES)
@@ -204,7 +204,7 @@ class CallCache:
                 call.mark = _CachingOutcome(self, key, outcome)
                 missed.append(call)
         if missed:
-            self._make(missed, code)
+            self._send(missed, code)
 
     def _on_parts(self, call: Call, key: str, code: bytes, is_old: bool, found: list[object]) -> None:
         """A result in parts was read; empty: it could not be read."""
@@ -213,12 +213,12 @@ class CallCache:
             return
         if not found or not _is_valid(found[0], call, code):
             call.mark = _CachingOutcome(self, key, outcome)
-            self._make([call], code)
+            self._send([call], code)
             return
         call.mark, call.data, call.held = None, b"", None
         deliver = partial(_complete, outcome.set_cached, found[0])
         if is_old:
-            self.keep(key, found[0], deliver)
+            self.save(key, found[0], deliver)
         else:
             deliver()
 
@@ -280,4 +280,4 @@ class _CachingOutcome:
 
     def set_result(self, result: object) -> None:
         """The call returned."""
-        self._cache.keep(self._key, result, partial(_complete, self._outcome.set_result, result))
+        self._cache.save(self._key, result, partial(_complete, self._outcome.set_result, result))

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from meshflow.session.connection.mesh import Dial
 
 _POLL_S = 0.005
-"""The pause between two looks at the socket for files."""
+"""The pause between two polls of the socket for files."""
 
 _RESEND_S = 1.0
 _SILENT_S = 10.0
@@ -58,7 +58,7 @@ class Fetcher:
         for member in dict.fromkeys(first + store_nodes[:1]):
             answer = self._request(member, AskBlob(1, run, value.blob, is_for_store=False))
             found = _receive(member, answer) if isinstance(answer, BlobAt) else answer
-            # A node of an earlier build sends the head of a value in parts.
+            # A node of version 0.1.0 sends the head of a value in parts.
             if found is not None and len(found) == value.size_bytes:
                 return found
             if member.id == value.holder and answer is not None:

@@ -9,7 +9,7 @@ again.
 
 Invariants:
 1. Every future is completed, even if the client is closed at this moment, the program ends, or this thread fails. Only
-   at the end of a program, threads are no longer told about runs.
+   at the end of a program, threads that wait for runs get no error.
 2. Calls wait if no node serves their queue, or if the mesh does not answer, and the log of the program says so.
 """
 
@@ -66,7 +66,7 @@ _STATUS_S = 1.0
 checked."""
 
 _WARN_AFTER = 5
-"""After this number of failed checks, the program is told that its calls cannot run."""
+"""After this number of failed checks, the program is warned that its calls cannot run."""
 
 _EXIT_S = 5.0
 """The maximum time, in seconds, that the end of the program or of a notebook cell waits for this thread. The thread may
@@ -112,7 +112,7 @@ class ClientLoop:
         self._subscriptions = HostedSubscriptions(self._requests)
         self._cache = CallCache(self._requests, self._caller.add, settings.max_message_bytes - MARGIN_BYTES)
         self._needs_store = False
-        """Whether the waits, listeners or cache need the store. Most programs only make calls."""
+        """Whether the waiters, subscriptions or cache need the store. Most programs only make calls."""
         self._find_keys, self._keys = keys, tuple(keys())
         self._seeds = seeds
         self._fetch = fetch
@@ -204,8 +204,8 @@ class ClientLoop:
         self._post(abandon)
 
     def step(self, subscription: Subscription) -> "Future[Step]":
-        """The next news for a listener. The listener uses this loop as its mesh, and must call `unsubscribe` at the
-        end."""
+        """The next updates of a subscription, which uses this loop as its mesh. The caller must call `unsubscribe` at
+        the end."""
         future: Future[Step] = Future()
 
         def add() -> Sequence[Effect]:
@@ -217,7 +217,7 @@ class ClientLoop:
         return future
 
     def unsubscribe(self, subscription: Subscription) -> None:
-        """Remove a listener."""
+        """Remove a subscription."""
 
         def remove() -> Sequence[Effect]:
             self._subscriptions.unsubscribe(subscription)
@@ -247,14 +247,14 @@ class ClientLoop:
         """Wait until the output of all ended calls has been printed, because a cell of a notebook is about to end."""
         if self._has_ended or os.getpid() != self._pid:
             return
-        heard = threading.Event()
+        flushed = threading.Event()
 
         def release_leases() -> Sequence[HangUp]:
-            self._flush_events.append(heard)
+            self._flush_events.append(flushed)
             return self._caller.leasing.let_go()
 
         self._post(release_leases)
-        heard.wait(_EXIT_S)
+        flushed.wait(_EXIT_S)
         # Processes with further calls continue, and their nodes will soon send the output.
         time.sleep(max(0.0, self._answered_at + _OUTPUT_DELAY_S - time.monotonic()))
 
@@ -296,7 +296,7 @@ class ClientLoop:
         finally:
             self._has_ended = True
             self._perform(self._settle_all())
-            self._slot.lend(False)
+            self._slot.set_released(False)
             self._connections.close_all(self._settings.linger_s)
             self._wakeups.close()
             self._lease_socket.close()
@@ -351,8 +351,8 @@ class ClientLoop:
         # This comes before messages from nodes, which may report the end of a process. So no answer of this process is
         # lost.
         self._serve_leases(ready, now)
-        heard, self._received = self._received, []
-        answers = [effect for sender, message in heard for effect in self._handle(sender, message, now)]
+        received, self._received = self._received, []
+        answers = [effect for sender, message in received for effect in self._handle(sender, message, now)]
         self._deliver()  # The program waits for the results, so they come before all messages.
         self._read_inbox()  # The calls that take these results go before those that would make more.
         if self._connections.disconnected():
@@ -371,7 +371,7 @@ class ClientLoop:
             self._flush_events.clear()
         self._check_members(now)
         is_awaited = self._needs_store and not (self._waiters.is_idle and self._subscriptions.is_idle)
-        self._slot.lend(is_awaited or not self._caller.is_idle)
+        self._slot.set_released(is_awaited or not self._caller.is_idle)
 
     def _read_inbox(self) -> None:
         while self._inbox:
@@ -490,7 +490,7 @@ class ClientLoop:
             problem = f"its result of {held.value.size_bytes} bytes cannot be fetched: {exc}"
         self._post(lambda: self._caller.fetched(held, results, problem))
 
-    # --- who is there ---
+    # --- members ---
 
     def _check_members(self, now: float) -> None:
         if now - self._swept_at >= self._settings.idle_s / SWEEPS:

@@ -5,8 +5,8 @@ Invariants:
    request is repeated. All requests to a store may be repeated.
 2. A client waits at most `timeout_s` for any message of a node. If no node answers, it raises `NoMesh`. If a node is
    there but its store is busy, the client waits up to `_STORE_S`.
-3. News that arrive while the client waits for an answer are kept, up to `_MAX_PUSH_COUNT`. Followers read missing ones
-   from the store.
+3. Pushes that arrive while the client waits for an answer are kept, up to `_MAX_PUSH_COUNT`. Followers read missing
+   ones from the store.
 """
 
 import time
@@ -184,7 +184,7 @@ class Mesh:
         return self._names.get(node) or node[:SHORT_ID]
 
     def _look_up_name(self, node: NodeId) -> None:
-        """Ask the current node, and then the store, in which a new node is before all members have heard of it."""
+        """Ask the current node, and then the store, in which a new node is before all members know it."""
         self._request_status()
         if node not in self._names:
             [listed] = self.perform([ListNodes()])
@@ -225,7 +225,7 @@ class Mesh:
         self._current().send(message)
 
     def next_push(self, timeout_s: float) -> Watched | None:
-        """The next pushed news; None if none arrive in time.
+        """The next push; None if none arrives in time.
 
         Raises:
             NoMesh: no node answers.
@@ -285,11 +285,11 @@ class Mesh:
                 link.close()
         return answers
 
-    def fetch(self, run: RunId, value: Value, maker: str = "") -> "bytes | MemoryFile | None":
+    def fetch(self, run: RunId, value: Value, producer: str = "") -> "bytes | MemoryFile | None":
         """A large value, as from `Fetcher.fetch`."""
         from meshflow.session.connection.downloads import Fetcher
 
-        return Fetcher(self._dial, self.living(), self).fetch(run, value, maker)
+        return Fetcher(self._dial, self.living(), self).fetch(run, value, producer)
 
     # --- the node in use ---
 

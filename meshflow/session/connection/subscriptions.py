@@ -18,7 +18,7 @@ from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, ReadOutput, Request
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import Mesh, NoMesh
-from meshflow.session.connection.task_slot import lent_slot
+from meshflow.session.connection.task_slot import released_slot
 from meshflow.session.connection.waiters import ALL_RUNS, WATCH_S, Waiter
 from meshflow.store.remote import TooLargeForMesh
 from meshflow.views.follower import Follower, RunUpdate
@@ -34,39 +34,39 @@ _STEP_S = 1.0
 """The longest wait within `step`, in seconds, so that an interrupted program reacts soon."""
 
 _MAX_AT_ONCE = 1000
-"""The maximum number of pushes in one step, because news must be returned in between."""
+"""The maximum number of pushes in one step, because updates must be returned in between."""
 
 _RETRY_S = 0.5
 
 _DISCOVER_S = 1.0
-"""The interval, in seconds, at which a listener for all runs looks for runs that no push has announced."""
+"""The interval, in seconds, at which a subscription to all runs searches for runs that no push has announced."""
 
 _RECENT_COUNT = 100
 """The number of the newest runs that are checked then. It is larger than the number of runs that start within
 `_DISCOVER_S`, even if all pushes are lost."""
 
 _MAX_BUFFERED_COUNT = 10_000
-"""The number of pushes that are kept while a listener processes earlier news."""
+"""The number of pushes that are kept while a subscriber processes earlier updates."""
 
 Step = tuple[list[RunUpdate], bool]
-"""The news, and whether they are complete."""
+"""The updates, and whether they are complete."""
 
 PendingRequest = tuple[Follower | Waiter | None, Request]
-"""The requests to the store, and the listener that needs each."""
+"""The requests to the store, and the reader that needs each."""
 
 
 class Subscription:
-    """Connects listeners to the events in `watched`; empty: in all runs. `with_tasks`: whether this includes dag runs
-    and tasks. Only one thread may use it at the same time."""
+    """Connects readers, which are followers or waiters, to the events in `watched`; empty: in all runs. `with_tasks`:
+    whether this includes dag runs and tasks. Only one thread may use it at the same time."""
 
     def __init__(
-        self, mesh: Mesh, watched: RunId, listeners: Sequence[Follower | Waiter], *, with_tasks: bool = True
+        self, mesh: Mesh, watched: RunId, readers: Sequence[Follower | Waiter], *, with_tasks: bool = True
     ) -> None:
         self.problem = ""
-        """The reason why no news arrive at the moment; empty if there is no problem."""
+        """The reason why no updates arrive at the moment; empty if there is no problem."""
         self.mesh = mesh
         self._node_name = mesh.node_name
-        self._listeners = {listener.run: listener for listener in listeners}
+        self._readers = {reader.run: reader for reader in readers}
         self._watch = Watch(watched, WATCH_S, with_tasks)
         self._watch_at = 0.0
         self._generation = -1
@@ -75,11 +75,11 @@ class Subscription:
 
     @property
     def is_done(self) -> bool:
-        """Whether no more news will come."""
-        return all(listener.is_done for listener in self._listeners.values())
+        """Whether no more updates will come."""
+        return all(reader.is_done for reader in self._readers.values())
 
     def step(self, timeout_s: float = _STEP_S) -> list[RunUpdate]:
-        """The next news, after a wait of at most about `timeout_s`.
+        """The next updates, after a wait of at most about `timeout_s`.
 
         Raises:
             NotFound: the run does not exist, or no longer exists.
@@ -98,15 +98,15 @@ class Subscription:
         return self.take()
 
     def until_done(self, timeout_s: float | None = None) -> Iterator[RunUpdate]:
-        """All news as they arrive, until the end. `timeout_s` None: no time limit. A task that waits for them lends its
-        slot.
+        """All updates as they arrive, until the end. `timeout_s` None: no time limit. A task that waits for them lends
+        its slot.
 
         Raises:
             WaitTimeout: the time is over.
             NotFound: the run does not exist, or no longer exists.
         """
         until = None if timeout_s is None else self.mesh.now() + timeout_s
-        with lent_slot():
+        with released_slot():
             while not self.is_done:
                 rest_s = _STEP_S if until is None else until - self.mesh.now()
                 if rest_s <= 0 and not self.is_reading:
@@ -114,7 +114,7 @@ class Subscription:
                 yield from self.step(max(0.0, min(rest_s, _STEP_S)))
 
     def catch_up(self) -> list[RunUpdate]:
-        """The current news in the store, without waiting.
+        """The current updates in the store, without waiting.
 
         Raises:
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
@@ -144,20 +144,20 @@ class Subscription:
         return [self._watch]
 
     def _read_store(self, now: float) -> bool:
-        """Send the requests of the listeners to the store. Returns whether there were any."""
+        """Send the requests of the readers to the store. Returns whether there were any."""
         if pending := self.pending_requests(now):
             self.answered(pending, self._perform([request for _, request in pending]), now)
         return bool(pending)
 
     def pending_requests(self, now: float) -> list[PendingRequest]:
-        """The requests of the listeners to the store, each with its listener."""
-        return [(listener, request) for listener in self._listeners.values() for request in listener.requests(now)]
+        """The requests of the readers to the store, each with its reader."""
+        return [(reader, request) for reader in self._readers.values() for request in reader.requests(now)]
 
     def answered(self, pending: Sequence[PendingRequest], answers: Sequence[Answer], now: float) -> None:
         """Process the answers to these requests."""
-        for (listener, request), answer in zip(pending, answers, strict=True):
-            assert listener is not None
-            listener.answered(request, answer, now)
+        for (reader, request), answer in zip(pending, answers, strict=True):
+            assert reader is not None
+            reader.answered(request, answer, now)
 
     def _perform(self, requests: list[Request]) -> list[Answer]:
         try:
@@ -172,40 +172,38 @@ class Subscription:
     def _receive(self, timeout_s: float) -> None:
         wait_s = self.idle_s(self.mesh.now(), timeout_s)
         for _ in range(_MAX_AT_ONCE):
-            news = self.mesh.next_push(wait_s)
-            if news is None:
+            push = self.mesh.next_push(wait_s)
+            if push is None:
                 return
             wait_s = 0.0
-            self.receive(news, self.mesh.now())
+            self.receive(push, self.mesh.now())
 
     def idle_s(self, now: float, timeout_s: float = _STEP_S) -> float:
-        """The time until the next question if nothing is received; at most `timeout_s`."""
-        due = min(
-            (listener.deadline(now) for listener in self._listeners.values() if not listener.is_done), default=now
-        )
-        return max(0.0, min(timeout_s, due - now)) if self._listeners else timeout_s
+        """The time until the next request if nothing is received; at most `timeout_s`."""
+        due = min((reader.deadline(now) for reader in self._readers.values() if not reader.is_done), default=now)
+        return max(0.0, min(timeout_s, due - now)) if self._readers else timeout_s
 
-    def receive(self, news: Watched, now: float) -> None:
+    def receive(self, push: Watched, now: float) -> None:
         """Process a push from a node."""
-        runs = [news.batch.run] if news.batch is not None else [chunk.run for chunk in news.output[:1]]
+        runs = [push.batch.run] if push.batch is not None else [chunk.run for chunk in push.output[:1]]
         for run in runs:
-            listener = self._listener_of(workflow_of(run))
-            if listener is not None:
-                listener.receive(news, now)
+            reader = self._reader_of(workflow_of(run))
+            if reader is not None:
+                reader.receive(push, now)
 
-    def _listener_of(self, run: RunId) -> Follower | Waiter | None:
-        return self._listeners.get(run)
+    def _reader_of(self, run: RunId) -> Follower | Waiter | None:
+        return self._readers.get(run)
 
     def take(self) -> list[RunUpdate]:
-        """The news since the last call.
+        """The updates since the last call.
 
         Raises:
             NotFound: the run does not exist, or no longer exists.
         """
-        news = [item for listener in self._listeners.values() for item in listener.take()]
-        if not news and self._listeners[self._watch.run].is_gone:
+        updates = [item for reader in self._readers.values() for item in reader.take()]
+        if not updates and self._readers[self._watch.run].is_gone:
             raise NotFound(f"there is no run {self._watch.run!r}; it may have been removed")
-        return news
+        return updates
 
 
 class RunSubscription(Subscription):
@@ -221,36 +219,36 @@ class RunSubscription(Subscription):
 
     @property
     def is_done(self) -> bool:
-        """Whether no more news will come. Flows that outlive the run, because their waiting task was killed, are
+        """Whether no more updates will come. Flows that outlive the run, because their waiting task was killed, are
         ignored."""
         return super().is_done or (self._is_last_read and not self.is_reading and not self.problem)
 
     def bars(self) -> list[Line]:
         """The current progress bars of its tasks."""
-        return [line for each in self._listeners.values() if isinstance(each, Follower) for line in each.bars()]
+        return [line for each in self._readers.values() if isinstance(each, Follower) for line in each.bars()]
 
     def take(self) -> list[RunUpdate]:
-        """The news since the last call. Raises as the base class."""
-        news = super().take()
+        """The updates since the last call. Raises as the base class."""
+        updates = super().take()
         if self._has_flows:
             # The task of a flow prints the id of its run as soon as the run exists.
-            for flow in dict.fromkeys(each.task for each in news if isinstance(each, Line) and not each.flow):
+            for flow in dict.fromkeys(each.task for each in updates if isinstance(each, Line) and not each.flow):
                 self._follow_flow(flow)
-            if self._listeners[self._watch.run].is_done and not self._is_last_read:
+            if self._readers[self._watch.run].is_done and not self._is_last_read:
                 self._is_last_read = self.is_reading = True
                 for follower in self._flows.values():
                     follower.refresh()
-        return news
+        return updates
 
     def _follow_flow(self, flow: str) -> None:
         run = flow_run_id(self._watch.run, flow)
         if run not in self._flows:
-            self._listeners[run] = self._flows[run] = Follower(run, node_name=self._node_name, flow=flow)
+            self._readers[run] = self._flows[run] = Follower(run, node_name=self._node_name, flow=flow)
             self._watch_at = 0.0
 
     def watches(self) -> Sequence[Watch]:
         """The requests for pushes, including those for the flows."""
-        return [replace(self._watch, run=run) for run in self._listeners]
+        return [replace(self._watch, run=run) for run in self._readers]
 
 
 class MeshSubscription(Subscription):
@@ -287,34 +285,34 @@ class MeshSubscription(Subscription):
             self._known[record.run] = None
         self._discover_at = now + _DISCOVER_S
 
-    def _listener_of(self, run: RunId) -> Follower | Waiter | None:
+    def _reader_of(self, run: RunId) -> Follower | Waiter | None:
         if run not in self._known:
             self._follow(run, from_now=False)
-        return self._listeners.get(run)
+        return self._readers.get(run)
 
     def _follow(self, run: RunId, *, from_now: bool) -> None:
         self._known[run] = None
-        self._listeners[run] = Follower(run, node_name=self._node_name, with_output=False, from_now=from_now)
+        self._readers[run] = Follower(run, node_name=self._node_name, with_output=False, from_now=from_now)
 
     def take(self) -> list[RunUpdate]:
-        """The news since the last call."""
-        news = [item for follower in self._listeners.values() for item in follower.take()]
-        self._listeners = {run: follower for run, follower in self._listeners.items() if not follower.is_done}
-        return news
+        """The updates since the last call."""
+        updates = [item for follower in self._readers.values() for item in follower.take()]
+        self._readers = {run: follower for run, follower in self._readers.items() if not follower.is_done}
+        return updates
 
 
 class _Hosted(Struct, frozen=False):
     step: "Future[Step] | None" = None
-    """The future that waits for news; None: the listener is busy."""
+    """The future that waits for updates; None: the subscriber is busy."""
     due: float = 0.0
-    """The time of the next possible question."""
+    """The time of the next possible request."""
     is_requesting: bool = False
     buffered_count: int = 0
-    """The number of pushes since news were last returned."""
+    """The number of pushes since updates were last returned."""
 
 
 class HostedSubscriptions:
-    """The listeners in the loop of a client, each until it is removed; `store` sends requests to the store."""
+    """The subscriptions in the loop of a client, each until it is removed; `store` sends requests to the store."""
 
     def __init__(self, store: "StoreRequests") -> None:
         self._store = store
@@ -322,25 +320,25 @@ class HostedSubscriptions:
 
     @property
     def is_idle(self) -> bool:
-        """Whether there are no listeners."""
+        """Whether there are no subscriptions."""
         return not self._hosted
 
     def step(self, subscription: Subscription, step: "Future[Step]") -> None:
-        """Complete `step` with the next news of a listener, and whether more will come."""
+        """Complete `step` with the next updates of a subscription, and whether more will come."""
         hosted = self._hosted.setdefault(subscription, _Hosted())
         hosted.step, hosted.due, hosted.buffered_count = step, 0.0, 0
         _deliver(subscription, hosted)
 
     def unsubscribe(self, subscription: Subscription) -> None:
-        """Remove a listener."""
+        """Remove a subscription."""
         self._hosted.pop(subscription, None)
 
-    def receive(self, news: Watched, now: float) -> None:
+    def receive(self, push: Watched, now: float) -> None:
         """Process a push from a node."""
         for subscription, hosted in self._hosted.items():
             hosted.buffered_count += 1
             if hosted.buffered_count <= _MAX_BUFFERED_COUNT:  # Further ones are read from the store.
-                subscription.receive(news, now)
+                subscription.receive(push, now)
                 hosted.due = min(hosted.due, now + subscription.idle_s(now))
                 _deliver(subscription, hosted)
 
@@ -369,7 +367,7 @@ class HostedSubscriptions:
         return min(map(_deadline, self._hosted.values()), default=math.inf)
 
     def close(self, problem: Exception) -> None:
-        """End all listeners with this error."""
+        """End all subscriptions with this error."""
         for hosted in self._hosted.values():
             step, hosted.step = hosted.step, None
             if step is not None and step.set_running_or_notify_cancel():
@@ -395,22 +393,22 @@ def _on_answers(
 
 
 def _deliver(subscription: Subscription, hosted: _Hosted) -> None:
-    """Return the news of a listener, if there are any and a future waits for them."""
+    """Return the updates of a subscription, if there are any and a future waits for them."""
     step = hosted.step
     if step is None:
         return
-    news: list[RunUpdate] = []
+    updates: list[RunUpdate] = []
     problem: NotFound | None = None
     try:
-        news = subscription.take()
+        updates = subscription.take()
     except NotFound as exc:
         problem = exc
-    if not (news or problem or subscription.is_done):
+    if not (updates or problem or subscription.is_done):
         return
     hosted.step = None
     if not step.set_running_or_notify_cancel():
         return
     if problem is None:
-        step.set_result((news, subscription.is_done))
+        step.set_result((updates, subscription.is_done))
     else:
         step.set_exception(problem)

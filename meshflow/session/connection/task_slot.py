@@ -21,24 +21,24 @@ class TaskSlot:
     """The slot of the current task, as seen by a function that may wait inside the task."""
 
     def __init__(self) -> None:
-        self._is_lent = False
+        self._is_released = False
 
-    def lend(self, is_lent: bool) -> None:
+    def set_released(self, is_released: bool) -> None:
         """Give the slot to other tasks, or ask for it back. Outside of a task process, this has no effect."""
-        if is_lent is self._is_lent:
+        if is_released is self._is_released:
             return
-        self._is_lent = is_lent
+        self._is_released = is_released
         if is_task_process():
             with suppress(OSError):  # The node is gone.
-                sys.modules[_RUNNER].node_link.lend_slot(is_lent)
+                sys.modules[_RUNNER].node_link.lend_slot(is_released)
 
 
 @contextmanager
-def lent_slot() -> Iterator[None]:
+def released_slot() -> Iterator[None]:
     """Give the slot to other tasks while this block waits."""
     slot = TaskSlot()
-    slot.lend(True)
+    slot.set_released(True)
     try:
         yield
     finally:
-        slot.lend(False)
+        slot.set_released(False)

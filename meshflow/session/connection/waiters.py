@@ -1,4 +1,4 @@
-"""Waiting for the ends of runs, without any other news. The number of tasks in a run makes no difference.
+"""Waiting for the ends of runs, without any other updates. The number of tasks in a run makes no difference.
 
 A waiter works like a follower (`views/follower.py`), but reads only the workflow run's own log. `RunWaiters` manages
 any number of waiters in the event loop of a client.
@@ -38,7 +38,7 @@ WATCH_S = 30.0
 has changed."""
 
 QUIET_S = 1.0
-"""If no news of a log arrive for this time, the log is read from the store, as in `views/follower.py`."""
+"""If no updates of a log arrive for this time, the log is read from the store, as in `views/follower.py`."""
 
 _FEW = 30
 """If an answer of the store contains at most this number of log entries, the store has no more of them, because an
@@ -63,7 +63,7 @@ class Waiter:
     def __init__(self, run: RunId) -> None:
         self.run = run
         self.quiet_s = QUIET_S
-        """If no news of the log arrive for this time, the log is read from the store."""
+        """If no updates of the log arrive for this time, the log is read from the store."""
         self.is_gone = False
         """Whether the run does not exist, or no longer exists."""
         self._record: RunRecord | None = None
@@ -98,7 +98,7 @@ class Waiter:
         )
 
     def take(self) -> list[RunUpdate]:
-        """An empty list: a waiter has no news."""
+        """An empty list: a waiter has no updates."""
         return []
 
     def deadline(self, now: float) -> float:

@@ -298,17 +298,17 @@ def _write_npz(value: Any, file: BinaryIO) -> None:
                 _write_npy(each, entry)
 
 
-# --- pictures ---
+# --- images ---
 
 
 def image_format(data: bytes) -> str:
-    """The format of a picture by its first bytes; empty: it is none."""
+    """The format of an image by its first bytes; empty: it is none."""
     found = next((form for magic, form in _MAGIC_BYTES.items() if data.startswith(magic)), "")
     return found or ("svg" if _SVG.match(data) else "")
 
 
 def image_bytes(value: Any) -> bytes:
-    """The bytes that may be a picture. Objects are asked as in a notebook, figures of matplotlib are saved."""
+    """The bytes that may be an image. Objects are asked as in a notebook, figures of matplotlib are saved."""
     if isinstance(value, bytes | str):
         return value if isinstance(value, bytes) else value.encode(errors="replace")
     if isinstance(value, type):

@@ -1,4 +1,4 @@
-"""Finds the runs that wait for too long. It follows their logs, so each look reads only what is new."""
+"""Finds the runs that wait for too long. It follows their logs, so each poll reads only what is new."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -13,7 +13,7 @@ from meshflow.views.references import NotFound
 
 
 class LateRuns:
-    """Returns each wait that lasts longer than `longer_than_s`, until it was told."""
+    """Returns each wait that lasts longer than `longer_than_s`, until `mark_reported` is called."""
 
     def __init__(self, mesh: Mesh, longer_than_s: float) -> None:
         self._mesh = mesh

@@ -36,7 +36,7 @@ def show_client(client: "Session | None", titled: object = None) -> None:
 
 
 class RunRenderer:
-    """Makes the pictures of a run. Each call reads only what is new in its logs. `kind` is the name of the class in
+    """Renders a run. Each call reads only what is new in its logs. `kind` is the name of the class in
     the title, if the user has another handle than `run`."""
 
     def __init__(self, run: "RunHandle", kind: str = "") -> None:
@@ -76,7 +76,7 @@ class RunRenderer:
 def render_client(client: "Session | None", titled: object = None) -> DisplayContent:
     """A client as it is now, with the newest open runs; None: it is not open. `titled` gives the title, if the user has
     another object than `client`."""
-    is_open = client is not None and not client.is_closed  # This comes first, so that the last picture shows the end.
+    is_open = client is not None and not client.is_closed  # This comes first, so that the last content shows the end.
     title = repr(titled or client)
     if client is None or not is_open:
         return DisplayContent(title, is_last=True)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 Ask = Callable[[Request], Answer]
 
 Pickle: TypeAlias = "bytes | MemoryFile"
-"""A result, for `parcels.load_data`. It is only in a file if a `Fetch` was given."""
+"""A result, for `datasets.load_data`. It is only in a file if a `Fetch` was given."""
 
 Fetch: TypeAlias = "Callable[[RunId, Value, str], Pickle | None]"
 """`Mesh.fetch`, for results that are too large for a message."""

@@ -106,7 +106,7 @@ class Summaries:
         return found
 
     def _is_miscounted(self, record: RunRecord) -> bool:
-        """Earlier builds have counted all tasks of an ended run as done."""
+        """Version 0.1.0 has counted all tasks of an ended run as done."""
         is_full = record.state is not State.COMPLETED and record.done == record.total > 0
         return is_full and record.run not in self._recounted
 

@@ -2,7 +2,7 @@
 
     the caller's span ─ submit WORKFLOW ─ run WORKFLOW ─ dag NAME ─ task NAME ─ spans of the task itself
 
-A program that submits loads nothing for this, and exports nothing. The node's aide makes all spans from the logs.
+A program that submits loads nothing for this, and exports nothing. The node's monitor makes all spans from the logs.
 """
 
 import os

@@ -26,7 +26,7 @@ _FIRST_CHECK_S = 4.0
 
 
 class QueueMonitor:
-    """Looks for queues that a run needs, but no node serves."""
+    """Finds queues that a run needs, but no node serves."""
 
     def __init__(self, mesh: Mesh, run: RunId) -> None:
         self._mesh = mesh
