@@ -33,6 +33,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from meshflow.errors import WorkflowImportError
 from meshflow.interpreter.import_hooks import has_been_imported
 from meshflow.interpreter.loaded_modules import INSTALLED, places_of, spec_of, variable
+from meshflow.moved import stored_as
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
 from meshflow.sources.import_guard import looking, script_at
@@ -41,6 +42,7 @@ from meshflow.sources.state import module_values
 
 if TYPE_CHECKING:
     from importlib.readers import FileReader
+
 
 _MAIN = "__main__"
 
@@ -54,6 +56,7 @@ _UNUSED_S = 30 * 86400.0
 """Folders that no process has used for this time are removed."""
 
 
+@stored_as("meshflow.models.entering")
 class Origin(NamedTuple):
     """The information for a task process about the code of a run."""
 

@@ -40,6 +40,7 @@ from typing import NamedTuple
 
 from meshflow.errors import MeshflowError
 from meshflow.interpreter.loaded_modules import INSTALLED, file_of, is_installed, spec_of, variable
+from meshflow.moved import stored_as
 from meshflow.protocol import wire
 from meshflow.sources import distributions, shared_libraries
 
@@ -113,6 +114,7 @@ class _File(NamedTuple):
     """The paths of the shared libraries that a compiled file finds beside it."""
 
 
+@stored_as("meshflow.models.snapshot")
 @dataclass(frozen=True, slots=True)
 class Snapshot:
     """The files, with their digests. Their content is read when it is stored."""

@@ -77,6 +77,7 @@ class Batching(Caller):
             _thread.caller = None
 
 
+@stored_as("meshflow.models.caller")
 class _Code:
     """A function, or its pickle, that some calls of a batch share."""
 
@@ -85,6 +86,7 @@ class _Code:
         self.generators: list[random_streams.Stream] = []
 
 
+@stored_as("meshflow.models.caller")
 class _Numbered:
     def __init__(self, code: _Code, numbers: Mapping[str, int]) -> None:
         self._code, self._numbers = code, numbers
