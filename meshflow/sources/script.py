@@ -122,8 +122,8 @@ class Script:
         folder."""
         self.settings = settings.OfScript()
         process_environment.watch_packages()
-        importlib.invalidate_caches()
         with self.at_home():
+            importlib.invalidate_caches()  # It is not safe for threads.
             before = process_environment.environment().copy()
             with process_environment.noting() as named:
                 self.module = self._imported()

@@ -290,6 +290,7 @@ def test_plain_data_comes_back_equal_and_cloudpickle_is_not_asked(monkeypatch: p
 
 PROGRAM = """
 import enum, pickle, sys
+from meshflow.packing.datasets import dump_inline
 from meshflow.pickling import pickler as payload
 from meshflow.models.task_data import MultiTaskData, TaskData
 
@@ -310,10 +311,10 @@ class Datasets(MultiTaskData):
         return len(list(self))
 
 plain = TaskData({"x": 1})
-made = [payload.dump_data(Datasets(dataset=plain)), payload.dumps(double)]
+made = [dump_inline(Datasets(dataset=plain)), payload.dumps(double)]
 values = [double, Text, Text("x"), Text("x").join, Table(a=1), Mode.FAST, [({"k": [Text("y")]},)], {1: {Mode.FAST}}]
 for value in values:
-    made.append(payload.dump_data(MultiTaskData(dataset=TaskData({"fine": "x" * 10, "v": value}))))
+    made.append(dump_inline(MultiTaskData(dataset=TaskData({"fine": "x" * 10, "v": value}))))
 sys.stdout.buffer.write(pickle.dumps(made))
 """
 

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import ModuleType
 from zipfile import ZipFile
@@ -11,6 +12,7 @@ import pytest
 
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
 from meshflow.pickling import pickler
+from meshflow.sources import script as script_module
 from meshflow.sources.script import Script, find_script, import_script, list_scripts
 from tests.models.conftest import WriteScript
 
@@ -387,3 +389,18 @@ def test_what_a_script_sets_in_the_environment_is_for_it_alone(
     with script.at_home():
         assert os.environ["BEAM"] == "on"
     assert os.environ["BEAM"] == "off"
+
+
+def test_import_caches_are_invalidated_by_one_thread_at_a_time(write_script: WriteScript, monkeypatch) -> None:
+    """Two threads in `importlib.invalidate_caches` delete the same entry, and one gets a KeyError."""
+    could_enter = []
+
+    def invalidate():
+        with ThreadPoolExecutor(1) as other:
+            could_enter.append(other.submit(script_module._importing.acquire, False).result())
+            if could_enter[-1]:
+                other.submit(script_module._importing.release)
+
+    monkeypatch.setattr("importlib.invalidate_caches", invalidate)
+    import_script(write_script("empty.py", ""))
+    assert could_enter == [False]
