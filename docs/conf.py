@@ -40,12 +40,12 @@ html_copy_source = False
 
 # Members that other parts of MeshFlow call, and users do not.
 INTERNAL = """
-    KINDS kinds add_packed ask call calling check_order declared_inputs document_form ended_as ending flow_env
-    flow_image follows from_json give_to give_up gives has_files has_free_name inputs_of is_shown_default
-    keep_notebook listen loop made_of make_dag make_dags maker mesh narrow noted_code of_function options_here pack
-    parts perform reduce_in_payload renamed returns_result session set_exception set_kept set_result share
-    shared_mesh ship shipped spec splits staged_bytes submit_packed submitted_as take told value_names
-    warn_of_others
+    KINDS abandon add_packed ask call calling check_order connections declared_inputs describe document_form ended
+    ended_as ending flow_env flow_image follows from_json give_to give_up gives has_files has_free_name inputs_of
+    is_shown_default keep_notebook kinds listen loop made_of make_dag make_dags mesh narrow of_function options_here
+    owner pack parts perform record_end reduce_in_payload renamed returns_result session set_cached set_exception
+    set_result share ship shipped spec splits staged_bytes submit_packed submitted_as take told value_names
+    warn_of_others with_current_counts wrap
 """
 autodoc_default_options = {"exclude-members": ", ".join(INTERNAL.split())}
 
