@@ -150,7 +150,7 @@ def _watch(groups: dict[str, Path], peaks: dict[str, dict[str, int]], is_over: t
 
 
 def _session(leader: int) -> list[int]:
-    """A node and all that belongs to it: its template and task processes."""
+    """A node and all that belongs to it: its fork server and task processes."""
     found = subprocess.run(["ps", "-eo", "pid=,ppid="], capture_output=True, text=True, check=True).stdout
     parents = {int(pid): int(parent) for pid, parent in (line.split() for line in found.splitlines())}
     members = [leader]

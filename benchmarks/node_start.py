@@ -46,7 +46,7 @@ def measure() -> Report:
 def _memory() -> list[Figure]:
     with meshflow.local(slots=2) as client:
         client.gather(client.map(abs, range(1000)))
-        _removal, node, _template, *tasks = descendants(os.getpid(), children_by_parent())
+        _removal, node, _fork_server, *tasks = descendants(os.getpid(), children_by_parent())
         return [
             Figure(f"{name}, {kind.upper()}", "MB", tuple(_memory_mb(pid, kind) for pid in pids), target)
             for name, pids, target in (("node", [node], "< 60"), ("task process", tasks, "< 30"))

@@ -71,7 +71,7 @@ WATCHED: dict[str, dict[str, Callable[[Sequence[Any], Any], list[str]]]] = {
         "Storage._commit": lambda given, _: [f"store: {_asked([r for asked in given[1] for r in asked.requests])}"]
     },
     "meshflow.node.loop": {"NodeLoop._turn": lambda *_: ["turn"]},
-    "meshflow.processes.runner.template": {"Template._fork": lambda _, is_new: ["is born" if is_new else "forks"]},
+    "meshflow.processes.runner.fork_server": {"ForkServer._fork": lambda _, is_new: ["is born" if is_new else "forks"]},
     "meshflow.processes.runner.runner": {"TaskRunner._run": lambda given, _: [f"ran {given[2]}"]},
     "meshflow.client.resolver": {"find_and_pack": lambda *_: ["packed the workflow"]},
     "selectors": {"EpollSelector.select": lambda _, ready: [f"wakes up for {len(ready)}"]},

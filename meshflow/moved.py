@@ -87,8 +87,8 @@ _ROOMS = (
     (
         "core",
         "core.owner",
-        "agenda claims dagowner definitions handing:batches handouts held_files:blob_tracker inquiry jobs "
-        "large_inputs owned:owner owned_blobs:blob_tracker owner_settings ownership receipts relay "
+        "agenda claims dagowner definitions handing:batches handouts:active_attempts held_files:blob_tracker inquiry "
+        "jobs large_inputs owned:owner owned_blobs:blob_tracker owner_settings ownership receipts relay "
         "stopping:stop_notices tally:dagowner workflowowner",
     ),
     ("core", "core.retry", "retrying:retry reuse"),
@@ -101,8 +101,8 @@ _ROOMS = (
     (
         "core",
         "core.worker",
-        "callers calls:lent_slots codes:worker credit held:assignments kept:backlog outbox outboxes:outbox pace "
-        "recent searches:worker shelved:inventory worker_settings",
+        "callers calls:signals codes:worker credit held:held_jobs kept:backlog outbox outboxes:outbox pace recent "
+        "searches:worker shelved:inventory worker_settings",
     ),
     (
         "core",
@@ -112,8 +112,8 @@ _ROOMS = (
     ),
     ("core.caller", "core.caller", "turns:waiting_calls"),
     ("core.membership", "core.membership", "health:beliefs seeds:membership"),
-    ("core.owner", "core.owner", "births:admission tally:dagowner"),
-    ("core.worker", "core.worker", "codes:worker searches:worker"),
+    ("core.owner", "core.owner", "births:admission handouts:active_attempts tally:dagowner"),
+    ("core.worker", "core.worker", "assignments:held_jobs codes:worker lent_slots:signals searches:worker"),
     ("flows", "client", "named:resolver"),
     ("flows", "flows", "failed_flow:flow_task mapped_files:mapped_parameter"),
     ("keyspace", "config", "policies:eviction"),
@@ -152,13 +152,13 @@ _ROOMS = (
     ),
     ("models", "sources.state", "caller:call_settings module_values"),
     ("network", "network", "pieces:transport zap:doors"),
-    ("node", "node", "aide:monitor service_manager:loop"),
+    ("node", "node", "aide:monitor key_keeper:key_manager service_manager:loop"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "processes",
         "processes.runner",
         "cache_client callees:calls child:runner code_folder exit inputs lease:calls node_line:node_link preload "
-        "segments:shared_memory surroundings:reset telemetry:tracing template traces:taint",
+        "segments:shared_memory surroundings:reset telemetry:tracing template:fork_server traces:taint",
     ),
     (
         "processes",
@@ -175,12 +175,13 @@ _ROOMS = (
     ("runtime", "", "event_log"),
     ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots vote_file"),
     ("runtime", "network", "address folder key_files key_ring keys:mesh_key private"),
-    ("runtime", "node", "alarm:timer keeper_options key_keeper loop redis_service serve"),
+    ("runtime", "node", "alarm:timer keeper_options key_keeper:key_manager loop redis_service serve"),
     ("runtime", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
         "runtime",
         "processes.runner",
-        "callees:calls child:runner kept_results:cache_client lease:calls link:node_link surroundings:reset template",
+        "callees:calls child:runner kept_results:cache_client lease:calls link:node_link surroundings:reset "
+        "template:fork_server",
     ),
     (
         "runtime",
@@ -190,7 +191,11 @@ _ROOMS = (
     ),
     ("runtime", "store", "storage:store_thread"),
     ("runtime", "system", "job_queue:packet_queue own_time:usage processes:process_tree"),
-    ("runtime", "values", "blobs exchange far_store large_rows large_values shelf spool ticket_port transfer"),
+    (
+        "runtime",
+        "values",
+        "blobs exchange far_store:store_proxy large_rows large_values shelf spool ticket_port transfer",
+    ),
     (
         "runtime.transport",
         "network",
@@ -200,6 +205,7 @@ _ROOMS = (
     ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group"),
     ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
     ("values", "system", "parcel:memory_file"),
+    ("values", "values", "far_store:store_proxy"),
     ("web", "web", "looks:queries made:artifacts news:changes"),
 )
 """Former and current packages, with the modules that have moved between them: `before:today`, or one name if it is

@@ -165,7 +165,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
             max_queued_messages=limits.max_queued_messages,
             max_connections=limits.max_connections,
         ),
-        "executor": SupervisorSettings(
+        "supervisor": SupervisorSettings(
             max_value_bytes=limits.max_value_bytes,
             max_output_bytes=limits.max_output_bytes,
             preload=node.preload,

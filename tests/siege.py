@@ -27,8 +27,8 @@ from meshflow.protocol.blob_messages import AskBlob, BlobAt
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.member import Member
 from meshflow.protocol.records import State
-from meshflow.system.memory_file import filed
-from meshflow.values.transfer import Way
+from meshflow.system.memory_file import write_memory_file
+from meshflow.values.transfer import Connection
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish
 
@@ -198,9 +198,9 @@ class LargeResult:
 
     def fetch(self) -> None:
         """Get it, whoever else is at the port."""
-        offer, into = self.offer(), filed([])
+        offer, into = self.offer(), write_memory_file([])
         host = parse_address(self._holder.address).host
-        Way().receive(host, offer.port, offer.ticket, offer.key, offer.size_bytes, into)
+        Connection().receive(host, offer.port, offer.ticket, offer.key, offer.size_bytes, into)
         assert len(into) == offer.size_bytes
 
 

@@ -387,11 +387,11 @@ def test_the_limits_of_a_node_are_those_of_its_settings() -> None:
 
     options = node_options(Config())
     assert options.transport == TransportSettings()
-    assert options.executor == SupervisorSettings()
+    assert options.supervisor == SupervisorSettings()
     config = loaded("limits: {max_connections: 17, max_queued_messages: 1001, max_output_bytes: 5, max_shelf_bytes: 7}")
     options = node_options(config)
     assert (options.transport.max_connections, options.transport.max_queued_messages) == (17, 1001)
-    assert (options.executor.max_output_bytes, options.max_shelf_bytes) == (5, 7)
+    assert (options.supervisor.max_output_bytes, options.max_shelf_bytes) == (5, 7)
 
 
 # --- what is not YAML, and what is not shown ---

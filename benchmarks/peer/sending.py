@@ -12,7 +12,7 @@ import time
 import cryptography.hazmat.primitives.ciphers.aead  # noqa: F401  Now, for a node imports it once and not each time.
 import zmq
 
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import transfer
 
 PLAIN, OURS, CURVE = "plain TCP", "MeshFlow", "pyzmq with CURVE"
@@ -24,7 +24,7 @@ _PIECE_BYTES = 1024 * 1024
 
 def send(way: str, size_bytes: int, address: str) -> None:
     """Listen, and send to the first who comes."""
-    parcel = filed([os.urandom(1000) * (size_bytes // 1000)])
+    parcel = write_memory_file([os.urandom(1000) * (size_bytes // 1000)])
     if way == CURVE:
         public, secret = zmq.curve_keypair()
         with zmq.Context() as context, context.socket(zmq.PUSH) as pusher:
@@ -39,7 +39,7 @@ def send(way: str, size_bytes: int, address: str) -> None:
         peer, _ = server.accept()
         peer.recv(transfer.TICKET_BYTES)
         if way == OURS:
-            transfer.Way(peer).send(parcel, _KEY)
+            transfer.Connection(peer).send(parcel, _KEY)
             return
         with peer:
             sent = 0
@@ -49,7 +49,7 @@ def send(way: str, size_bytes: int, address: str) -> None:
 
 def fetch(way: str, size_bytes: int, where: str, address: str) -> MemoryFile:
     """Get the value into a file in memory."""
-    into = filed([])
+    into = write_memory_file([])
     port, _, key = where.partition(":")
     if way == CURVE:
         with zmq.Context() as context, context.socket(zmq.PULL) as puller:
@@ -59,7 +59,7 @@ def fetch(way: str, size_bytes: int, where: str, address: str) -> MemoryFile:
             while len(into) < size_bytes:
                 into.append(puller.recv())
     elif way == OURS:
-        transfer.Way().receive(address, int(port), _TICKET, _KEY, size_bytes, into)
+        transfer.Connection().receive(address, int(port), _TICKET, _KEY, size_bytes, into)
     else:
         with socket.create_connection((address, int(port))) as peer:
             peer.sendall(_TICKET)

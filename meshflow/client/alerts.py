@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Self, TypedDict, Unpack
 from meshflow.config.config import smtp_url
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.notices import problems
-from meshflow.core.notices import Notice, may_be_late, of_end, pause_s
+from meshflow.core.notices import Notice, end_notice, may_be_late, pause_s
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
@@ -160,7 +160,7 @@ class RunPoller:
         if is_cut:
             self._oldest_at = max(self._oldest_at, newest[-1].created_at)
         ended = sorted((each for each in found.values() if each.state.is_final), key=lambda each: each.ended_at or 0.0)
-        return [of_end(each.run, each.name, each.state.value, each.reason, each.arguments) for each in ended]
+        return [end_notice(each.run, each.name, each.state.value, each.reason, each.arguments) for each in ended]
 
     def waits(self, now: float) -> list[Notice]:
         """The new long waits of the runs that were open at the last call of `ends`. `now` is the wall clock time."""

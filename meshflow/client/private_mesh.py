@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING
 from meshflow.errors import UsageError
 from meshflow.protocol.structs import Struct
 from meshflow.system.process_tree import kill_trees
-from meshflow.system.reaper import afterwards, not_for_forks
+from meshflow.system.reaper import close_in_forks, run_at_exit
 
 if TYPE_CHECKING:
     from meshflow.config.config import Config
@@ -104,7 +104,7 @@ class PrivateMesh:
 
     def __enter__(self) -> "PrivateMesh":
         self._folder = Path(tempfile.mkdtemp(prefix="meshflow-"))
-        removal = afterwards(["rm", "-rf", "--", str(self._folder)], _REMOVE_S)
+        removal = run_at_exit(["rm", "-rf", "--", str(self._folder)], _REMOVE_S)
         self._folder_lock = self._removal.enter_context(removal)
         config, plans, libraries = self._arguments
         try:
@@ -225,7 +225,7 @@ class PrivateMesh:
                 start_new_session=True,  # Ctrl-C is for this process, which ends the nodes itself.
             )
         assert process.stdin is not None
-        not_for_forks(process.stdin)
+        close_in_forks(process.stdin)
         return process
 
     def _reap(self, process: "subprocess.Popen[bytes]") -> None:

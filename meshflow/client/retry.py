@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.dependency_check import Inspector
 from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
-from meshflow.core.retry.changes import CHANGED, HANGS_ON, Mended
-from meshflow.core.retry.retry import Again, Plan, Retry, is_left_out
+from meshflow.core.retry.changes import CHANGED, DOWNSTREAM, Revision
+from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
 from meshflow.dependencies.places import Code
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
@@ -149,7 +149,7 @@ class PlannedRetry:
         self._retry = Retry(
             *(old, self._run, wire.StoredDefinitions(), time.time()),
             rerun_at_most_once=rerun_at_most_once,
-            mended=mended,
+            revision=mended,
             inspector=inspector,
             forced=[again] if isinstance(again, str) else list(again),
         )
@@ -158,7 +158,7 @@ class PlannedRetry:
             _refuse_at_most_once(client, old, [each.task for each in self._plan.again])
 
     @property
-    def again(self) -> tuple[Again, ...]:
+    def again(self) -> tuple[Rerun, ...]:
         """The tasks that will run, each with the reason. Tasks of sub-dags and instances of mapped tasks may be added
         while the run continues."""
         if not self._other_python:
@@ -250,15 +250,15 @@ def _reason_of_part(client: "Client", run: str) -> str:
         again = perform_steps(client.mesh, retry.plan()).again
     except (NotRetryable, NotFound):
         return ""
-    return next((f"{each.task}: {each.why}" for each in again if each.why != HANGS_ON), "")
+    return next((f"{each.task}: {each.why}" for each in again if each.why != DOWNSTREAM), "")
 
 
-def _reasons(again: Iterable[Again]) -> Iterator[str]:
+def _reasons(again: Iterable[Rerun]) -> Iterator[str]:
     """The tasks, grouped by reason. Tasks that only depend on other tasks come last."""
     names: dict[str, dict[str, None]] = {}
     for each in again:
         names.setdefault(each.why, {})[each.task] = None
-    for why, tasks in sorted(names.items(), key=lambda item: item[0] == HANGS_ON):
+    for why, tasks in sorted(names.items(), key=lambda item: item[0] == DOWNSTREAM):
         more = f" and {len(tasks) - _MAX_NAMED} more" if len(tasks) > _MAX_NAMED else ""
         yield f"{', '.join(list(tasks)[:_MAX_NAMED])}{more} ({why})"
 
@@ -294,7 +294,7 @@ class _Mending:
         self.other_versions: list[str] = []
         self.other_python = ""
 
-    def mended(self, changes: Mapping[str, Any]) -> Mended:
+    def mended(self, changes: Mapping[str, Any]) -> Revision:
         """The submission for the new run. `changes` are arguments that replace those of the old run.
 
         Raises:
@@ -324,7 +324,7 @@ class _Mending:
             if name not in before or before[name] != record.arguments[name] or name in given_anew
         }
         is_gone = isinstance(self._client.ask(GetField(self._old.run, "meta", "")), Refused)
-        return Mended(submission.spec, submission.dags, record, stored, submission.arguments, changed, is_gone)
+        return Revision(submission.spec, submission.dags, record, stored, submission.arguments, changed, is_gone)
 
     def _submitted(self) -> Submitted:
         data = self._client.ask(GetBlob(self._old.run, "workflow"))
@@ -344,7 +344,7 @@ class _Mending:
         stored = [self._client.ask(GetBlob(self._old.run, f"dag/{name}")) for name in spec.dags]
         try:
             dags = [wire.decode(DagDefinition, data) for data in stored if isinstance(data, bytes)]
-            if any(task.made_of for dag in dags for task in dag.spec.tasks):
+            if any(task.fingerprint for dag in dags for task in dag.spec.tasks):
                 return None  # The run is from this version, and was created in another way.
             return submitted_as(spec, dags, self._old.arguments, self._client.config.workflows)
         except (PeerError, WorkflowImportError):

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.client.run_search import path_of, whole_arguments
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, flow_run_id
 from meshflow.passwords import hide_in_code
@@ -93,7 +93,7 @@ class _Run:
         self.versions |= made_with.versions
         ends: dict[tuple[RunId, int], TaskEnded] = {}
         for run, entry in task_ends(self._client, [dag.run for dag in view.dags.values()]):
-            ends |= {(run, end.task): end for end in singly([entry]) if isinstance(end, TaskEnded)}
+            ends |= {(run, end.task): end for end in expand_packs([entry]) if isinstance(end, TaskEnded)}
         for number, dag in enumerate(view.dags.values()):
             self.is_observed &= dag.spec is None or dag.spec.ingredients is not None
             start = prefix + (f"{dag.name}/" if number else "")
@@ -267,7 +267,7 @@ def _of_fingerprints(one: _Run, other: _Run) -> Iterator[Difference]:
 
 def _ingredients(task: _Task) -> tuple[str, Mapping[str, str]]:
     assert task.dag.spec is not None
-    fingerprint = task.dag.spec.tasks[task.place].made_of
+    fingerprint = task.dag.spec.tasks[task.place].fingerprint
     return fingerprint.partition(OF_LISTS)[0], (task.dag.spec.ingredients or {}).get(fingerprint, {})
 
 

@@ -9,7 +9,7 @@ from typing import Unpack
 from meshflow.containers.order import WORKSPACE, Mount, Order, size_in_bytes
 from meshflow.containers.running import ready_runtime, run_order
 from meshflow.errors import UsageError, WorkflowError
-from meshflow.system.process_group import Sink, StopWatch
+from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
@@ -95,7 +95,7 @@ class ContainerTask(CommandStep):
         return {"python": "python", "java": "java", **super()._vars}
 
     @contextmanager
-    def _executing(self, staged: Path | None, stop: StopWatch | None) -> Iterator[Execute]:
+    def _executing(self, staged: Path | None, stop: StopSignal | None) -> Iterator[Execute]:
         image = self._image or self.flow_image
         if image is None:
             raise WorkflowError(f"task {self.name!r} names no image, and neither does its flow; give it image=")

@@ -32,8 +32,8 @@ from uuid import uuid4
 from meshflow.containers.order import Order
 from meshflow.containers.runtimes import LACKS_CALL, Runtime, inspect_call, names_call, remove_call, run_call
 from meshflow.errors import WorkflowError
-from meshflow.system.process_group import Sink, StopWatch, TimeLimitReached, running
-from meshflow.system.reaper import afterwards
+from meshflow.system.process_group import Sink, StopSignal, TimeLimitReached, running
+from meshflow.system.reaper import run_at_exit
 
 PREFIX = "meshflow-"
 """The beginning of the names of all containers of tasks."""
@@ -202,7 +202,7 @@ def run_order(
     stdout: Sink,
     stderr: Sink,
     *,
-    stop: StopWatch | None,
+    stop: StopSignal | None,
     limit_s: float | None = None,
 ) -> int:
     """Run an order to its end, and return its exit code. If that is not 0, the last line for `stderr` says why.
@@ -218,7 +218,7 @@ def run_order(
         is_podman = runtime is Runtime.PODMAN
         cwd = stack.enter_context(tempfile.TemporaryDirectory(prefix="meshflow-podman-")) if is_podman else None
         if removal := remove_call(runtime, name):
-            stack.enter_context(afterwards(removal, _ANSWER_S, lambda: _tell_if_there(runtime, name, stderr)))
+            stack.enter_context(run_at_exit(removal, _ANSWER_S, lambda: _tell_if_there(runtime, name, stderr)))
         env = {**os.environ, **call.env}
         try:
             with running(call.arguments, stdout=stdout, stderr=stderr, cwd=cwd, env=env, grace_s=_GRACE_S) as group:

@@ -23,7 +23,7 @@ from meshflow.core.worker.backlog import Spool
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
 from meshflow.ids import NodeId, is_calls
-from meshflow.protocol.asks import Asks, Bearing, Locating, Relaying
+from meshflow.protocol.asks import OwnerLookup, PendingAsks, RelayedRequest, RunAdmission
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
 from meshflow.protocol.client_messages import (
@@ -104,13 +104,13 @@ class Node:
         """The reason why the store does not answer, according to the shell; empty while it answers."""
         self.children: tuple[int, ...] = ()
         """The process ids of the task processes, according to the shell."""
-        self._asks = Asks()
+        self._asks = PendingAsks()
         self._version = version
         self._started_at = now
         self._worker = Worker(settings.worker, self._asks, spool)
-        self.kept = self._worker.kept
+        self.backlog = self._worker.backlog
         """The results that wait here. Large values that wait for the store count with them."""
-        self.inventory = Inventory(self._asks, settings.worker.look_s)
+        self.inventory = Inventory(self._asks, settings.worker.check_s)
         """The large values on this node. The shell reports fetched and saved ones."""
         self._runs = Owner(
             me.id, self._asks, definitions, settings.claims, settings.owner, settings.dispatch, self.wall, now
@@ -118,7 +118,7 @@ class Node:
         self._callers = self._worker.callers
         self._watchers = Watchers()
         self._clients = Watchers()
-        self._inside: deque[Message] = deque()
+        self._loopback: deque[Message] = deque()
         self._upkeep = Upkeep(self.membership, self._asks, self._runs.names, settings, calendar, self.wall, now)
         self._machines: tuple[Machine, ...] = (self.membership, self._upkeep, self.inventory)
         self._jobs_at = now
@@ -129,11 +129,11 @@ class Node:
 
     def start(self, seeds: Sequence[str], now: float) -> list[Effect]:
         """Join the mesh through the addresses in `seeds`. Without any, this node is the first."""
-        return self._react(self.membership.join(seeds, now), now)
+        return self._propagate(self.membership.join(seeds, now), now)
 
     def host_renamed(self, host: str, store: str, now: float) -> list[Effect]:
         """Set the new name of this node's host, and the new name of its store."""
-        return self._react(self.membership.change_me(now, host=host, store=store), now)
+        return self._propagate(self.membership.update_self(now, host=host, store=store), now)
 
     def drain(self, now: float) -> list[Effect]:
         """Accept no new jobs, return jobs that have not started, and let the others finish. Then `is_drained` is
@@ -142,8 +142,8 @@ class Node:
             return []
         self._jobs_at = now
         self.inventory.is_leaving = True
-        effects = self._worker.give_back_all()
-        return effects + self._react(self.membership.change_me(now, is_draining=True), now)
+        effects = self._worker.return_all()
+        return effects + self._propagate(self.membership.update_self(now, is_draining=True), now)
 
     @property
     def is_drained(self) -> bool:
@@ -156,7 +156,7 @@ class Node:
 
     def leave(self, now: float) -> list[Effect]:
         """Tell the other nodes that this node leaves. They take over its runs at once."""
-        return [self._upkeep.leave(self.id), *self._react(self.membership.leave(now), now)]
+        return [self._upkeep.leave(self.id), *self._propagate(self.membership.leave(now), now)]
 
     @property
     def is_draining(self) -> bool:
@@ -195,32 +195,32 @@ class Node:
         """Process a message from a peer or a client."""
         match message:
             case Probe() | ProbeAck() | ProbeRequest() | ProbeNack() | Gossip() | Sync():
-                return self._react(self.membership.handle(sender, message, now), now)
+                return self._propagate(self.membership.handle(sender, message, now), now)
             case _:
                 self._jobs_at = now
-                self.membership.heard_from(sender, now)
-                self._callers.heard(sender, now)
+                self.membership.note_contact(sender, now)
+                self._callers.note_contact(sender, now)
                 return self._handle_work(sender, message, now)
 
     def _handle_work(self, sender: NodeId, message: Message, now: float) -> list[Effect]:
         match message:
             case Reports(granted=granted, received=received):
                 self._runs.dispatcher.demand(sender, granted, received, now)
-                return [*self._runs.reports(sender, message, now), *self._watchers.tell_output(message, now)]
+                return [*self._runs.reports(sender, message, now), *self._watchers.notify_output(message, now)]
             case Work(jobs=jobs):
                 if any(is_calls(job.attempt.run) for job in jobs):
-                    self._callers.came(sender, now)  # from a client that was silent for too long without knowing it
+                    self._callers.add(sender, now)  # from a client that was silent for too long without knowing it
                 self._worker.work(sender, message, now)
-                self._doubt_owner(sender, now)
+                self._check_owner(sender, now)
             case Demand(granted=granted, received=received):
                 self._runs.dispatcher.demand(sender, granted, received, now)
             case Offer(queues=queues, is_caller=True) if not queues:
-                self._callers.left(sender)
+                self._callers.remove(sender)
                 return self._worker.caller_gone(sender)
             case Offer(queues=queues, is_caller=is_caller):
                 # A stranger must introduce itself first. Otherwise, its credit would be kept forever.
                 if is_caller:
-                    self._callers.came(sender, now)
+                    self._callers.add(sender, now)
                 if is_caller or self._is_member(sender):
                     self._worker.offered(sender, sum(queues.values()))
             case ReportsAck(calls=calls) if calls is not None:
@@ -229,7 +229,7 @@ class Node:
                 self._worker.acknowledged(sender, run, upto)
             case Holding(attempts=attempts, granted=granted, received=received, answers=answers):
                 self._runs.dispatcher.demand(sender, granted, received, now)
-                return self._runs.held(sender, attempts, now, answers)
+                return self._runs.on_holding(sender, attempts, now, answers)
             case Cancel(attempts=attempts):
                 return self._worker.cancel(attempts)
             case Stopping(run=run):
@@ -241,12 +241,12 @@ class Node:
     def _handle_run(self, sender: NodeId, message: Message, now: float) -> list[Effect]:
         match message:
             case RunOpen(run=run):
-                self._worker.doubt(run, now)
+                self._worker.check_owner(run, now)
                 return self._runs.run_open(sender, run)
             case Owned(run=run, epoch=epoch):
                 self._runs.owned_elsewhere(sender, message)
                 effects = self._worker.owned(sender, run, epoch)
-                self._doubt_owner(sender, now)
+                self._check_owner(sender, now)
                 return effects
             case Signal():
                 return self._runs.signal(sender, message, now)
@@ -256,17 +256,19 @@ class Node:
                 return self._runs.reports(sender, message, now)
             case SignalAnswer():
                 return self._worker.signal_answered(message) + self._runs.signal_answered(message)
-            case StoreAsk(number=number) if refusal := message.why_refused(self.membership.me):
+            case StoreAsk(number=number) if refusal := message.refusal_reason(self.membership.me):
                 return [Send(sender, StoreAnswers(number, (), refusal))]
-            case StoreAsk(number=number, requests=(CreateRun() as create,)) if born := self._runs.bear(create, now):
-                ask = self._asks.ask(Bearing(sender, number, create.record.run), *born.requests)
-                return [replace(ask, then=born.then)]
+            case StoreAsk(number=number, requests=(CreateRun() as create,)) if admission := self._runs.admit(
+                create, now
+            ):
+                ask = self._asks.ask(RunAdmission(sender, number, create.record.run), *admission.requests)
+                return [replace(ask, then=admission.then)]
             case StoreAsk(number=number, requests=requests):
-                return [self._asks.ask(Relaying(sender, number), *requests)]
+                return [self._asks.ask(RelayedRequest(sender, number), *requests)]
             case Watch():
                 return self._watch(sender, message, now)
             case Watched():
-                return [*self._clients.pass_on(message, now)]
+                return [*self._clients.forward(message, now)]
             case AskStatus(number=number):
                 return [Send(sender, self._status(number, now))]
             case Drain(number=number):
@@ -285,16 +287,16 @@ class Node:
             case _ if isinstance(purpose, UpkeepPurpose):
                 effects, addresses = self._upkeep.answered(purpose, answers, now)
                 return effects + self.membership.contact(addresses)
-            case Relaying(to=to, number=number):
+            case RelayedRequest(to=to, number=number):
                 return [Send(to, StoreAnswers(number, tuple(answers)))]
-            case Bearing(to=to, number=number, run=run):
-                return [Send(to, StoreAnswers(number, tuple(answers[:1]))), *self._runs.born(run, answers, now, to)]
-            case Locating(run=run):
+            case RunAdmission(to=to, number=number, run=run):
+                return [Send(to, StoreAnswers(number, tuple(answers[:1]))), *self._runs.admitted(run, answers, now, to)]
+            case OwnerLookup(run=run):
                 record = answers[0] if isinstance(answers[0], RunRecord) else None
                 effects = self._worker.located(run, record) + self._runs.located(run, record)
                 effects += self.inventory.located(run, record)
                 if record is not None and record.owner is not None:
-                    self._doubt_owner(record.owner, now)
+                    self._check_owner(record.owner, now)
                 return effects
             case _:
                 return self._runs.answered(purpose, answers, now)
@@ -303,15 +305,15 @@ class Node:
         """The store cannot be reached, and this Ask will not be repeated. This happens only for requests of clients,
         which get an error."""
         purpose = self._asks.take(token)
-        if isinstance(purpose, Bearing):
-            self._runs.stillborn(purpose.run)
-        if isinstance(purpose, Relaying | Bearing):
+        if isinstance(purpose, RunAdmission):
+            self._runs.admission_failed(purpose.run)
+        if isinstance(purpose, RelayedRequest | RunAdmission):
             return [Send(purpose.to, StoreAnswers(purpose.number, (), reason))]
         return []
 
     def is_for_client(self, token: int) -> bool:
         """Whether an Ask belongs to a client that waits for the answer and can receive an error."""
-        return isinstance(self._asks.purpose(token), Relaying | Bearing)
+        return isinstance(self._asks.purpose(token), RelayedRequest | RunAdmission)
 
     def reported(self, report: Report, now: float) -> None:
         """Reports about attempts on this node: output, an end, a returned job, or several completed tasks of a pack. A
@@ -322,11 +324,11 @@ class Node:
                 self._worker.completed(report, now)
             case Finished(value=value):
                 if value.holder:
-                    self.inventory.made(report.attempt.run, value.blob, now)
+                    self.inventory.note_created(report.attempt.run, value.blob, now)
                 elif report.rows:
                     key = value_key(report.attempt, persist=False)
                     if any(row.holder and row.blob.startswith(key) for row in report.rows):
-                        self.inventory.made(report.attempt.run, key, now)
+                        self.inventory.note_created(report.attempt.run, key, now)
                 self._worker.finished(report, now)
             case Output(attempt=attempt, chunk=chunk):
                 self._worker.output(attempt, chunk)
@@ -342,16 +344,16 @@ class Node:
 
     def disconnected(self, peer: NodeId, now: float) -> list[Effect]:
         """The connection to a peer broke. This is a reason to probe the peer, but proves nothing."""
-        return self._react(self.membership.disconnected(peer, now), now)
+        return self._propagate(self.membership.disconnected(peer, now), now)
 
-    def somebody_left(self, now: float) -> None:
+    def connection_lost(self, now: float) -> None:
         """A connection that a peer or a client had opened has ended."""
-        self._callers.somebody_left(now)
+        self._callers.connection_lost(now)
         self._jobs_at = now
 
-    def unreached(self, peer: NodeId) -> None:
+    def send_failed(self, peer: NodeId) -> None:
         """A message to a peer or client could not be sent, because there is no connection."""
-        self._callers.unreached(peer)
+        self._callers.send_failed(peer)
 
     # --- time ---
 
@@ -361,8 +363,8 @@ class Node:
         effects: list[Effect] = []
         for machine in self._machines:
             if now >= machine.deadline():
-                effects += self._react(machine.flush(now), now)
-        if self._inside or now >= self._jobs_at:
+                effects += self._propagate(machine.flush(now), now)
+        if self._loopback or now >= self._jobs_at:
             effects += self._flush_jobs(now)
         return effects
 
@@ -376,13 +378,15 @@ class Node:
         effects: list[Effect] = []
         is_over = False
         while not is_over:
-            while self._inside:
-                effects += self.perform(self.handle(self.id, self._inside.popleft(), now))
+            while self._loopback:
+                effects += self.perform(self.handle(self.id, self._loopback.popleft(), now))
             effects += self.perform(self._runs.flush(now))
             published, self._runs.published = self._runs.published, []
-            effects += self.perform([each for one in published for each in self._watchers.tell(one.run, one, (), now)])
+            effects += self.perform(
+                [each for one in published for each in self._watchers.notify(one.run, one, (), now)]
+            )
             effects += self.perform(self._worker.flush(now))
-            is_over = not self._inside
+            is_over = not self._loopback
         self._jobs_at = min(self._runs.deadline(), self._worker.deadline())
         return effects
 
@@ -394,12 +398,12 @@ class Node:
         outward: list[Effect] = []
         for effect in effects:
             if isinstance(effect, Send) and effect.to == self.id:
-                self._inside.append(effect.message)
+                self._loopback.append(effect.message)
             else:
                 outward.append(effect)
         return outward
 
-    def _react(self, effects: Sequence[Effect], now: float) -> list[Effect]:
+    def _propagate(self, effects: Sequence[Effect], now: float) -> list[Effect]:
         """Inform the other machines about the events of membership."""
         result: list[Effect] = []
         is_changed = False
@@ -426,7 +430,7 @@ class Node:
         member = self.membership.members.get(peer)
         return member is not None and is_living(member)
 
-    def _doubt_owner(self, owner: NodeId, now: float) -> None:
+    def _check_owner(self, owner: NodeId, now: float) -> None:
         """Report an owner as gone if it is not a living member. Its death was reported only once, and attempts and
         reports that have turned to it since then must look for its successor."""
         member = self.membership.members.get(owner)
@@ -441,6 +445,6 @@ class Node:
             self._watchers.watch(sender, watch, now)
             return []
         self._clients.watch(sender, watch, now)
-        if not watch.with_tasks and self._runs.drives(watch.run):  # No other node has news about the run.
+        if not watch.with_tasks and self._runs.manages(watch.run):  # No other node has news about the run.
             return [Send(self.id, watch)]
         return [Send(member.id, watch) for member in self.membership.nodes()]

@@ -25,7 +25,7 @@ _TEXT_CHARS = 900
 """With its escapes, it fits the 2,000 characters of Discord."""
 _LABEL_CHARS = 160
 
-_GOING = ("running", "starting")
+_PROGRESS_CODES = ("running", "starting")
 
 _UNITS_S = (("d", 86400), ("h", 3600), ("min", 60))
 
@@ -58,14 +58,16 @@ class Notice(Struct):
         return self.text
 
 
-def of_end(run: RunId, workflow: str, state: str, reason: str, arguments: Mapping[str, object] | None = None) -> Notice:
+def end_notice(
+    run: RunId, workflow: str, state: str, reason: str, arguments: Mapping[str, object] | None = None
+) -> Notice:
     """The notice that a run has ended."""
-    reason, shown = hide_passwords(reason), _shown(arguments or {})
-    text = _line(f"{workflow} {state}", shown, reason.partition("\n")[0])
-    return Notice(text, run, workflow, state, reason, arguments=shown)
+    reason, redacted = hide_passwords(reason), _redact(arguments or {})
+    text = _format_line(f"{workflow} {state}", redacted, reason.partition("\n")[0])
+    return Notice(text, run, workflow, state, reason, arguments=redacted)
 
 
-def _shown(value: Any) -> Any:
+def _redact(value: Any) -> Any:
     """Arguments without secrets. Of bytes and pickles, only the size is shown."""
 
     def plain(value: object) -> object:
@@ -81,7 +83,7 @@ def _shown(value: Any) -> Any:
     return without_secrets(plain(value))
 
 
-def _line(event: str, arguments: Mapping[str, object], reason: str) -> str:
+def _format_line(event: str, arguments: Mapping[str, object], reason: str) -> str:
     text = event + (f" ({label_of(arguments, _LABEL_CHARS)})" if arguments else "") + (f": {reason}" if reason else "")
     text = without_colors(text).encode(errors="backslashreplace").decode()
     text = "".join(each if each.isprintable() else " " for each in text)
@@ -96,7 +98,7 @@ def may_be_late(record: RunRecord, now: float, longer_than_s: float) -> bool:
     return is_open and now - max(record.created_at, record.start_at or 0.0) > longer_than_s
 
 
-class Late(NamedTuple):
+class LongWait(NamedTuple):
     """A wait that lasts too long."""
 
     notice: Notice
@@ -104,9 +106,9 @@ class Late(NamedTuple):
     """Identifies the wait within its run. It stays the same if another owner queues the tasks again."""
 
 
-def of_wait(
+def wait_notice(
     run: Run, nodes: Sequence[Node], now: float, longer_than_s: float, arguments: Mapping[str, object] | None = None
-) -> Late | None:
+) -> LongWait | None:
     """A wait of the run that has lasted for longer than this; None: there is none."""
     if run.state.is_final:
         return None
@@ -114,10 +116,12 @@ def of_wait(
     for since, key, reason in _waits(run, nodes, now):
         since = max(since, began_at)
         if now - since > longer_than_s:
-            why, shown = hide_passwords(str(reason)), _shown(arguments or {})
-            text = _line(f"{run.name} has waited for {_length(now - since)}", shown, why)
+            why, redacted = hide_passwords(str(reason)), _redact(arguments or {})
+            text = _format_line(f"{run.name} has waited for {_format_duration(now - since)}", redacted, why)
             at = datetime.fromtimestamp(since, UTC).isoformat(timespec="seconds")
-            return Late(Notice(text, run.run, run.name, WAITING, why, "", reason.code, at, reason.fix, shown), key)
+            return LongWait(
+                Notice(text, run.run, run.name, WAITING, why, "", reason.code, at, reason.fix, redacted), key
+            )
     return None
 
 
@@ -139,7 +143,7 @@ def _waits(run: Run, nodes: Sequence[Node], now: float) -> Iterator[tuple[float,
             reason, at = of_tasks([task for task in own if task.state is State.QUEUED], nodes)[0], _moved_at(own)
             yield max(at, _queued_at(own)), f"{queue}@{at}", reason
     reason = of_run(run, nodes, now)
-    if reason.code not in _GOING and not any(task.state is State.RUNNING for task in tasks):
+    if reason.code not in _PROGRESS_CODES and not any(task.state is State.RUNNING for task in tasks):
         yield since, key, reason.because[0] if reason.because else reason
 
 
@@ -153,7 +157,7 @@ def _queued_at(tasks: Sequence[Task]) -> float:
     return min((task.queued_at or 0.0 for task in tasks if task.state is State.QUEUED), default=0.0)
 
 
-def _length(seconds: float) -> str:
+def _format_duration(seconds: float) -> str:
     unit, unit_s = next(((unit, unit_s) for unit, unit_s in _UNITS_S if seconds >= 2 * unit_s), ("s", 1))
     return f"{int(seconds // unit_s)} {unit}"
 

@@ -44,7 +44,7 @@ _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed"
 
 _OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "limit_reached", "starting")
 
-_MOST_NAMED = 3
+_MAX_NAMED = 3
 
 
 class Reason(Struct):
@@ -104,7 +104,7 @@ class Stopping(NamedTuple):
 
 
 class Task(Protocol):
-    """The state of a task in the log; `client.run_view.TaskView` is one."""
+    """The state of a task in the log; `views.run.TaskView` is one."""
 
     name: str
     queue: str
@@ -164,7 +164,7 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
         return Reason("node_draining", subject, text, since, fix=fix)
     if all(len(node.running) >= node.slots for node in able):
         slots = sum(node.slots for node in able)
-        busy = named([f"{task} on {node.name}" for node in able for task in node.running])
+        busy = format_names([f"{task} on {node.name}" for node in able for task in node.running])
         text = f"waits for a slot: all {slots} for queue {queue!r} are busy" + (f" with {busy}" if busy else "")
         return Reason("slots_busy", subject, text, since)
     return Reason("starting", subject, "is about to start", since)
@@ -190,7 +190,9 @@ def of_schedule(record: RunRecord, last: RunRecord | None, due_at: float, now: f
     if due_at == math.inf:
         return Reason("completed", subject, "has no further time", record.ended_at)
     if due_at > now:
-        return Reason("scheduled_later", subject, f"starts a run at {_moment(due_at, now)}", record.ended_at, due_at)
+        return Reason(
+            "scheduled_later", subject, f"starts a run at {_format_time(due_at, now)}", record.ended_at, due_at
+        )
     if record.schedule.overlaps or last is None or last.state.is_final:
         return Reason("starting", subject, "is about to start a run", due_at)
     text = f"waits: limit reached: it has one run at a time, and run {last.run} has not ended"
@@ -205,7 +207,7 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
     match task.state:
         case State.QUEUED if task.next_at is not None:
             after = f" after: {summary}" if summary else ""
-            text = f"waits for its next attempt at {_moment(task.next_at, task.ended_at)}{after}"
+            text = f"waits for its next attempt at {_format_time(task.next_at, task.ended_at)}{after}"
             return Reason("retry_backoff", subject, text, task.ended_at, task.next_at, traceback=traceback)
         case State.QUEUED | State.WAITING:
             return of_queue(task.queue, subject, nodes, task.queued_at)
@@ -229,7 +231,7 @@ def _ended(state: State, summary: str) -> str:
     return f"was {state.value}" + (f": {summary}" if summary else "")
 
 
-def _moment(at: float, seen_from: float | None) -> str:
+def _format_time(at: float, seen_from: float | None) -> str:
     """A wall clock time in the local time zone, with its date unless it is on the same day as `seen_from`."""
     try:
         moment = datetime.fromtimestamp(at)
@@ -241,10 +243,10 @@ def _moment(at: float, seen_from: float | None) -> str:
 
 class Dag:
     """The tasks of a dag run, with the tasks for which each one waits. A mapped task that was split waits for its
-    instances, and so do the tasks after it. `is_still`: the tasks do not change, so what was found stays true."""
+    instances, and so do the tasks after it. `is_frozen`: the tasks do not change, so what was found stays true."""
 
-    def __init__(self, spec: DagSpec, tasks: Sequence[Task], *, is_still: bool = False) -> None:
-        self._is_still = is_still
+    def __init__(self, spec: DagSpec, tasks: Sequence[Task], *, is_frozen: bool = False) -> None:
+        self._is_frozen = is_frozen
         self._tasks = tasks
         self._spec = spec
         self._known_parents: dict[int, list[int]] | None = None
@@ -269,13 +271,13 @@ class Dag:
             return reason
         parents = self._parents.get(index, []) if task.state is State.WAITING else []
         before = tuple(task.instances or parents)
-        if not (self._is_still and before in self._known_blockers):
+        if not (self._is_frozen and before in self._known_blockers):
             self._known_blockers[before] = sorted(self._blockers(before))
         blockers = self._known_blockers[before]
         if not blockers:
             return of_task(task, nodes, subject)
-        names = named([repr(self._tasks[each].name) for each in blockers[:_MOST_NAMED]], len(blockers))
-        because = tuple(of_task(self._tasks[each], nodes) for each in blockers[:_MOST_NAMED])
+        names = format_names([repr(self._tasks[each].name) for each in blockers[:_MAX_NAMED]], len(blockers))
+        because = tuple(of_task(self._tasks[each], nodes) for each in blockers[:_MAX_NAMED])
         since = min((each.since for each in because if each.since is not None), default=None)
         text = f"waits for {'task' if len(blockers) == 1 else 'tasks'} {names}"
         return Reason("upstream_pending", subject, text, since, because=because)
@@ -295,7 +297,7 @@ class Dag:
     def waits_for(self, index: int) -> str:
         """The tasks whose results it needs, and that have not ended; empty: there are none."""
         parents = [self._tasks[each] for each in self._parents.get(index, ())]
-        return named([repr(parent.name) for parent in parents if not parent.state.is_final])
+        return format_names([repr(parent.name) for parent in parents if not parent.state.is_final])
 
     def _blockers(self, before: Sequence[int]) -> Iterator[int]:
         """Those of these tasks and their ancestors that have not ended, and do not wait for other tasks themselves."""
@@ -332,33 +334,33 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
         elif task.state is queued or task.state is running:
             key = (True, task.node) if task.state is running else (False, task.queue)
             (groups.get(key) or groups.setdefault(key, _Group(task))).tasks.append(task)
-    found = [of_task(group.first, nodes, _called(group.tasks)) for group in groups.values()]
+    found = [of_task(group.first, nodes, _group_subject(group.tasks)) for group in groups.values()]
     return found + _of_delayed(delayed)
 
 
 def _of_delayed(tasks: Sequence[Task]) -> list[Reason]:
     """Each task has its own error, and its own time for the next attempt. These are told for the earliest ones."""
     ordered = sorted(tasks, key=lambda task: task.next_at or 0.0)
-    found = [of_task(task, ()) for task in ordered[:_MOST_NAMED]]
-    if later := ordered[_MOST_NAMED:]:
-        since = ordered[_MOST_NAMED].ended_at
-        found.append(Reason("retry_backoff", _called(later), "waits for its next attempt after these", since))
+    found = [of_task(task, ()) for task in ordered[:_MAX_NAMED]]
+    if later := ordered[_MAX_NAMED:]:
+        since = ordered[_MAX_NAMED].ended_at
+        found.append(Reason("retry_backoff", _group_subject(later), "waits for its next attempt after these", since))
     return found
 
 
-def _called(tasks: Sequence[Task]) -> str:
-    names = named([f"{each.name} {each.label}".rstrip() for each in tasks[:_MOST_NAMED]], len(tasks))
+def _group_subject(tasks: Sequence[Task]) -> str:
+    names = format_names([f"{each.name} {each.label}".rstrip() for each in tasks[:_MAX_NAMED]], len(tasks))
     return subject_of(tasks[0]) if len(tasks) == 1 else f"each of {len(tasks)} tasks ({names})"
 
 
-def named(names: Sequence[str], count: int = 0) -> str:
+def format_names(names: Sequence[str], count: int = 0) -> str:
     """The names of the first tasks, and the number of the others. `count`: the number of all, if some are left out."""
-    more = (count or len(names)) - _MOST_NAMED
-    return ", ".join(names[:_MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
+    more = (count or len(names)) - _MAX_NAMED
+    return ", ".join(names[:_MAX_NAMED]) + (f" and {more} more" if more > 0 else "")
 
 
 class DagRun(Protocol):
-    """The state of a dag run in the logs; `client.run_view.DagView` is one."""
+    """The state of a dag run in the logs; `views.run.DagView` is one."""
 
     run: RunId
     name: str
@@ -374,7 +376,7 @@ class DagRun(Protocol):
 
 
 class Run(Protocol):
-    """The state of a workflow run in the logs; `client.run_view.RunView` is one."""
+    """The state of a workflow run in the logs; `views.run.RunView` is one."""
 
     run: RunId
     name: str
@@ -413,7 +415,7 @@ def _paused(run: Run, subject: str, text: str, because: tuple[Reason, ...] = ())
 def failed_tasks(tasks: Sequence[T]) -> list[T]:
     """The tasks that the reason of an ended run names as its causes."""
     states = (State.FAILED, State.LOST, State.ABORTED)
-    return [task for task in tasks if task.state in states and not task.instances][:_MOST_NAMED]
+    return [task for task in tasks if task.state in states and not task.instances][:_MAX_NAMED]
 
 
 def all_started(tasks: Sequence[Task]) -> bool:
@@ -424,7 +426,7 @@ def all_started(tasks: Sequence[Task]) -> bool:
 
 def failures(dags: Mapping[str, DagRun]) -> list[tuple[str, Task]]:
     """The same for a whole run, each with the name of its dag run."""
-    return [(name, task) for name, dag in dags.items() for task in failed_tasks(dag.tasks)][:_MOST_NAMED]
+    return [(name, task) for name, dag in dags.items() for task in failed_tasks(dag.tasks)][:_MAX_NAMED]
 
 
 def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -> Reason:
@@ -447,7 +449,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
     if run.paused_at is not None:
         return _paused(run, subject, "is paused", _of_running(run))
     if run.state is State.QUEUED and run.start_at is not None and run.start_at > now:
-        text = f"starts at {_moment(run.start_at, now)}"
+        text = f"starts at {_format_time(run.start_at, now)}"
         return Reason("scheduled_later", subject, text, run.created_at, run.start_at)
     if run.state is State.QUEUED:
         return of_queue(run.queue, subject, [node._replace(running=()) for node in nodes], run.created_at)

@@ -27,7 +27,7 @@ class Parent(NamedTuple):
         return f"00-{self.trace:032x}-{self.span:016x}-{self.is_sampled:02x}"
 
 
-def parsed(traceparent: str) -> Parent | None:
+def parse_traceparent(traceparent: str) -> Parent | None:
     """The span in a `traceparent`; None if the text is not valid."""
     parts = traceparent.strip().split("-")[:4]
     if [len(part) for part in parts] != [2, 32, 16, 2] or "".join(parts).strip(_HEX) or parts[0] == "ff":
@@ -38,7 +38,7 @@ def parsed(traceparent: str) -> Parent | None:
 
 def parent_of(run: RunId, traceparent: str) -> Parent:
     """The span in which a workflow run was submitted. Without one, the id of its trace begins with that of the run."""
-    return parsed(traceparent) or Parent(int.from_bytes(_run_bytes(run) + _digest(run, 4)), 0)
+    return parse_traceparent(traceparent) or Parent(int.from_bytes(_run_bytes(run) + _digest(run, 4)), 0)
 
 
 def _run_bytes(run: RunId) -> bytes:

@@ -60,18 +60,18 @@ class Watchers:
         wanted = [key[0] for key in keys if self._until[key] > now and (key[2] or run == workflow)]
         return list(dict.fromkeys(wanted))
 
-    def tell(self, run: RunId, batch: Batch | None, output: Sequence[WriteOutput], now: float) -> list[Send]:
+    def notify(self, run: RunId, batch: Batch | None, output: Sequence[WriteOutput], now: float) -> list[Send]:
         """Send news about `run` to all peers that watch it."""
         return [Send(peer, Watched(batch, tuple(output))) for peer in self.of(run, now)]
 
-    def tell_output(self, message: Reports, now: float) -> list[Send]:
+    def notify_output(self, message: Reports, now: float) -> list[Send]:
         """Send the output of tasks to the peers that follow their run."""
         if not self.of(message.run, now):
             return []
         chunks = [report.chunk for report in message.reports if isinstance(report, Output)]
-        return self.tell(message.run, None, chunks, now) if chunks else []
+        return self.notify(message.run, None, chunks, now) if chunks else []
 
-    def pass_on(self, news: Watched, now: float) -> list[Send]:
+    def forward(self, news: Watched, now: float) -> list[Send]:
         """Pass on news from another member."""
         run = news.batch.run if news.batch is not None else news.output[0].run if news.output else RunId("")
-        return self.tell(run, news.batch, news.output, now) if run else []
+        return self.notify(run, news.batch, news.output, now) if run else []

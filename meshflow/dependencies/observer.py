@@ -117,7 +117,7 @@ class Observer:
     # --- the life of a recording ---
 
     def prepare(self) -> None:
-        """Wrap the functions that packages may take by their names. A template does this before it imports them."""
+        """Wrap the functions that packages may take by their names. A fork server does this before it imports them."""
         if self._is_prepared:
             return
         self._is_prepared = True

@@ -42,8 +42,8 @@ from meshflow.keyspace.snapshots import Snapshots
 from meshflow.keyspace.table import Command
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
-from meshflow.node.key_keeper import KeyKeeper
-from meshflow.node.timer import LATE_S, Alarm
+from meshflow.node.key_manager import KeyManager
+from meshflow.node.timer import LATE_S, Timer
 from meshflow.protocol.effects import Effect, Emit, Forget, Send, SendTo
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberUpdated
 from meshflow.protocol.key_messages import AskKeys, UseKeys
@@ -133,9 +133,9 @@ class KeeperLoop(EngineHost):
         self._membership = membership
         self._transport = transport
         self._storage = storage
-        self._keys = KeyKeeper(keys, transport, loop, self.wake)
+        self._keys = KeyManager(keys, transport, loop, self.wake)
         self._loop = loop
-        self._alarm = Alarm(loop, self._rang)
+        self._alarm = Timer(loop, self._rang)
         self._is_turn_due = False
         self._is_closed = False
         self._has_told = False
@@ -221,7 +221,7 @@ class KeeperLoop(EngineHost):
         elif isinstance(message, KeyspaceMessage):
             self._see()
             if sender in self.member.council.alive:
-                self._membership.heard_from(sender, now)
+                self._membership.note_contact(sender, now)
                 self.member.handle(sender, message, now, at_ms)
 
     def _speak_apart(self, took_s: float) -> None:
@@ -277,9 +277,9 @@ class KeeperLoop(EngineHost):
         now = self._loop.time()
         if now >= self._look_at:
             self._look_at = now + _LOOK_S
-            self._keys.look()
+            self._keys.poll()
             if (address := self._transport.follow_address()) != self._membership.me.address:
-                self._perform(self._membership.change_me(now, address=address))
+                self._perform(self._membership.update_self(now, address=address))
             self.port.look()
             self._run_requests.repeat()
             self.snapshots.look(now, now_ms() // 1000)

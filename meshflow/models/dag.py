@@ -163,7 +163,7 @@ class Dag:
                 splits=task.splits,
                 persist=persist or bool(options.persist) or is_result,
                 files=task.declared_inputs,
-                made_of=fingerprint,
+                fingerprint=fingerprint,
                 has_files=task.has_files,
                 has_free_name=task.has_free_name,
                 follows=task.follows,

@@ -4,8 +4,6 @@ starts here.
 In each turn it takes all available input, passes it to the core, flushes the core once, and performs the effects. The
 effects of input that arrives together are sent together. So batches form under load, and without load nothing waits for
 a batch.
-
-Tells systemd, or what else started a node as a service, that it is ready: sd_notify(3).
 """
 
 import asyncio
@@ -22,8 +20,8 @@ from meshflow.event_log import log_event, log_problem
 from meshflow.ids import is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
-from meshflow.node.key_keeper import KeyKeeper
-from meshflow.node.timer import LATE_S, Alarm
+from meshflow.node.key_manager import KeyManager
+from meshflow.node.timer import LATE_S, Timer
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.processes.supervisor.supervisor import Supervisor
@@ -36,19 +34,19 @@ from meshflow.protocol.effects import (
     Effect,
     Emit,
     Forget,
-    KeepBlobs,
     Kill,
+    NotifyStopping,
     Recall,
     Resize,
+    SaveBlobs,
     Send,
     SendTo,
     Start,
-    TellStopping,
 )
 from meshflow.protocol.events import MemberJoined, MemberUpdated, RunFinished
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, UseKeys
-from meshflow.protocol.keys import OF_RESULTS
+from meshflow.protocol.keys import RESULT_PREFIXES
 from meshflow.protocol.messages import Completed, Finished, MembershipMessage, Output, Returned
 from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import (
@@ -67,39 +65,24 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import replace
 from meshflow.store.store_thread import Refuse, Reply, Storage
 from meshflow.system.memory_file import MemoryFile
-from meshflow.values.blobs import Blobs, Lacking
-from meshflow.values.large_rows import keep_rows, largest_of, with_file
-from meshflow.values.large_values import INLINE_BYTES, LargeValues, why_too_large
+from meshflow.values.blobs import Blobs, MissingInputs
+from meshflow.values.large_rows import largest_of, save_rows, with_file
+from meshflow.values.large_values import INLINE_BYTES, LargeValues, size_error
 from meshflow.values.shelf import Shelf
-
-
-def tell_ready() -> None:
-    """Tell the service manager that the node is ready, if it has requested this (`Type=notify`). Programs of tasks must
-    not do so, but podman does for its containers."""
-    address = os.environ.pop("NOTIFY_SOCKET", "")
-    if address:
-        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-            manager.sendto(b"READY=1", f"\0{address[1:]}" if address[0] == "@" else address)
-
 
 _RECEIVE_LIMIT = 256
 """The maximum number of messages in one turn, so that timers and task processes are not delayed."""
 
-_LOOK_S = 1.0
-"""The pause between two rounds of `looks`, which share a timer. A key that was removed by hand is out of use within 2
+_POLL_S = 1.0
+"""The pause between two rounds of `pollers`, which share a timer. A key that was removed by hand is out of use within 2
 s."""
 
 
 _ALONE_S = 5.0
 """After this time, the reason why no node answers is known, because `connect_timeout_s` is over."""
 
-_ALL_TOLD_S = 0.5
+_SIGNAL_SPREAD_S = 0.5
 """Within this time, in seconds, a signal to all processes of a node has reached each of them."""
-
-
-def _is_scan(request: Request) -> bool:
-    """Whether this is the regular request of `claims.py` for all open runs."""
-    return isinstance(request, ListRuns) and request.starts_before is not None
 
 
 class NodeLoop:
@@ -110,36 +93,36 @@ class NodeLoop:
         node: Node,
         transport: Transport,
         storage: Callable[[Callable[[str], None]], Storage],
-        executor_settings: SupervisorSettings,
+        supervisor_settings: SupervisorSettings,
         loop: asyncio.AbstractEventLoop,
         keys: KeyRing,
         shelf: Shelf,
     ) -> None:
         self.node = node
         self.transport = transport
-        self.keys = KeyKeeper(keys, transport, loop, self._wake)
+        self.keys = KeyManager(keys, transport, loop, self._wake)
         """Changes the keys of `transport`."""
         self.stopped = asyncio.Event()
         """Set when the node has drained and left."""
-        self.looks = [self.keys.look]
-        self.tell_end: Callable[[RunFinished], None] = lambda _: None
+        self.pollers = [self.keys.poll]
+        self.on_run_end: Callable[[RunFinished], None] = lambda _: None
         """Called with the end of each workflow run that this node has managed."""
-        self.see_runs: Callable[[Sequence[RunRecord]], None] | None = None
+        self.on_open_runs: Callable[[Sequence[RunRecord]], None] | None = None
         """Called with the open runs whenever this node has read them for itself."""
         self._loop = loop
-        self._max_value_bytes = executor_settings.max_value_bytes
+        self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
         self._storage = storage(self._store_state)
-        self._large = LargeValues(self._storage, node.kept, loop)
+        self._large = LargeValues(self._storage, node.backlog, loop)
         self._blobs = Blobs(node, transport, shelf, self._storage, self._large, loop)
-        self._executor = Supervisor(executor_settings, node.membership.me.name, loop, self)
-        self._cache = ResultCache(self._storage, self._executor)
-        self._alarm = Alarm(loop, self._alarm_rang)
-        self._is_turn_due, self._is_closing, self._look_at = False, False, 0.0
+        self._supervisor = Supervisor(supervisor_settings, node.membership.me.name, loop, self)
+        self._cache = ResultCache(self._storage, self._supervisor)
+        self._timer = Timer(loop, self._on_timer)
+        self._is_turn_due, self._is_closing, self._poll_at = False, False, 0.0
         self._is_closed = False
         """Whether the loop is closed. Turns that were scheduled before have no effect."""
         self._reads_after_flush: dict[tuple[Attempt, int], GetField] = {}
-        self._asked: list[tuple[Sequence[Request], Reply, Refuse | None, Sequence[Request]]] = []
+        self._asks: list[tuple[Sequence[Request], Reply, Refuse | None, Sequence[Request]]] = []
         """The requests of the core to the store in this turn. They are sent together, for one commit."""
         self._fetching: dict[Attempt, None] = {}
         """The attempts whose large inputs are still being fetched."""
@@ -148,14 +131,14 @@ class NodeLoop:
         """Join the mesh through `seeds`, keep `slots` task processes ready, and begin to work."""
         self._loop.add_reader(self.transport.fileno(), self._receive)
         self._perform(self.node.start(seeds, self._now()))
-        tell_ready()
+        notify_ready()
         if not self.node.membership.me.has_store:
-            self._loop.call_later(_ALONE_S, self._tell_if_alone, seeds)
-        self._executor.resize(slots)
-        self._executor.warm(slots)
+            self._loop.call_later(_ALONE_S, self._warn_if_alone, seeds)
+        self._supervisor.resize(slots)
+        self._supervisor.warm(slots)
         self._turn()
 
-    def _tell_if_alone(self, seeds: Sequence[str]) -> None:
+    def _warn_if_alone(self, seeds: Sequence[str]) -> None:
         if len(self.node.membership.nodes()) == 1:
             log_problem(
                 f"this node is alone and gets no work: no mesh has let it in at {', '.join(seeds)}; the lines above "
@@ -175,12 +158,12 @@ class NodeLoop:
         """Stop at once: kill the running tasks, say goodbye, and release all resources."""
         self._is_closing = True
         self._perform(self.node.leave(self._now()))
-        await self._executor.close(grace_s)
+        await self._supervisor.close(grace_s)
         self._is_closed = True  # Turns were still possible until here.
-        self._alarm.cancel()
+        self._timer.cancel()
         self._loop.remove_reader(self.transport.fileno())
         self._blobs.exchange.close()
-        self._hand_in()
+        self._submit_asks()
         self._storage.close(grace_s)
         self.keys.close()
         self.transport.close()
@@ -200,32 +183,32 @@ class NodeLoop:
         self._is_turn_due = False
         if self._is_closed:
             return
-        if self._alarm.late_s > LATE_S:
+        if self._timer.late_s > LATE_S:
             # If the loop was blocked, this turn runs before the timer that would notice the delay.
-            self._alarm.ring()
+            self._timer.fire()
             return
         now = self._now()
-        if now >= self._look_at:
-            self._look_at = now + _LOOK_S
+        if now >= self._poll_at:
+            self._poll_at = now + _POLL_S
             self.node.wall.offset_s = time.time() - now
-            self.node.children = self._executor.process_ids
-            for look in self.looks:
-                look()
+            self.node.children = self._supervisor.process_ids
+            for poll in self.pollers:
+                poll()
         self._perform(self.node.flush(now))
-        self._rest(now)
+        self._sleep(now)
         if self.node.is_drained and not self.stopped.is_set() and self._storage.is_safe:
             self.stopped.set()
 
-    def _rest(self, now: float) -> None:
+    def _sleep(self, now: float) -> None:
         """Send the collected requests to the store, and sleep until something is due or arrives."""
-        self._hand_in()
-        self._alarm.set(min(max(self.node.deadline(), now), self._look_at, self.transport.deadline()))
+        self._submit_asks()
+        self._timer.set(min(max(self.node.deadline(), now), self._poll_at, self.transport.deadline()))
         if self.transport.has_more():
             self._loop.call_soon(self._receive)
 
-    def _alarm_rang(self, late_s: float) -> None:
+    def _on_timer(self, late_s: float) -> None:
         # Process the received messages first. They may contain the answer that a late tick would miss.
-        self._take_in()
+        self._read_messages()
         now = self._now()
         if late_s > LATE_S:
             self.node.membership.loop_was_late(late_s, now)
@@ -237,12 +220,12 @@ class NodeLoop:
     def _receive(self) -> None:
         if self._is_closed:
             return
-        if self._take_in() or self._alarm.late_s:
+        if self._read_messages() or self._timer.late_s:
             self._wake()
         else:
-            self._rest(self._now())
+            self._sleep(self._now())
 
-    def _take_in(self) -> bool:
+    def _read_messages(self) -> bool:
         """Pass the received messages to the core. Returns whether it needs a turn. An idle node mostly receives signs
         of life, which are answered and change nothing."""
         now = self._now()
@@ -260,7 +243,7 @@ class NodeLoop:
         for peer in self.transport.disconnected():
             self._perform(self.node.disconnected(peer, now))
         if has_lost_any := self.transport.lost_any():
-            self.node.somebody_left(now)
+            self.node.connection_lost(now)
         for problem in self.transport.problems():
             log_problem(f"{problem.where}: {problem.error}")
         return needs_turn or has_lost_any
@@ -272,7 +255,7 @@ class NodeLoop:
             match effect:
                 case Send(to=to, message=message):
                     if not self.transport.send(to, message) and not self.transport.has_way_to(to):
-                        self.node.unreached(to)
+                        self.node.send_failed(to)
                 case SendTo(address=address, message=message):
                     self.transport.send_to(address, message)
                 case Ask(token=token, requests=requests, then=then):
@@ -280,71 +263,71 @@ class NodeLoop:
                 case Start(job=job, codes=codes):
                     self._start(job, codes)
                 case Resize(slots=slots):
-                    self._executor.resize(slots)
+                    self._supervisor.resize(slots)
                 case Recall(attempts=attempts):
                     self._recall(attempts)
                 case Kill():
                     self._kill(effect)
-                case TellStopping(attempt=attempt):
-                    self._executor.tell_stopping(attempt)
+                case NotifyStopping(attempt=attempt):
+                    self._supervisor.notify_stopping(attempt)
                 case AnswerTask():
                     self._answer_task(effect)
                 case Emit(event=event):
                     if isinstance(event, MemberJoined | MemberUpdated):
                         self.transport.introduce(event.member.id, event.member.address)
                     elif isinstance(event, RunFinished) and event.name:
-                        self.tell_end(event)
+                        self.on_run_end(event)
                     log_event(event, self.node.membership.me.build)
                 case Forget(peer=peer):
                     self.transport.forget(peer)
-                case KeepBlobs(run=run, keys=keys, number=number):
-                    self._blobs.put_all_into_store(run, keys, partial(self._blobs_kept, number))
+                case SaveBlobs(run=run, keys=keys, number=number):
+                    self._blobs.put_all_into_store(run, keys, partial(self._blobs_saved, number))
                 case DropBlobs(run=run, keys=keys):
                     self._blobs.drop(run, keys)
 
     # --- the store ---
 
-    def _blobs_kept(self, number: int) -> None:
-        self._perform(self.node.inventory.kept(number))
+    def _blobs_saved(self, number: int) -> None:
+        self._perform(self.node.inventory.note_saved(number))
         self._wake()
 
     def _ask(self, token: int, requests: Sequence[Request], then: Sequence[Request]) -> None:
         def reply(answers: list[Answer]) -> None:
             self._perform(self.node.answered(token, answers, self._now()))
-            if self.see_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
-                self.see_runs(answers[0])
+            if self.on_open_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
+                self.on_open_runs(answers[0])
             self._wake()
 
         def refuse(problem: str) -> None:
             self._perform(self.node.refused(token, problem, self._now()))
             self._wake()
 
-        self._asked.append((requests, reply, refuse if self.node.is_for_client(token) else None, then))
+        self._asks.append((requests, reply, refuse if self.node.is_for_client(token) else None, then))
 
-    def _hand_in(self) -> None:
-        if self._asked:
-            asked, self._asked = self._asked, []
-            self._storage.ask_all(asked)
+    def _submit_asks(self) -> None:
+        if self._asks:
+            asks, self._asks = self._asks, []
+            self._storage.ask_all(asks)
 
     def _store_state(self, problem: str) -> None:
         if problem and not self.node.store_error:
             log_problem(f"the store does not answer; tasks continue, and their results wait for it: {problem}")
         self.node.store_error = problem
 
-    # --- tasks: what the executor tells (SupervisorEvents) ---
+    # --- tasks: what the supervisor reports (SupervisorEvents) ---
 
     def _start(self, job: Job, codes: dict[str, bytes]) -> None:
         """Fetch the large inputs of a job, then run it."""
         if not job.blobs:
-            self._executor.start(job, codes)
+            self._supervisor.start(job, codes)
             return
 
-        def came(found: Mapping[str, MemoryFile] | Lacking) -> None:
+        def fetched(found: Mapping[str, MemoryFile] | MissingInputs) -> None:
             if job.attempt not in self._fetching:
                 return
             del self._fetching[job.attempt]
-            if not isinstance(found, Lacking):
-                self._executor.start(job, codes, found)
+            if not isinstance(found, MissingInputs):
+                self._supervisor.start(job, codes, found)
             elif found.problem:
                 self._fail(job.attempt, found.problem)
             else:
@@ -352,13 +335,13 @@ class NodeLoop:
                 self._wake()
 
         self._fetching[job.attempt] = None
-        self._blobs.get(job, came)
+        self._blobs.get(job, fetched)
 
     def _recall(self, attempts: Sequence[Attempt]) -> None:
         returned = [attempt for attempt in attempts if attempt in self._fetching]
         for attempt in returned:
             del self._fetching[attempt]
-        for attempt in (*returned, *self._executor.recall(attempts)):
+        for attempt in (*returned, *self._supervisor.recall(attempts)):
             self.node.reported(Returned(attempt), self._now())
         self._wake()
 
@@ -367,7 +350,7 @@ class NodeLoop:
             del self._fetching[effect.attempt]
             self._fail(effect.attempt, effect.reason)
         else:
-            self._executor.kill(effect.attempt, effect.reason, effect.grace_s)
+            self._supervisor.kill(effect.attempt, effect.reason, effect.grace_s)
 
     def _fail(self, attempt: Attempt, reason: str) -> None:
         now = time.time()
@@ -378,7 +361,7 @@ class NodeLoop:
         self.node.reported(Output(attempt, chunk), self._now())
         self._wake()
 
-    def parted(self, attempt: Attempt, begun_count: int) -> None:
+    def split_off(self, attempt: Attempt, begun_count: int) -> None:
         """A batch of calls continues with only its first calls."""
         self.node.reported(Returned(attempt, begun_count=begun_count), self._now())
         self._wake()
@@ -394,29 +377,29 @@ class NodeLoop:
             return  # The task was killed because this node stops. As after `kill -9`, it runs again on another node.
         is_sent = is_calls(finished.attempt.run) and result is None
         size_bytes = largest_of(finished) if result is None or finished.rows else len(result)
-        if too_large := why_too_large(size_bytes, self._max_value_bytes, self._max_sent_bytes if is_sent else 0):
+        if too_large := size_error(size_bytes, self._max_value_bytes, self._max_sent_bytes if is_sent else 0):
             self._fail(finished.attempt, f"its result {too_large}")
             return
         if is_sent or (result is None and len(finished.value.inline) <= INLINE_BYTES):
             if finished.rows:
-                keep_rows(self._large, finished, INLINE_BYTES, self._tell_finished)
+                save_rows(self._large, finished, INLINE_BYTES, self._report_finished)
             else:
-                self._tell_finished(finished)
+                self._report_finished(finished)
             return
-        bare, split = replace(finished, value=Value()), finished if finished.rows else None
+        report, split = replace(finished, value=Value()), finished if finished.rows else None
         earlier = b"" if result is None else finished.value.inline  # of a batch of calls
 
-        def kept(value: Value | Refused) -> None:
+        def saved(value: Value | Refused) -> None:
             if isinstance(value, Refused):
-                self._fail(bare.attempt, f"its result cannot be kept: {value.reason}")
+                self._fail(report.attempt, f"its result cannot be kept: {value.reason}")
             elif split is not None:
-                self._tell_finished(with_file(split, value))
+                self._report_finished(with_file(split, value))
             else:
-                self._tell_finished(replace(bare, value=replace(value, inline=earlier)))
+                self._report_finished(replace(report, value=replace(value, inline=earlier)))
 
-        self._blobs.keep(finished.attempt, result or finished.value.inline, kept, persist=persist)
+        self._blobs.save_result(finished.attempt, result or finished.value.inline, saved, persist=persist)
 
-    def _tell_finished(self, finished: Finished) -> None:
+    def _report_finished(self, finished: Finished) -> None:
         self.node.reported(finished, self._now())
         self._wake()
 
@@ -425,47 +408,47 @@ class NodeLoop:
         all processes of a node at once, and then the node cannot drain. In this case the task runs again on another
         node, as if this node had been killed."""
 
-        def judge() -> None:
+        def decide() -> None:
             if self.node.is_draining:
                 self.stopped.set()
             else:
                 self.finished(finished)
 
-        self._loop.call_later(_ALL_TOLD_S, judge)
+        self._loop.call_later(_SIGNAL_SPREAD_S, decide)
 
     def signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: bytes | None
     ) -> None:
         """A task has sent a request to its run."""
-        if too_large := why_too_large(len(data or b""), self._max_value_bytes):
-            self._executor.answer(attempt, call, None, f"the data {too_large}")
+        if too_large := size_error(len(data or b""), self._max_value_bytes):
+            self._supervisor.answer(attempt, call, None, f"the data {too_large}")
             return
 
-        def tell(value: Value | Refused | None) -> None:
+        def send(value: Value | Refused | None) -> None:
             if isinstance(value, Refused):
-                self._executor.answer(attempt, call, None, f"the data cannot be kept: {value.reason}")
+                self._supervisor.answer(attempt, call, None, f"the data cannot be kept: {value.reason}")
                 return
             self.node.task_signal(attempt, call, action, arguments, value, self._now())
             self._wake()
 
         if data is None or len(data) <= INLINE_BYTES:
-            tell(None if data is None else Value(data, "", len(data)))
+            send(None if data is None else Value(data, "", len(data)))
         else:
             key = f"value/{attempt.run}/{attempt.task}/signal/{attempt.attempt}.{call}"
-            self._large.put(attempt.run, key, data, tell)
+            self._large.put(attempt.run, key, data, send)
 
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """A task has sent a request to the store. It may only use the document and the results of its own run, and
         the cache."""
         is_notebook = isinstance(request, PutBlob) and request.key.startswith(NOTEBOOKS)
-        is_result = isinstance(request, GetBlob) and request.key.startswith(OF_RESULTS)
+        is_result = isinstance(request, GetBlob) and request.key.startswith(RESULT_PREFIXES)
         if isinstance(request, GetBlob | PutBlob) and (is_notebook or is_result):
             return self._read(attempt, call, replace(request, run=workflow_of(attempt.run)))
         if isinstance(request, GetBlob | PutBlob):
             self._cache.perform(attempt, call, request)
             return
         if not isinstance(request, GetField | SetFields | ExtendField):
-            self._executor.answer(attempt, call, None, "a task may only use the document of its run")
+            self._supervisor.answer(attempt, call, None, "a task may only use the document of its run")
             return
         request = replace(request, run=workflow_of(attempt.run))
         if isinstance(request, GetField) and request.section == "meta":
@@ -477,10 +460,10 @@ class NodeLoop:
 
     def _read(self, attempt: Attempt, call: int, request: Request) -> None:
         def reply(answers: list[Answer]) -> None:
-            self._executor.answer(attempt, call, answers[0])
+            self._supervisor.answer(attempt, call, answers[0])
 
         def refuse(problem: str) -> None:
-            self._executor.answer(attempt, call, None, problem)
+            self._supervisor.answer(attempt, call, None, problem)
 
         # Writes wait until the store is back. Reads return the reason of the failure.
         self._storage.ask([request], reply, refuse if isinstance(request, GetField) else None)
@@ -490,4 +473,18 @@ class NodeLoop:
         if request is not None:
             self._read(effect.attempt, effect.call, request)
         else:
-            self._executor.answer(effect.attempt, effect.call, effect.result, effect.error)
+            self._supervisor.answer(effect.attempt, effect.call, effect.result, effect.error)
+
+
+def notify_ready() -> None:
+    """Tell the service manager that the node is ready, if it has requested this (`Type=notify`). Programs of tasks must
+    not do so, but podman does for its containers. Source: sd_notify(3)."""
+    address = os.environ.pop("NOTIFY_SOCKET", "")
+    if address:
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+            manager.sendto(b"READY=1", f"\0{address[1:]}" if address[0] == "@" else address)
+
+
+def _is_scan(request: Request) -> bool:
+    """Whether this is the regular request of `claims.py` for all open runs."""
+    return isinstance(request, ListRuns) and request.starts_before is not None

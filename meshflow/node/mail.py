@@ -18,7 +18,7 @@ from meshflow.node.refusal import Refusal
 
 _PORTS = {"": 25, "smtps": 465, "smtp+starttls": 587}
 _LOGGED_IN = 235
-_LASTING = 500
+_PERMANENT = 500
 """Lower codes ask for another try."""
 _SUBJECT_CHARS = 200
 _ARGUMENTS_CHARS = 2000
@@ -59,27 +59,27 @@ def _mail(notice: Notice, sender: str, recipients: Sequence[str]) -> EmailMessag
 
 def _deliver(place: SplitResult, mail: EmailMessage, addresses: Sequence[str], timeout_s: float, _: Notice) -> None:
     try:
-        refused = _talk(place, mail, addresses, timeout_s)
+        refused = _send_smtp(place, mail, addresses, timeout_s)
     except smtplib.SMTPRecipientsRefused as problem:
         refused = problem.recipients
     except smtplib.SMTPResponseException as problem:
         is_login = isinstance(problem, smtplib.SMTPAuthenticationError)
         what = f"the login of {unquote(place.username or '')!r}" if is_login else "the mail"
-        said = _words(problem.smtp_code, problem.smtp_error)
-        raise Refusal(f"the server refuses {what}: {said}", is_lasting=problem.smtp_code >= _LASTING) from None
+        reply = _format_reply(problem.smtp_code, problem.smtp_error)
+        raise Refusal(f"the server refuses {what}: {reply}", is_permanent=problem.smtp_code >= _PERMANENT) from None
     if refused:
-        said = "; ".join(f"{address}: {_words(*answer)}" for address, answer in refused.items())
-        is_lasting = any(code >= _LASTING for code, _ in refused.values())
+        reply = "; ".join(f"{address}: {_format_reply(*answer)}" for address, answer in refused.items())
+        is_permanent = any(code >= _PERMANENT for code, _ in refused.values())
         is_cut_off = any(code == 421 for code, _ in refused.values())
         rest = partial(_deliver, place, mail, addresses if is_cut_off else [*refused], timeout_s)
-        raise Refusal(f"the server refuses {said}", is_lasting=is_lasting, rest=rest)
+        raise Refusal(f"the server refuses {reply}", is_permanent=is_permanent, resend=rest)
 
 
-def _words(code: int, text: bytes | str) -> str:
+def _format_reply(code: int, text: bytes | str) -> str:
     return f"{code} {text.decode(errors='replace') if isinstance(text, bytes) else text}"
 
 
-def _talk(
+def _send_smtp(
     place: SplitResult, mail: EmailMessage, addresses: Sequence[str], timeout_s: float
 ) -> Mapping[str, tuple[int, bytes]]:
     """The answers for the recipients that were refused."""

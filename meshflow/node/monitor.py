@@ -3,7 +3,7 @@
 The node writes a line of JSON with the setup, then one line for each order. The process answers each order with a line.
 
 Invariants:
-1. The node never waits for it, and at most `_MOST_WAITING` orders wait.
+1. The node never waits for it, and at most `_MAX_WAITING` orders wait.
 2. It starts with the first order, and ends after `_IDLE_S` without one. It also ends with its node in every case,
    because its standard input then ends.
 """
@@ -19,7 +19,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from meshflow.core.notices import Notice
-from meshflow.core.reasons import named
+from meshflow.core.reasons import format_names
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
 from meshflow.protocol.structs import Struct, msgspec
@@ -31,12 +31,12 @@ from meshflow.services import monitor
 monitor.main()
 """
 
-_MOST_WAITING = 1000
+_MAX_WAITING = 1000
 _IDLE_S = 60.0
 _LINE_BYTES = 64 * 1024 * 1024
 
 
-class Setup(Struct):
+class MonitorSetup(Struct):
     """How the process reaches its node, and what it does with the runs of an order."""
 
     address: str
@@ -48,37 +48,39 @@ class Setup(Struct):
     """A digest of the recipients. Nodes with the same one tell of each wait once between them."""
 
 
-class Done(Struct):
+class MonitorReply(Struct):
     """The answer to an order."""
 
     notices: tuple[Notice, ...] = ()
     problem: str = ""
 
 
-class Aide:
+class MonitorProcess:
     """Passes orders to the process. `what` names its work for the log; `send` gets its notices."""
 
-    def __init__(self, what: str, setup: Callable[[], Setup], send: Callable[[Notice], None] = lambda _: None) -> None:
+    def __init__(
+        self, what: str, setup: Callable[[], MonitorSetup], send: Callable[[Notice], None] = lambda _: None
+    ) -> None:
         self._what = what
         self._setup = setup
         self._send = send
-        self._orders: deque[list[RunId]] = deque()
+        self._requests: deque[list[RunId]] = deque()
         """The first one is in work."""
-        self._has_orders = asyncio.Event()
+        self._has_requests = asyncio.Event()
         self.is_idle = asyncio.Event()
         """Set while all orders are done."""
         self.is_idle.set()
         self._task: asyncio.Task[None] | None = None
-        self._said = ""
+        self._last_problem = ""
 
-    def order(self, runs: list[RunId]) -> None:
+    def submit(self, runs: list[RunId]) -> None:
         """Have the work done for these runs."""
-        if len(self._orders) >= _MOST_WAITING:
-            self._say("too many runs wait for it")
+        if len(self._requests) >= _MAX_WAITING:
+            self._log_problem("too many runs wait for it")
             return
-        self._orders.append(runs)
+        self._requests.append(runs)
         self.is_idle.clear()
-        self._has_orders.set()
+        self._has_requests.set()
         if self._task is None:
             self._task = asyncio.get_running_loop().create_task(self._work())
 
@@ -88,18 +90,20 @@ class Aide:
             return
         with suppress(TimeoutError):
             await asyncio.wait_for(self.is_idle.wait(), grace_s)
-        if self._orders:
-            self._say(f"the node stops, and had no time for {named([run for runs in self._orders for run in runs])}")
+        if self._requests:
+            self._log_problem(
+                f"the node stops, and had no time for {format_names([run for runs in self._requests for run in runs])}"
+            )
         self._task.cancel()
         await asyncio.wait([self._task])
 
     async def _work(self) -> None:
         while True:
-            await self._has_orders.wait()
+            await self._has_requests.wait()
             try:
                 await self._serve()
             except (OSError, ValueError) as problem:
-                self._finish(Done(problem=str(problem)))
+                self._finish(MonitorReply(problem=str(problem)))
 
     async def _serve(self) -> None:
         """Start a process, and use it until it is idle or has a problem."""
@@ -114,12 +118,12 @@ class Aide:
         try:
             process.stdin.write(msgspec.json.encode(self._setup()) + b"\n")
             while True:
-                self._finish(done := await _ask(process, self._orders[0]))
-                if done.problem:  # The next process gets a new setup, because the node may have another address.
+                self._finish(reply := await _ask(process, self._requests[0]))
+                if reply.problem:  # The next process gets a new setup, because the node may have another address.
                     return
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(self._has_orders.wait(), _IDLE_S)
-                if not self._orders:
+                    await asyncio.wait_for(self._has_requests.wait(), _IDLE_S)
+                if not self._requests:
                     return
         finally:
             with suppress(ProcessLookupError):
@@ -127,27 +131,27 @@ class Aide:
             process.stdin.close()
             await process.wait()
 
-    def _finish(self, done: Done) -> None:
-        self._orders.popleft()
-        if not self._orders:
-            self._has_orders.clear()
+    def _finish(self, reply: MonitorReply) -> None:
+        self._requests.popleft()
+        if not self._requests:
+            self._has_requests.clear()
             self.is_idle.set()
-        self._say(done.problem)
-        for notice in done.notices:
+        self._log_problem(reply.problem)
+        for notice in reply.notices:
             self._send(notice)
 
-    def _say(self, problem: str) -> None:
+    def _log_problem(self, problem: str) -> None:
         """Log a problem, unless it is the same as the last one."""
-        if problem and problem != self._said:
+        if problem and problem != self._last_problem:
             log_problem(f"this node cannot {self._what}: {problem}")
-        self._said = problem
+        self._last_problem = problem
 
 
-async def _ask(process: Process, runs: list[RunId]) -> Done:
+async def _ask(process: Process, runs: list[RunId]) -> MonitorReply:
     assert process.stdin is not None
     assert process.stdout is not None
     process.stdin.write(json.dumps(runs).encode() + b"\n")
     line = await process.stdout.readline()
     if not line:
         raise OSError(f"its process has ended with exit code {await process.wait()}")
-    return msgspec.json.decode(line, type=Done)
+    return msgspec.json.decode(line, type=MonitorReply)

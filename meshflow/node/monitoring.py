@@ -15,7 +15,7 @@ from hashlib import blake2b
 from meshflow.core.notices import may_be_late, pause_s
 from meshflow.core.spans import PROTOCOL, is_on, protocol_of
 from meshflow.event_log import log_problem
-from meshflow.node.monitor import Aide, Setup
+from meshflow.node.monitor import MonitorProcess, MonitorSetup
 from meshflow.node.notifier import Notices, Notifier
 from meshflow.protocol.events import RunFinished
 from meshflow.protocol.member import Member
@@ -33,47 +33,49 @@ class Monitoring:
         self._me = me
         self._alive = alive
         self._longer_than_s = notices.longer_than_s
-        self._look_at = 0.0
+        self._check_at = 0.0
         self._notifier = Notifier(notices)
         self._has_recipients = notices.has_recipients
 
-        def setup() -> Setup:
-            return Setup(me().address, me().mesh, key_file)
+        def setup() -> MonitorSetup:
+            return MonitorSetup(me().address, me().mesh, key_file)
 
-        def setup_for_waits() -> Setup:
-            who = repr((notices.command, notices.webhook, notices.email, notices.longer_than_s)).encode()
-            digest = blake2b(who, digest_size=8).hexdigest()
+        def setup_for_waits() -> MonitorSetup:
+            recipients = repr((notices.command, notices.webhook, notices.email, notices.longer_than_s)).encode()
+            digest = blake2b(recipients, digest_size=8).hexdigest()
             return replace(setup(), longer_than_s=notices.longer_than_s, recipients=digest)
 
-        self._waits = Aide("look for runs that wait", setup_for_waits, self._notifier.send)
-        self._traces = Aide("export traces", setup) if is_on(os.environ) and _can_export() else None
+        self._waits = MonitorProcess("look for runs that wait", setup_for_waits, self._notifier.send)
+        self._traces = MonitorProcess("export traces", setup) if is_on(os.environ) and _can_export() else None
 
     @property
     def wants_runs(self) -> bool:
-        """Whether `see` must be called."""
+        """Whether `check_open_runs` must be called."""
         return self._has_recipients and self._longer_than_s is not None
 
     def ended(self, event: RunFinished) -> None:
         """A workflow run that this node has managed has ended."""
-        self._notifier.tell(event)
+        self._notifier.notify_end(event)
         if self._traces is not None:
-            self._traces.order([event.run])
+            self._traces.submit([event.run])
 
-    def see(self, records: Sequence[RunRecord]) -> None:
+    def check_open_runs(self, records: Sequence[RunRecord]) -> None:
         """The node has read the open runs."""
         assert self._longer_than_s is not None
-        if not records or time.monotonic() < self._look_at or not self._waits.is_idle.is_set():
+        if not records or time.monotonic() < self._check_at or not self._waits.is_idle.is_set():
             return
         now, me = time.time(), self._me().id
         others = {member.id for member in self._alive()} - {me}
         runs = [run.run for run in records if run.owner not in others and may_be_late(run, now, self._longer_than_s)]
         if runs:
-            self._look_at = time.monotonic() + pause_s(self._longer_than_s)
-            self._waits.order(runs)
+            self._check_at = time.monotonic() + pause_s(self._longer_than_s)
+            self._waits.submit(runs)
 
     async def finish_reading(self, grace_s: float) -> None:
         """Finish the work for which the node must still answer clients, in at most this time."""
-        await asyncio.gather(*(aide.close(grace_s) for aide in (self._waits, self._traces) if aide is not None))
+        await asyncio.gather(
+            *(process.close(grace_s) for process in (self._waits, self._traces) if process is not None)
+        )
 
     def close(self, grace_s: float) -> None:
         """Send the waiting notices, in at most this time. This blocks."""

@@ -2,7 +2,7 @@
 
 Invariants:
 1. The caller never waits for this. Each way has a thread of its own, so it holds up no other way, and at most
-   `_MOST_WAITING` notices wait for it.
+   `_MAX_WAITING` notices wait for it.
 2. What fails is tried again after each of `_PAUSES_S`, then the log says so. Later notices are sent in the meantime,
    unless the service has asked for a pause. A refusal that will last is logged at once, too.
 3. At the end, each waiting notice is tried at once, and a second time if that was its first try. The log names those
@@ -24,8 +24,8 @@ from functools import partial
 from itertools import count
 from typing import NamedTuple
 
-from meshflow.core.notices import ENDED, WAITING, Notice, of_end
-from meshflow.core.reasons import named
+from meshflow.core.notices import ENDED, WAITING, Notice, end_notice
+from meshflow.core.reasons import format_names
 from meshflow.node.refusal import Refusal
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.events import RunFinished
@@ -34,9 +34,9 @@ from meshflow.strict_json import dumps
 
 _LOG = logging.getLogger("meshflow.node")
 
-_MOST_WAITING = 1000
+_MAX_WAITING = 1000
 _PAUSES_S = (1.0, 10.0, 60.0)
-_WAY_S = 30.0
+_SEND_S = 30.0
 """The maximum time for one attempt to send a notice, in seconds."""
 
 
@@ -76,46 +76,46 @@ class Notifier:
         log: logging.Logger = _LOG,
     ) -> None:
         self._when = notices.when
-        ways = {
+        channels = {
             "the command": partial(_run, notices.command) if notices.command else None,
             "the webhook": partial(_post, notices.webhook) if notices.webhook else None,
             "the e-mail": partial(_mail, notices) if notices.email else None,
             "the function": call,
         }
-        self._ways = [_Way(name, send, pauses_s, log) for name, send in ways.items() if send is not None]
+        self._channels = [_Channel(name, send, pauses_s, log) for name, send in channels.items() if send is not None]
 
-    def tell(self, event: RunFinished) -> None:
+    def notify_end(self, event: RunFinished) -> None:
         """A workflow run has ended."""
-        if self._ways:
-            self.send(of_end(event.run, event.name, event.state, event.reason, event.arguments or {}))
+        if self._channels:
+            self.send(end_notice(event.run, event.name, event.state, event.reason, event.arguments or {}))
 
     def send(self, notice: Notice) -> None:
         """Send a notice, if its state was asked for."""
         if notice.state in self._when or (ENDED in self._when and notice.state != WAITING):
             notice = replace(notice, host=socket.gethostname())
-            for way in self._ways:
-                way.add(notice)
+            for channel in self._channels:
+                channel.add(notice)
 
     def close(self, grace_s: float) -> None:
         """Give the waiting notices a last try, for at most this time."""
         until = time.monotonic() + grace_s
-        for way in self._ways:
-            way.hurry()
-        for way in self._ways:
-            way.wait(until)
+        for channel in self._channels:
+            channel.expedite()
+        for channel in self._channels:
+            channel.wait(until)
 
     @property
     def is_idle(self) -> bool:
         """Whether no notice waits or is being sent."""
-        return all(way.is_idle for way in self._ways)
+        return all(channel.is_idle for channel in self._channels)
 
     def cancel(self) -> None:
         """Send nothing more."""
-        for way in self._ways:
-            way.drop()
+        for channel in self._channels:
+            channel.drop()
 
 
-class _Try(NamedTuple):
+class _Delivery(NamedTuple):
     """A notice that waits."""
 
     at: float
@@ -126,7 +126,7 @@ class _Try(NamedTuple):
     send: Callable[[Notice], object]
 
 
-class _Way:
+class _Channel:
     """One way to send notices, and those that wait for it."""
 
     def __init__(
@@ -137,11 +137,11 @@ class _Way:
         self._pauses_s = pauses_s
         self._log = log
         self._changed = threading.Condition()
-        self._waiting: list[_Try] = []
+        self._waiting: list[_Delivery] = []
         """A heap."""
         self._held_until = 0.0
         """The service wants no notice before this time."""
-        self._said = ""
+        self._last_error = ""
         """Why the last try has failed."""
         self._numbers = count()
         self._current: Notice | None = None
@@ -156,15 +156,15 @@ class _Way:
 
     def add(self, notice: Notice) -> None:
         with self._changed:
-            was_full, self._is_full = self._is_full, len(self._waiting) >= _MOST_WAITING
+            was_full, self._is_full = self._is_full, len(self._waiting) >= _MAX_WAITING
             if not self._is_full and not self._is_ending:
-                heapq.heappush(self._waiting, _Try(time.monotonic(), next(self._numbers), 0, notice, self._send))
+                heapq.heappush(self._waiting, _Delivery(time.monotonic(), next(self._numbers), 0, notice, self._send))
                 self._changed.notify()
             elif self._is_full and not was_full:
                 text = "too many notices wait for %s, so none is sent for run %s and those that follow"
                 self._log.warning(text, self._name, notice.run)
 
-    def hurry(self) -> None:
+    def expedite(self) -> None:
         with self._changed:
             self._is_ending, self._pauses_s = True, self._pauses_s[:1]
             self._waiting = sorted(each._replace(at=0.0) for each in self._waiting)
@@ -175,8 +175,8 @@ class _Way:
             return
         self._thread.join(max(0.0, until - time.monotonic()))
         if lost := self.drop():
-            runs, said = named([notice.run for notice in lost]), self._said and f": {self._said}"
-            self._log.warning("%s has not told of %s in time%s", self._name, runs, said)
+            runs, error = format_names([notice.run for notice in lost]), self._last_error and f": {self._last_error}"
+            self._log.warning("%s has not told of %s in time%s", self._name, runs, error)
 
     def drop(self) -> list[Notice]:
         """End the thread. Returns the notices that were not sent."""
@@ -184,35 +184,37 @@ class _Way:
             lost = [self._current, *(each.notice for each in self._waiting)]
             self._waiting.clear()
             self._current = None
-            self.hurry()
+            self.expedite()
         return [notice for notice in lost if notice is not None]
 
     def _work(self) -> None:
-        while (taken := self._take()) is not None:
+        while (delivery := self._take()) is not None:
             try:
-                taken.send(taken.notice)
+                delivery.send(delivery.notice)
             except (Exception, SystemExit) as problem:  # A user's function may raise anything.
-                self._failed(taken, problem)
+                self._failed(delivery, problem)
 
-    def _failed(self, taken: _Try, problem: BaseException) -> None:
-        said = hide_passwords(str(problem) if isinstance(problem, OSError) else f"{type(problem).__name__}: {problem}")
-        refusal = problem if isinstance(problem, Refusal) else Refusal("", is_lasting=False)
+    def _failed(self, delivery: _Delivery, problem: BaseException) -> None:
+        error = hide_passwords(str(problem) if isinstance(problem, OSError) else f"{type(problem).__name__}: {problem}")
+        refusal = problem if isinstance(problem, Refusal) else Refusal("", is_permanent=False)
         with self._changed:
-            now, is_last = time.monotonic(), taken.failures >= len(self._pauses_s) or self._current is None
-            self._held_until, self._said = now + (refusal.wait_s or 0.0), said
+            now, is_last = time.monotonic(), delivery.failures >= len(self._pauses_s) or self._current is None
+            self._held_until, self._last_error = now + (refusal.wait_s or 0.0), error
             if not is_last:
-                at = now + self._pauses_s[taken.failures] if not refusal.wait_s else taken.at
-                again = _Try(at, taken.number, taken.failures + 1, taken.notice, refusal.rest or taken.send)
-                heapq.heappush(self._waiting, again)
+                at = now + self._pauses_s[delivery.failures] if not refusal.wait_s else delivery.at
+                retry = _Delivery(
+                    at, delivery.number, delivery.failures + 1, delivery.notice, refusal.resend or delivery.send
+                )
+                heapq.heappush(self._waiting, retry)
             self._current = None
-        if is_last or (refusal.is_lasting and not taken.failures):
+        if is_last or (refusal.is_permanent and not delivery.failures):
             more = "" if is_last else ", and is tried again"
-            self._log.warning("%s that tells of run %s has failed%s: %s", self._name, taken.notice.run, more, said)
+            self._log.warning("%s that tells of run %s has failed%s: %s", self._name, delivery.notice.run, more, error)
 
-    def _take(self) -> _Try | None:
+    def _take(self) -> _Delivery | None:
         """Wait for the next try; None at the end."""
         with self._changed:
-            self._said = "" if self._current else self._said
+            self._last_error = "" if self._current else self._last_error
             self._current = None
             while self._waiting or not self._is_ending:
                 rest_s = max(self._waiting[0].at, self._held_until) - time.monotonic() if self._waiting else None
@@ -221,9 +223,9 @@ class _Way:
                 self._changed.wait(rest_s)
             if not self._waiting:
                 return None
-            taken = heapq.heappop(self._waiting)
-            self._current = taken.notice
-            return taken
+            delivery = heapq.heappop(self._waiting)
+            self._current = delivery.notice
+            return delivery
 
 
 def _run(command: str, notice: Notice) -> None:
@@ -240,10 +242,10 @@ def _run(command: str, notice: Notice) -> None:
         ) as process,
     ):
         try:
-            process.communicate(f"{dumps(asdict(notice), ascii_only=True)}\n".encode(), _WAY_S)
+            process.communicate(f"{dumps(asdict(notice), ascii_only=True)}\n".encode(), _SEND_S)
         except subprocess.TimeoutExpired:
             os.killpg(process.pid, signal.SIGKILL)
-            raise OSError(f"it did not end within {_WAY_S:g} s") from None
+            raise OSError(f"it did not end within {_SEND_S:g} s") from None
         if process.returncode:
             errors.seek(max(0, errors.seek(0, os.SEEK_END) - 200))
             raise OSError(f"it ended with {process.returncode}: {errors.read().decode(errors='replace').strip()}")
@@ -252,10 +254,10 @@ def _run(command: str, notice: Notice) -> None:
 def _post(address: str, notice: Notice) -> None:
     from meshflow.node import webhook  # Most nodes send no notices, and need neither this nor `mail`.
 
-    webhook.post(address, _WAY_S, notice)
+    webhook.post(address, _SEND_S, notice)
 
 
 def _mail(notices: Notices, notice: Notice) -> None:
     from meshflow.node import mail
 
-    mail.send(notices.smtp, notices.sender, notices.email, _WAY_S, notice)
+    mail.send(notices.smtp, notices.sender, notices.email, _SEND_S, notice)

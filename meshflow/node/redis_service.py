@@ -34,7 +34,7 @@ from meshflow.services import keeper_process
 keeper_process.main()
 """
 
-_AGAIN_S = 1.0
+_RESTART_S = 1.0
 """The pause, in seconds, before a dead keeper is replaced."""
 
 _STOP_S = 27.0
@@ -46,18 +46,18 @@ def is_needed(me: Member, members: Sequence[Member], copies: int) -> bool:
     further copies of each key. All nodes come to the same result independently. Nodes on hosts without a keeper come
     first. If nodes on one host have the same name, they may start one keeper too many."""
     keepers = [member for member in members if member.is_keeper]
-    taken, hosts = {(keeper.name, _where(keeper)) for keeper in keepers}, {keeper.host for keeper in keepers}
+    served, hosts = {(keeper.name, _host_of(keeper)) for keeper in keepers}, {keeper.host for keeper in keepers}
     free = [
         member
         for member in members
-        if not member.is_keeper and (member.id == me.id or (keeper_name(member.name), _where(member)) not in taken)
+        if not member.is_keeper and (member.id == me.id or (keeper_name(member.name), _host_of(member)) not in served)
     ]
     free.sort(key=lambda member: (member.host in hosts, member.id))
     missing_count = copies + 1 - len(keepers) if keepers else 0
     return me.id in [member.id for member in free[: max(missing_count, 0)]]
 
 
-def _where(member: Member) -> str:
+def _host_of(member: Member) -> str:
     """The address of a member without its port. A keeper listens on the same host address as its node."""
     return member.address.rpartition(":")[0]
 
@@ -108,10 +108,10 @@ class RedisService:
         else:
             self._await_client()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Start a keeper if other nodes need one for copies. Must be called about once per second."""
         if self._task is None and not self._options.host and is_needed(self._me, self._members(), self._options.copies):
-            self._client_came()
+            self._on_client()
 
     async def stop(self) -> None:
         """Let the keeper pass on its data, and end."""
@@ -134,33 +134,33 @@ class RedisService:
 
     def _await_client(self) -> None:
         """New connections wait in the socket until the keeper accepts them."""
-        asyncio.get_running_loop().add_reader(self._listener, self._client_came)
+        asyncio.get_running_loop().add_reader(self._listener, self._on_client)
 
-    def _client_came(self) -> None:
+    def _on_client(self) -> None:
         loop = asyncio.get_running_loop()
         loop.remove_reader(self._listener)
         self._task = loop.create_task(self._run())
 
     async def _run(self) -> None:
         """Keep a keeper running as long as the node runs."""
-        said = ""
+        message = ""
         while True:
             try:
                 process = await self._launch()
                 await self._ended(process)
             except (UsageError, OSError) as problem:
-                if str(problem) != said:
-                    said = str(problem)
-                    log_problem(f"this node has no access to the keys: {said}")
-            await asyncio.sleep(_AGAIN_S)
+                if str(problem) != message:
+                    message = str(problem)
+                    log_problem(f"this node has no access to the keys: {message}")
+            await asyncio.sleep(_RESTART_S)
 
     def _watch(self, process: Process) -> None:
-        async def go_on() -> None:
+        async def restart() -> None:
             await self._ended(process)
-            await asyncio.sleep(_AGAIN_S)
+            await asyncio.sleep(_RESTART_S)
             await self._run()
 
-        self._task = asyncio.get_running_loop().create_task(go_on())
+        self._task = asyncio.get_running_loop().create_task(restart())
 
     async def _ended(self, process: Process) -> None:
         code = await process.wait()
@@ -185,10 +185,10 @@ class RedisService:
         line = await process.stdout.readline()
         if not line:
             raise UsageError(f"the process for Redis clients ended at once, with exit code {await process.wait()}")
-        said = json.loads(line)
-        if "error" in said:
+        message = json.loads(line)
+        if "error" in message:
             process.stdin.close()
             await process.wait()
             where = f" at {self._options.host}:{self._options.port}" if self._options.host else ""
-            raise UsageError(f"Redis clients cannot be served{where}: {said['error']}")
+            raise UsageError(f"Redis clients cannot be served{where}: {message['error']}")
         return process

@@ -52,7 +52,7 @@ from meshflow.store.open import open_store, store_name
 from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import Storage
-from meshflow.values.shelf import Shelf, affordable_bytes
+from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
 
@@ -62,7 +62,7 @@ _CLOSE_GRACE_S = 3.0
 """The time for running tasks to clean up when a node stops at once, and for its last messages to reach the store and
 other nodes."""
 
-_TELL_GRACE_S = 5.0
+_NOTIFY_GRACE_S = 5.0
 """The time for the last traces of a node that stops, and then for its last notices."""
 
 _SEEN_WITHIN_S = 60.0
@@ -120,9 +120,9 @@ class NodeOptions(Struct):
     sys_path: tuple[str, ...] = ()
     """The folders with modules for tasks."""
     transport: TransportSettings = field(default_factory=TransportSettings)
-    executor: SupervisorSettings = field(default_factory=SupervisorSettings)
+    supervisor: SupervisorSettings = field(default_factory=SupervisorSettings)
     max_shelf_bytes: int = 0
-    """The memory limit for large values; 0: `shelf.affordable_bytes`."""
+    """The memory limit for large values; 0: `shelf.default_limit_bytes`."""
     preset: str = ""
     """The preset of the membership; empty: it depends on whether other hosts can reach this one."""
     retention: RetentionSettings = field(default_factory=RetentionSettings)
@@ -147,7 +147,7 @@ def serve(options: NodeOptions) -> int:
         StoreError: the store cannot be used.
     """
     sys.path += [path for path in options.sys_path if path not in sys.path]
-    _lead_tasks_here(options)
+    _export_mesh_settings(options)
     raise_descriptor_limit()
     _return_large_blocks()
     gc.freeze()
@@ -156,7 +156,7 @@ def serve(options: NodeOptions) -> int:
     umask = os.umask(_PRIVATE)
     try:
         with ExitStack() as unused:
-            return asyncio.run(_serve(replace(options, executor=replace(options.executor, umask=umask)), unused))
+            return asyncio.run(_serve(replace(options, supervisor=replace(options.supervisor, umask=umask)), unused))
     finally:
         os.umask(umask)
 
@@ -170,7 +170,7 @@ def _return_large_blocks() -> None:
         mallopt(_M_TRIM_THRESHOLD, 2 * _LARGE_BLOCK_BYTES)
 
 
-def _lead_tasks_here(options: NodeOptions) -> None:
+def _export_mesh_settings(options: NodeOptions) -> None:
     """Set the environment so that clients in tasks, and in programs of tasks, find the mesh of this node. Its name and
     key file may come from options, which tasks do not see."""
     os.environ["MESHFLOW_MESH__NAME"] = options.mesh
@@ -178,7 +178,7 @@ def _lead_tasks_here(options: NodeOptions) -> None:
         os.environ["MESHFLOW_KEY_FILE"] = str(Path(options.key_file).absolute())
 
 
-def _affordable(settings: TransportSettings) -> TransportSettings:
+def _limit_connections(settings: TransportSettings) -> TransportSettings:
     """Limit the number of connections, so that half of the descriptors remain for tasks, stores and the node's own
     connections."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -204,7 +204,7 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
     seeds = [str(resolve(parse_address(seed))) for seed in (*options.join, *local, *stored)]
     me = new_node_id(random.SystemRandom())
     key, *others = ring.keys
-    limits = _affordable(options.transport)
+    limits = _limit_connections(options.transport)
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=seeds, others=others)
     member = _member(options, me, transport.address, has_store=not is_borrowing)
     settings = NodeSettings(PRESETS[options.preset], WorkerSettings(slots=member.slots), retention=options.retention)
@@ -223,11 +223,16 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
     def storage(on_state: Callable[[str], None]) -> Storage:
         return Storage(open_, loop, on_state)
 
-    shelf = Shelf(options.max_shelf_bytes or affordable_bytes(), lambda: state_folder(options.mesh, os.environ), loop)
-    shell = NodeLoop(node, transport, storage, options.executor, loop, ring, shelf)
+    shelf = Shelf(
+        options.max_shelf_bytes or default_limit_bytes(), lambda: state_folder(options.mesh, os.environ), loop
+    )
+    shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf)
     registering: asyncio.Task[None] | None = None
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
-    shell.tell_end, shell.see_runs = monitoring.ended, monitoring.see if monitoring.wants_runs else None
+    shell.on_run_end, shell.on_open_runs = (
+        monitoring.ended,
+        monitoring.check_open_runs if monitoring.wants_runs else None,
+    )
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
     try:
         shell.start([seed for seed in dict.fromkeys(seeds) if seed != member.address], member.slots)
@@ -235,18 +240,18 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
         registering = loop.create_task(_stay_registered(folder, node, moved, "" if local else options.key_file))
         await asyncio.sleep(0)
         await redis.start()
-        shell.looks += [Collector().look, redis.look, partial(_follow_host, shell, options, moved)]
+        shell.pollers += [Collector().look, redis.poll, partial(_follow_host, shell, options, moved)]
         return await _until_stopped(shell, loop, options)
     finally:
         if registering is not None:
             registering.cancel()
-        shell.see_runs = None
-        await asyncio.gather(redis.stop(), monitoring.finish_reading(_TELL_GRACE_S))
+        shell.on_open_runs = None
+        await asyncio.gather(redis.stop(), monitoring.finish_reading(_NOTIFY_GRACE_S))
         folder.unregister(me)
         await shell.close(_CLOSE_GRACE_S)
         shelf.close()
         spool.close()
-        monitoring.close(_TELL_GRACE_S)
+        monitoring.close(_NOTIFY_GRACE_S)
 
 
 def _redis_service(

@@ -8,12 +8,13 @@ LATE_S = 0.05
 information."""
 
 
-class Alarm:
-    """Calls `rings` once, at the time of the loop's clock that was set last. The argument is the delay in seconds."""
+class Timer:
+    """Calls `callback` once, at the time of the loop's clock that was set last. The argument is the delay in
+    seconds."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, rings: Callable[[float], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, callback: Callable[[float], None]) -> None:
         self._loop = loop
-        self._rings = rings
+        self._callback = callback
         self._at = 0.0
         self._timer: asyncio.TimerHandle | None = None
 
@@ -22,18 +23,18 @@ class Alarm:
         if self._timer is None or self._at != at:
             self.cancel()
             self._at = at
-            self._timer = self._loop.call_at(at, self.ring)
+            self._timer = self._loop.call_at(at, self.fire)
 
     @property
     def late_s(self) -> float:
         """The delay so far, in seconds; 0 if the time has not come."""
         return 0.0 if self._timer is None else max(0.0, self._loop.time() - self._at)
 
-    def ring(self) -> None:
-        """Call `rings` now."""
+    def fire(self) -> None:
+        """Call `callback` now."""
         late_s = self.late_s
         self.cancel()
-        self._rings(late_s)
+        self._callback(late_s)
 
     def cancel(self) -> None:
         """Cancel the next call."""

@@ -24,7 +24,7 @@ from meshflow.passwords import HIDDEN
 from meshflow.strict_json import dumps
 from meshflow.version import __version__
 
-Form = Callable[[Notice], dict[str, object]]
+Formatter = Callable[[Notice], dict[str, object]]
 
 _MAX_ANSWER_BYTES = 4096
 _MAX_WAIT_S = 3600.0
@@ -34,13 +34,13 @@ _TEAMS_BYTES = 26_000
 _TEAMS_REASON_CHARS = 200
 _FAILED = re.compile(r"(?:Webhook message delivery failed|Microsoft Teams endpoint returned)(?:.*?HTTP error (\d{3}))?")
 """Teams says this with the status 200."""
-_PASSING = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
+_TRANSIENT = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUESTS)
 
 _MARKUP = re.compile(r"(?<![A-Za-z0-9])(?<!\*\*\*)@(?=[\w*&!])|<(?=[!@#]|users/|at[ >]|\w+:)|\](?=\()")
 """The signs that begin mentions and links in chat services."""
 
 
-def _inert(text: str) -> str:
+def _escape_markup(text: str) -> str:
     return _MARKUP.sub("\\g<0>\N{ZERO WIDTH SPACE}", text)
 
 
@@ -49,7 +49,7 @@ def _whole(notice: Notice) -> dict[str, object]:
 
 
 def _text_only(notice: Notice) -> dict[str, object]:
-    return {"text": _inert(notice.text)}
+    return {"text": _escape_markup(notice.text)}
 
 
 def _slack(notice: Notice) -> dict[str, object]:
@@ -70,24 +70,24 @@ def _teams(notice: Notice) -> dict[str, object]:
     return content
 
 
-_BY_DOMAIN: dict[str, Form] = {
+_BY_DOMAIN: dict[str, Formatter] = {
     "slack.com": _slack,
     "chat.googleapis.com": _text_only,
     **dict.fromkeys(("discord.com", "discordapp.com"), _discord),
     **dict.fromkeys(("logic.azure.com", "api.powerplatform.com", "webhook.office.com"), _teams),
 }
-_BY_REFUSAL: dict[str, Form] = {"Cannot find field": _text_only, "Cannot send an empty message": _discord}
+_BY_REFUSAL: dict[str, Formatter] = {"Cannot find field": _text_only, "Cannot send an empty message": _discord}
 """For the same services behind a relay."""
 
 
-def form_for(webhook: str) -> Form:
+def formatter_for(webhook: str) -> Formatter:
     """What the service at this address takes."""
     parts = urlsplit(webhook)
     found = next((form for domain, form in _BY_DOMAIN.items() if f".{parts.hostname}".endswith(f".{domain}")), _whole)
     return _slack if found is _discord and parts.path.endswith("/slack") else found
 
 
-class _Staying(urllib.request.HTTPRedirectHandler):
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
     """A redirected POST would become a GET without the notice, and count as a success."""
 
     def redirect_request(self, *_: object) -> None:
@@ -102,9 +102,9 @@ def post(webhook: str, timeout_s: float, notice: Notice) -> None:
         OSError, HTTPException: it does not answer.
     """
     try:
-        _post(webhook, form_for(webhook)(notice), timeout_s)
+        _post(webhook, formatter_for(webhook)(notice), timeout_s)
     except Refusal as refusal:
-        other = next((form for words, form in _BY_REFUSAL.items() if words in str(refusal)), None)
+        other = next((form for text, form in _BY_REFUSAL.items() if text in str(refusal)), None)
         if other is None:
             raise
         _post(webhook, other(notice), timeout_s)
@@ -121,24 +121,24 @@ def _post(webhook: str, content: object, timeout_s: float) -> None:
     address = quote(parts._replace(netloc=place.encode("idna").decode()).geturl(), safe=string.punctuation)
     request = urllib.request.Request(address, body, head)
     try:
-        answer = urllib.request.build_opener(_Staying).open(request, timeout=timeout_s)
+        answer = urllib.request.build_opener(_NoRedirects).open(request, timeout=timeout_s)
     except urllib.error.HTTPError as error:
         answer = error
-    words, status = "", answer.status
+    text, status = "", answer.status
     with answer, suppress(OSError, HTTPException):
-        words = answer.read(_MAX_ANSWER_BYTES).decode(errors="replace").strip()
+        text = answer.read(_MAX_ANSWER_BYTES).decode(errors="replace").strip()
     if isinstance(answer, urllib.error.HTTPError):
-        words = f"{answer}: {words}" if words else str(answer)
-    elif failed := _FAILED.match(words):
+        text = f"{answer}: {text}" if text else str(answer)
+    elif failed := _FAILED.match(text):
         status = int(failed[1] or HTTPStatus.BAD_REQUEST)
     else:
         return
     for each in (parts, urlsplit(address)):  # The address is a secret, and may be quoted.
         for part in re.split("[/?&=]", f"{each.path}?{each.query}"):
-            words = words.replace(part, HIDDEN) if len(part) >= _MIN_SECRET_CHARS else words
-    is_lasting = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in _PASSING
-    wait_s = None if is_lasting else _wait_s(answer.headers.get("Retry-After", ""))
-    raise Refusal(words, is_lasting=is_lasting, wait_s=wait_s)
+            text = text.replace(part, HIDDEN) if len(part) >= _MIN_SECRET_CHARS else text
+    is_permanent = status < HTTPStatus.INTERNAL_SERVER_ERROR and status not in _TRANSIENT
+    wait_s = None if is_permanent else _wait_s(answer.headers.get("Retry-After", ""))
+    raise Refusal(text, is_permanent=is_permanent, wait_s=wait_s)
 
 
 def _wait_s(header: str) -> float | None:

@@ -21,8 +21,8 @@ from meshflow.notebooks.excerpt import excerpt
 from meshflow.notebooks.parameters import with_parameters
 from meshflow.notebooks.session import Session
 from meshflow.pickling import pickler
-from meshflow.system.output_stream import KeptOutput
-from meshflow.system.process_group import StopWatch
+from meshflow.system.output_stream import RecordedOutput
+from meshflow.system.process_group import StopSignal
 from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName
@@ -162,9 +162,9 @@ class NotebookTask(Step):
                     _keep(session.notebook, output, store, context)
         return Action(data)
 
-    def _executed(self, session: Session, stop: StopWatch | None) -> dict[str, Any]:
+    def _executed(self, session: Session, stop: StopSignal | None) -> dict[str, Any]:
         """The results of the notebook."""
-        stdout, stderr = KeptOutput(1), KeptOutput(2)
+        stdout, stderr = RecordedOutput(1), RecordedOutput(2)
         if self._image is None:
             code = session.run_here(stdout, stderr, stop)
         else:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshflow.sources import importer
-from meshflow.system.process_group import Sink, StopWatch, running
+from meshflow.system.process_group import Sink, StopSignal, running
 
 _PROGRAM = Path(__file__).with_name("kernel_session.py")
 
@@ -53,7 +53,7 @@ class Session:
         except OSError:
             return ""
 
-    def run_here(self, stdout: Sink, stderr: Sink, stop: StopWatch | None) -> int:
+    def run_here(self, stdout: Sink, stderr: Sink, stop: StopSignal | None) -> int:
         """Run it in the environment of this node. Returns the exit code of `kernel_session`; raises as
         `ProcessGroup.wait`."""
         # -P: Python must not import modules from the folder of the program.
@@ -63,7 +63,7 @@ class Session:
         with running(program, stdout=stdout, stderr=stderr, cwd=self.workspace, env=env) as group:
             return group.wait(stop)
 
-    def run_in(self, image: str, runtime: str | None, stdout: Sink, stderr: Sink, stop: StopWatch | None) -> int:
+    def run_in(self, image: str, runtime: str | None, stdout: Sink, stderr: Sink, stop: StopSignal | None) -> int:
         """Run the notebook in a container, which can access only `folder` and the workspace. `output` must be in the
         workspace. Raises the exceptions of `run_order`."""
         from meshflow.containers.order import WORKSPACE, Mount, Order  # Few notebooks need it.

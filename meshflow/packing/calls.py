@@ -32,7 +32,7 @@ from meshflow.sources import importer, notebook
 from meshflow.sources.program import Brought, brought_by
 from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.memory_file import MemoryFile
-from meshflow.system.shared_progress import BEGUN, BITS, HALT, MAX_SHOWN, SHOWN, Progress
+from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
 
 _DIGEST_BYTES = 16
 _HOST = socket.gethostname()
@@ -274,9 +274,9 @@ class Callee:
         until = now + MAX_S
         cells = [0, 0] if cells is None else cells
         end, notes = 0, notes if len(calls) > 1 else None
-        before_first = (packet << BITS) + 1 - SHOWN
-        for cell, data in enumerate(calls if notes is None else calls[:MAX_SHOWN], SHOWN):
-            cells[BEGUN] = before_first + cell
+        before_first = (packet << BITS) + 1 - RESULT_ENDS
+        for cell, data in enumerate(calls if notes is None else calls[:MAX_RESULTS], RESULT_ENDS):
+            cells[STARTED] = before_first + cell
             if results and cells[HALT] == packet:  # After it was written: see `session/calls/progress.py`.
                 break
             result = _result(function, data)
@@ -303,10 +303,10 @@ def shown_results(progress: Progress, count: int) -> list[Any]:
     process has a version that does not show them."""
     results: list[Any] = []
     start = 0
-    for end in progress.cells[SHOWN : SHOWN + count]:
+    for end in progress.cells[RESULT_ENDS : RESULT_ENDS + count]:
         if not end:
             break
-        shown = bytes(progress.notes[start:end])
+        shown = bytes(progress.buffer[start:end])
         results.append(buffers.unpack(shown)[1][0] if shown[:1] == _PACKED else shown)
         start = end
     return results

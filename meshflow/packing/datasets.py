@@ -6,7 +6,7 @@ from meshflow.errors import PickleFailed
 from meshflow.models.task_data import RETURNED, MultiTaskData, put_together, taken_apart
 from meshflow.pickling.buffers import LARGE_BYTES, load, packed, pooled_file
 from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, Large, check_size, dump_simple, parts_of, refusal_of
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 _HANDED_ON = "the result of the task"
 
@@ -66,7 +66,7 @@ def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | MemoryF
     simple = _dump_simple(data)
     if simple is None:
         return packed(*_dump_parts(data, LARGE_BYTES), pooled_file, data if may_move else None)
-    return simple if len(simple) <= LARGE_BYTES else packed([simple], [], filed, data if may_move else None)
+    return simple if len(simple) <= LARGE_BYTES else packed([simple], [], write_memory_file, data if may_move else None)
 
 
 def load_data(data: bytes | MemoryFile) -> MultiTaskData:

@@ -15,7 +15,7 @@ from meshflow.pickling import buffers, pickler
 from meshflow.pickling.pickler import Large
 from meshflow.protocol.keys import Part, part_key
 from meshflow.protocol.records import Value
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 _INLINE_BYTES = 4 * 1024 * 1024
 
@@ -39,7 +39,7 @@ def dump_rows(
         OSError: there is no memory or descriptor for the file.
     """
     largest = sorted(sources.items(), key=lambda item: -len(item[0]))[:_MAX_SOURCES]
-    file, room_bytes = filed([]), _INLINE_BYTES
+    file, room_bytes = write_memory_file([]), _INLINE_BYTES
     made: list[Value | tuple[int, int]] = []
     for row in rows:
         parts, large = pickler.dump_parts(row, buffers.LARGE_BYTES)

@@ -31,7 +31,7 @@ from meshflow.pickling import pickler
 from meshflow.pickling.buffer_reuse import Arrived, SentFiles, Span
 from meshflow.pickling.file_pool import MemoryFiles, reopen
 from meshflow.pickling.pickler import Large
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.move import Move
 
 LARGE_BYTES = 64 * 1024
@@ -80,7 +80,7 @@ class Moving(MemoryFile):
     """
 
     def __init__(self, pieces: Sequence[Large], value: object) -> None:
-        file = filed([])
+        file = write_memory_file([])
         super().__init__(file.fileno, sum(map(len, pieces)), whole=file)
         self.copy = Move(self.fileno, pieces, value)
 
@@ -231,7 +231,7 @@ def are_plain(values: Sequence[object]) -> bool:
 
 def pooled_file(pieces: Sequence[Large]) -> MemoryFile:
     """A file with these pieces, from the pool if it has room."""
-    return files.fill(pieces) if files.may_reuse(sum(map(len, pieces))) else filed(pieces)
+    return files.fill(pieces) if files.may_reuse(sum(map(len, pieces))) else write_memory_file(pieces)
 
 
 def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | MemoryFile | Returned:

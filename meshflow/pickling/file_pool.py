@@ -19,7 +19,7 @@ from contextlib import suppress
 
 from meshflow.pickling.pickler import Large
 from meshflow.system import linux
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 MIN_BYTES = 256 * 1024
 """Below this size, new memory costs less than the reuse of an old file."""
@@ -76,7 +76,7 @@ class MemoryFiles:
     def _fill(self, pieces: Sequence[Large], access: int) -> MemoryFile:
         size = sum(map(len, pieces))
         if size < MIN_BYTES:
-            return filed(pieces)
+            return write_memory_file(pieces)
         kept = self._take(size)
         if kept is None:
             kept = _File(_create(), size)

@@ -1,1 +1,2 @@
-"""The processes in which tasks run: starting them from a template, sending them tasks, supervising and ending them."""
+"""The processes in which tasks run: starting them from a fork server, sending them tasks, supervising and ending
+them."""

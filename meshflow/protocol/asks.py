@@ -7,67 +7,67 @@ from meshflow.protocol.requests import Request
 from meshflow.protocol.structs import Struct
 
 
-class Scanning(Struct):
+class RunScan(Struct):
     """Reads all open runs."""
 
 
-class Looking(Struct):
+class RunLookup(Struct):
     """Reads one run, because another node or a client has mentioned it."""
 
     run: RunId
 
 
-class Loading(Struct):
+class RunLoad(Struct):
     """Reads the data with which a node can manage a run."""
 
     run: RunId
 
 
-class Claiming(Struct):
+class RunClaim(Struct):
     """The append that makes this node the owner."""
 
     run: RunId
 
 
-class Appending(Struct):
+class LogAppend(Struct):
     """Writes a batch of a run's log, and further requests with it."""
 
     run: RunId
 
 
-class Creating(Struct):
+class DagCreation(Struct):
     """Creates the record of a dag run that the log of `run` requires."""
 
     run: RunId
     name: str
 
 
-class Closing(Struct):
+class RunClosure(Struct):
     """Writes the final requests for a run whose log has ended."""
 
     run: RunId
 
 
-class Mending(Struct):
+class RecordRepair(Struct):
     """Completes the record of a run whose log has ended, while its record has not."""
 
     run: RunId
 
 
-class Locating(Struct):
+class OwnerLookup(Struct):
     """Reads the owner of a run for which this node has a message."""
 
     run: RunId
 
 
-class Relaying(Struct):
+class RelayedRequest(Struct):
     """Performs requests of a peer or client. The answer contains their number."""
 
     to: NodeId
     number: int
 
 
-class Bearing(Struct):
+class RunAdmission(Struct):
     """Creates a submitted run that this node should manage. The client gets the answer under its number."""
 
     to: NodeId
@@ -75,25 +75,25 @@ class Bearing(Struct):
     run: RunId
 
 
-class Registering(Struct):
+class NodeRegistration(Struct):
     """Writes this node's own entry in the list of nodes in the store."""
 
 
-class Removing(Struct):
+class StoreCleanup(Struct):
     """Performs one step of cleaning the store."""
 
 
-class ListingSchedules(Struct):
+class ScheduleScan(Struct):
     """Reads all schedules."""
 
 
-class AwaitingLast(Struct):
+class OverlapCheck(Struct):
     """Checks whether the last run of a schedule has ended."""
 
     schedule: RunId
 
 
-class Repeating(Struct):
+class ScheduledCreation(Struct):
     """Creates the next run of a schedule."""
 
     schedule: RunId
@@ -101,26 +101,26 @@ class Repeating(Struct):
 
 
 Purpose = (
-    Scanning
-    | Looking
-    | Loading
-    | Claiming
-    | Appending
-    | Creating
-    | Closing
-    | Mending
-    | Locating
-    | Relaying
-    | Bearing
-    | Registering
-    | Removing
-    | ListingSchedules
-    | AwaitingLast
-    | Repeating
+    RunScan
+    | RunLookup
+    | RunLoad
+    | RunClaim
+    | LogAppend
+    | DagCreation
+    | RunClosure
+    | RecordRepair
+    | OwnerLookup
+    | RelayedRequest
+    | RunAdmission
+    | NodeRegistration
+    | StoreCleanup
+    | ScheduleScan
+    | OverlapCheck
+    | ScheduledCreation
 )
 
 
-class Asks:
+class PendingAsks:
     """Creates tokens, and remembers the purpose of each."""
 
     def __init__(self) -> None:
@@ -145,7 +145,7 @@ class Asks:
                 self._counts[purpose] = left
         return purpose
 
-    def is_asking(self, purpose: Purpose) -> bool:
+    def is_pending(self, purpose: Purpose) -> bool:
         """Whether an answer for `purpose` is still awaited. Regular requests must check this first. Otherwise, they
         would be repeated again and again while the store does not answer."""
         return purpose in self._counts

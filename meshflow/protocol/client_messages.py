@@ -22,9 +22,9 @@ class StoreAsk(Struct, tag=19):
     def __post_init__(self) -> None:
         untag(self, "requests")
 
-    def why_refused(self, me: Member) -> str:
+    def refusal_reason(self, me: Member) -> str:
         """The reason why this node refuses the request; empty if it accepts it."""
-        if me.is_stranger_to(self.mesh):
+        if me.is_foreign_to(self.mesh):
             return f"it is of mesh {me.mesh!r}, and this one of mesh {self.mesh!r}; two names are two meshes (--mesh)"
         return "it has no store of its own" if self.is_borrowed and not me.has_store else ""
 

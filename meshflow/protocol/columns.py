@@ -23,7 +23,7 @@ from meshflow.protocol.native import refuse
 
 Row = TypeVar("Row", bound=NamedTuple)
 
-_REPEATED = ("queue", "payload", "made_of")
+_REPEATED = ("queue", "payload", "fingerprint")
 """Fields in which thousands of values contain the same text. The text is sent only once."""
 
 
@@ -40,7 +40,7 @@ def to_columns(cls: type[Row], values: Sequence[Row]) -> list[object]:
     if not values:
         return []
     cells = list(chain.from_iterable(values))
-    columns = [_shortened(name, cells[index :: len(cls._fields)]) for index, name in enumerate(cls._fields)]
+    columns = [_compress_column(name, cells[index :: len(cls._fields)]) for index, name in enumerate(cls._fields)]
     if all(len(each) == 1 for each in columns):
         columns[0] = columns[0] * len(values)
     return [len(values), *columns]
@@ -49,11 +49,11 @@ def to_columns(cls: type[Row], values: Sequence[Row]) -> list[object]:
 def _columns_of(tasks: Tasks) -> Iterator[list[object]]:
     """All columns except the names."""
     for index, (name, *kinds) in list(enumerate(zip(TaskSpec._fields, *tasks.kinds(), strict=True)))[1:]:
-        common = _shortened(name, kinds)
-        yield common if common == kinds[:1] else _shortened(name, list(map(itemgetter(index), tasks.shapes)))
+        common = _compress_column(name, kinds)
+        yield common if common == kinds[:1] else _compress_column(name, list(map(itemgetter(index), tasks.shapes)))
 
 
-def _shortened(name: str, column: list[object]) -> list[object]:
+def _compress_column(name: str, column: list[object]) -> list[object]:
     if column.count(column[0]) == len(column) and len(set(map(type, column))) == 1:  # True equals 1.
         return column[:1]
     if name in _REPEATED:
@@ -84,11 +84,11 @@ def from_columns(cls: type[Row], plain: object, read: Callable[[str, list[object
         refuse(f"a column of {count} elements", plain)
     columns = {name: [default] for name, default in defaults.items()}
     for name, column in given.items():
-        columns[name] = _repeated(column, count, read, name) if name in _REPEATED else read(name, column)
-    return _put_together(cls, count, [columns[name] for name in cls._fields])
+        columns[name] = _read_repeated(column, count, read, name) if name in _REPEATED else read(name, column)
+    return _assemble(cls, count, [columns[name] for name in cls._fields])
 
 
-def _repeated(
+def _read_repeated(
     plain: list[object], count: int, read: Callable[[str, list[object]], list[object]], name: str
 ) -> list[object]:
     """The column of a text that many successive values have in common. There is only one copy of each text."""
@@ -100,11 +100,11 @@ def _repeated(
                 refuse("texts, and how often each is there", plain)
             if sum(counts) != count:
                 refuse(f"{count} texts in all", plain)
-    kept = map(sys.intern, cast(list[str], read(name, texts)))
-    return list(chain.from_iterable(map(repeat, kept, counts)) if counts else kept)
+    interned = map(sys.intern, cast(list[str], read(name, texts)))
+    return list(chain.from_iterable(map(repeat, interned, counts)) if counts else interned)
 
 
-def _put_together(cls: type[Row], count: int, columns: Sequence[Sequence[object]]) -> Sequence[Row]:
+def _assemble(cls: type[Row], count: int, columns: Sequence[Sequence[object]]) -> Sequence[Row]:
     """`count` objects of `cls`, from a column for each field. This is several times as fast as a call of `cls` for each
     object."""
     if cls is TaskSpec and count >= MANY:

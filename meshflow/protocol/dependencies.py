@@ -19,7 +19,7 @@ UNKNOWN = b"?"
 """The record of an attempt that was not observed to its end."""
 
 SINCE_BUILD = 5
-EARLIER_NODE = "a node of an earlier build does not record what its tasks use, so a retry runs all tasks again"
+UNOBSERVED_NODE = "a node of an earlier build does not record what its tasks use, so a retry runs all tasks again"
 """The note in the log of a dag run with tasks on a node whose `version.BUILD` is less than `SINCE_BUILD`."""
 
 ABSENT, FILE, FOLDER = "", "file", "folder"
@@ -131,17 +131,17 @@ def _canonical(value: object) -> object:
     return value
 
 
-def getting(key: str, answer: object) -> Dependency:
+def get_dependency(key: str, answer: object) -> Dependency:
     """The note that the data store gave this answer for a key."""
     return Dependency(Kind.GET, key, digest_of_native(answer if isinstance(answer, tuple) else None))
 
 
-def setting(key: str, value: object) -> Dependency:
+def set_dependency(key: str, value: object) -> Dependency:
     """The note that a key of the data store was set to this native value."""
     return Dependency(Kind.SET, key, digest_of_native(value), _inline([value]))
 
 
-def pushing(key: str, values: Sequence[object]) -> Dependency:
+def push_dependency(key: str, values: Sequence[object]) -> Dependency:
     """The note that these native values were added to the list at a key."""
     return Dependency(Kind.PUSH, key, "".join(map(digest_of_native, values)), _inline(list(values)))
 
@@ -152,13 +152,13 @@ def _inline(values: list[object]) -> str:
 
 
 def inline_values(change: Dependency) -> list[object]:
-    """The values of a `setting` or `pushing` that has a `detail`."""
+    """The values of a `set_dependency` or `push_dependency` that has a `detail`."""
     values = wire.decode_value(bytes.fromhex(change.detail))
     assert isinstance(values, list), values
     return values
 
 
-def other_names(dependency: Dependency, state: str) -> list[str]:
+def changed_entries(dependency: Dependency, state: str) -> list[str]:
     """The entries of a listed folder that have come or gone, as names of dependencies."""
     before, now = (dict.fromkeys(filter(None, each.split("\n"))) for each in (dependency.state, state))
     start = f"{dependency.name.rstrip('/')}/" if dependency.kind is Kind.LISTED else ""
@@ -166,20 +166,20 @@ def other_names(dependency: Dependency, state: str) -> list[str]:
 
 
 def reason_of(dependency: Dependency, state: str, entry: str = "") -> str:
-    """Why a result no longer holds if the dependency has this state now. `entry` is one of `other_names`."""
+    """Why a result no longer holds if the dependency has this state now. `entry` is one of `changed_entries`."""
     kind, name = dependency.kind, dependency.name
     if kind in (Kind.LISTED, Kind.INPUTS) and entry:
         is_new = entry.removeprefix(f"{name.rstrip('/')}/" if kind is Kind.LISTED else "") in state.split("\n")
-        return f"{'its input ' * (kind is Kind.INPUTS)}{_shown(kind, entry)} is {'new' if is_new else 'gone'}"
+        return f"{'its input ' * (kind is Kind.INPUTS)}{_display_name(kind, entry)} is {'new' if is_new else 'gone'}"
     if kind is Kind.RUN:
         return state
     if kind is Kind.UNKNOWN or state.startswith("?"):
-        return name if kind is Kind.UNKNOWN else f"{_shown(kind, name)} cannot be looked at: {state[1:]}"
+        return name if kind is Kind.UNKNOWN else f"{_display_name(kind, name)} cannot be looked at: {state[1:]}"
     what = {Kind.INPUT: "its input ", Kind.SAVED: "its output ", Kind.WROTE: "its output ", Kind.TREE: "a file in "}
     how = "is gone" if state == ABSENT else "is new" if dependency.state == ABSENT else "has changed"
-    return f"{what.get(kind, '')}{_shown(kind, name)} {how}"
+    return f"{what.get(kind, '')}{_display_name(kind, name)} {how}"
 
 
-def _shown(kind: Kind, name: str) -> str:
+def _display_name(kind: Kind, name: str) -> str:
     is_in_snapshot = kind not in (Kind.INPUT, Kind.INPUTS, Kind.SAVED) and not name.startswith("/")
     return name.partition("/")[2] if is_in_snapshot else name

@@ -63,7 +63,7 @@ class Kill(Struct):
     grace_s: float
 
 
-class TellStopping(Struct):
+class NotifyStopping(Struct):
     """Tell the task process of this attempt that its dag run was asked to stop."""
 
     attempt: Attempt
@@ -85,7 +85,7 @@ class DropBlobs(Struct):
     keys: tuple[str, ...]
 
 
-class KeepBlobs(Struct):
+class SaveBlobs(Struct):
     """Save these blobs in the store under the same keys, and also keep them here. When all existing ones are saved, the
     shell calls `Node.inventory.kept(number)`."""
 
@@ -114,10 +114,10 @@ Effect = (
     | Resize
     | Recall
     | Kill
-    | TellStopping
+    | NotifyStopping
     | AnswerTask
     | DropBlobs
-    | KeepBlobs
+    | SaveBlobs
     | Emit
     | Forget
 )

@@ -37,7 +37,7 @@ from meshflow.protocol.structs import TAG_OF, TAGS, Struct, Tagged, msgspec
 Step = Callable[[Any], Any]
 
 
-class Way(NamedTuple):
+class Codec(NamedTuple):
     """The way in which the values of an annotation are sent."""
 
     kind: Any
@@ -56,12 +56,12 @@ class _Anything(type):
         return True
 
 
-def _stand_in(read: Step) -> Any:
+def _placeholder(read: Step) -> Any:
     """A type for msgspec. `read` creates its values from the unpacked data."""
     return _Anything("StandIn", (), {"read": staticmethod(read)})
 
 
-def read_stand_in(kind: Any, plain: object) -> object:
+def read_placeholder(kind: Any, plain: object) -> object:
     """Create the value for a type that msgspec does not know. Called by msgspec."""
     return kind.read(plain)
 
@@ -73,12 +73,12 @@ def from_plain(kind: Any, plain: object) -> Any:
         ValueError: the data has another form.
     """
     try:
-        return msgspec.convert(plain, kind, builtin_types=(bytes, datetime), dec_hook=read_stand_in)
+        return msgspec.convert(plain, kind, builtin_types=(bytes, datetime), dec_hook=read_placeholder)
     except msgspec.ValidationError as problem:
-        raise ValueError(with_place(kind, problem)) from None  # msgspec adds the place only to these errors.
+        raise ValueError(describe_error(kind, problem)) from None  # msgspec adds the place only to these errors.
 
 
-def with_place(cls: Any, problem: Exception) -> str:
+def describe_error(cls: Any, problem: Exception) -> str:
     """The message of msgspec, with the name of the field in place of its number."""
     text, _, place = str(problem).rpartition(" - at ")
     index = re.search(r"\$\[(\d+)\]", place)
@@ -89,42 +89,42 @@ def with_place(cls: Any, problem: Exception) -> str:
 
 # --- classes ---
 
-_learning = threading.RLock()
+_registry_lock = threading.RLock()
 
 
 @functools.cache
-def ways_of(cls: Any) -> dict[str, Step]:
+def converters_of(cls: Any) -> dict[str, Step]:
     """The conversions for fields of a Struct or NamedTuple before they are written. Afterwards msgspec knows the class,
     because it reads the annotations only once."""
-    with _learning:
-        ways = {name: _way(cls.__annotations__[name]) for name in cls.__match_args__}
+    with _registry_lock:
+        converters = {name: _codec(cls.__annotations__[name]) for name in cls.__match_args__}
         if cls is client_messages.StoreAnswers:
-            ways["answers"] = _ANSWERS
-        written, cls.__annotations__ = cls.__annotations__, {name: way.kind for name, way in ways.items()}
+            converters["answers"] = _ANSWERS
+        declared, cls.__annotations__ = cls.__annotations__, {name: codec.kind for name, codec in converters.items()}
         try:
             msgspec.msgpack.Decoder(cls)
         finally:
-            cls.__annotations__ = written
-    return {name: way.pack for name, way in ways.items() if way.pack}
+            cls.__annotations__ = declared
+    return {name: codec.pack for name, codec in converters.items() if codec.pack}
 
 
-def known(cls: Any) -> Any:
+def register(cls: Any) -> Any:
     """The class, once msgspec knows it."""
-    ways_of(cls)
+    converters_of(cls)
     return cls
 
 
-def packed(value: Any) -> Any:
+def to_plain(value: Any) -> Any:
     """The bytes that msgspec writes for a Struct."""
     cls: Any = type(value)
-    ways = ways_of(cls)
-    if not ways:
+    converters = converters_of(cls)
+    if not converters:
         return value
     row = []
     for name in cls.__match_args__:
         field = getattr(value, name)
         try:
-            row.append(ways[name](field) if name in ways else field)
+            row.append(converters[name](field) if name in converters else field)
         except ValueError as problem:
             raise ValueError(f"{cls.__name__}.{name}: {problem}") from None
     return row
@@ -138,7 +138,7 @@ def tagged(value: Any, classes: tuple[type, ...]) -> tuple[int, Any]:
     """
     if type(value) not in classes:
         refuse(_names(classes), value)
-    return TAG_OF[type(value)], packed(value)
+    return TAG_OF[type(value)], to_plain(value)
 
 
 def class_of(tag: int, classes: tuple[type, ...]) -> Any:
@@ -150,7 +150,7 @@ def class_of(tag: int, classes: tuple[type, ...]) -> Any:
     cls = TAGS.get(tag)
     if cls not in classes:
         refuse(f"the tag of {_names(classes)}", tag)
-    return known(cls)
+    return register(cls)
 
 
 def _names(classes: tuple[type, ...]) -> str:
@@ -160,86 +160,88 @@ def _names(classes: tuple[type, ...]) -> str:
 # --- annotations ---
 
 
-def _way(hint: Any) -> Way:
+def _codec(hint: Any) -> Codec:
     if isinstance(hint, typing.NewType):
-        return _way(hint.__supertype__)
+        return _codec(hint.__supertype__)
     if hint in _LEAVES:
         return _LEAVES[hint]
     if hint == tuple[Job, ...]:
-        return _each(tuple, Way(known(FlatJob), flatten))
+        return _each(tuple, Codec(register(FlatJob), flatten))
     if hint == Job:  # Only a node and its task processes send one by itself. It then names its kind.
-        known(FlatJob)  # msgspec must first learn the classes of the fields.
-        return Way(hint)
+        register(FlatJob)  # msgspec must first learn the classes of the fields.
+        return Codec(hint)
     origin, arguments = typing.get_origin(hint), typing.get_args(hint)
     if origin in (types.UnionType, typing.Union):
         return _optional(arguments)
     if origin is tuple and arguments[-1] is not Ellipsis:
-        return Way(tuple[tuple(_way(each).kind for each in arguments)])  # type: ignore[misc]
+        return Codec(tuple[tuple(_codec(each).kind for each in arguments)])  # type: ignore[misc]
     if origin in (tuple, Sequence) and arguments[0] in (graph.TaskSpec, graph.Edge):
         return _columns(arguments[0])
     if origin is tuple and type(arguments[0]) is types.UnionType:
         return _tagged(typing.get_args(arguments[0]))
     if origin in (tuple, list):
-        return _each(origin, _way(arguments[0]))
+        return _each(origin, _codec(arguments[0]))
     if origin is dict:
-        return _map(_way(arguments[1]))
+        return _map(_codec(arguments[1]))
     if hasattr(hint, "_fields"):
         return _named_tuple(hint)
-    return Way(hint, packed if issubclass(hint, Struct) and ways_of(hint) else None)
+    return Codec(hint, to_plain if issubclass(hint, Struct) and converters_of(hint) else None)
 
 
-def _each(origin: type, way: Way) -> Way:
+def _each(origin: type, codec: Codec) -> Codec:
     """An array of items of the same type."""
-    kind, pack = way
-    return Way(
+    kind, pack = codec
+    return Codec(
         tuple[kind, ...] if origin is tuple else list[kind],  # type: ignore[valid-type]
         pack and (lambda values: [pack(each) for each in values]),
     )
 
 
-def _map(way: Way) -> Way:
+def _map(codec: Codec) -> Codec:
     """A map from text to items of the same type."""
-    kind, pack = way
-    return Way(
+    kind, pack = codec
+    return Codec(
         dict[str, kind],  # type: ignore[valid-type]
         pack and (lambda values: {key: pack(each) for key, each in values.items()}),
     )
 
 
-def _optional(choices: tuple[Any, ...]) -> Way:
+def _optional(choices: tuple[Any, ...]) -> Codec:
     """One type, or None."""
     some, none = choices
     assert none is types.NoneType, f"any of {choices} may stand in a tuple, and not by itself"
-    kind, pack = _way(some)
-    return Way(kind | None, pack and (lambda value: None if value is None else pack(value)))
+    kind, pack = _codec(some)
+    return Codec(kind | None, pack and (lambda value: None if value is None else pack(value)))
 
 
-def _tagged(classes: tuple[Any, ...]) -> Way:
+def _tagged(classes: tuple[Any, ...]) -> Codec:
     """An array of any of these Structs. msgspec reads each with its tag, and the class that contains them removes it
     (`untag`)."""
     with_tags: Any = functools.reduce(
         operator.or_,
         (
-            msgspec.defstruct(cls.__name__, [("value", known(cls))], bases=(Tagged,), array_like=True, tag=TAG_OF[cls])
+            msgspec.defstruct(
+                cls.__name__, [("value", register(cls))], bases=(Tagged,), array_like=True, tag=TAG_OF[cls]
+            )
             for cls in classes
         ),
     )
-    return Way(tuple[with_tags, ...], lambda values: [tagged(each, classes) for each in values])
+    return Codec(tuple[with_tags, ...], lambda values: [tagged(each, classes) for each in values])
 
 
-def _named_tuple(cls: Any) -> Way:
+def _named_tuple(cls: Any) -> Codec:
     """A NamedTuple. Additional fields, which msgspec would refuse, are ignored, because a class that got new fields
     before may get more."""
-    assert not ways_of(cls), f"{cls} has a field that msgspec cannot write"
+    assert not converters_of(cls), f"{cls} has a field that msgspec cannot write"
     if not cls._field_defaults:
-        return Way(cls)
-    return Way(_stand_in(lambda row: from_plain(cls, row[: len(cls._fields)] if type(row) is list else row)))
+        return Codec(cls)
+    return Codec(_placeholder(lambda row: from_plain(cls, row[: len(cls._fields)] if type(row) is list else row)))
 
 
-def _columns(cls: Any) -> Way:
-    """An array of NamedTuples as columns. The earlier form, an array for each of them, can also be read."""
+def _columns(cls: Any) -> Codec:
+    """An array of NamedTuples as columns. An array for each of them, as in old stores, can also be read."""
     row = _named_tuple(cls).kind
-    kinds = {name: list[_way(cls.__annotations__[name]).kind] for name in cls._fields}  # type: ignore[misc]
+    kinds = {name: list[_codec(cls.__annotations__[name]).kind] for name in cls._fields}  # type: ignore[misc]
 
     def read_column(name: str, column: object) -> Any:
         try:
@@ -252,14 +254,14 @@ def _columns(cls: Any) -> Way:
             return tuple([from_plain(row, each) for each in plain])
         return from_columns(cls, plain, read_column)
 
-    return Way(_stand_in(read), functools.partial(to_columns, cls))
+    return Codec(_placeholder(read), functools.partial(to_columns, cls))
 
 
-_LEAVES: dict[object, Way] = {
-    int: Way(Annotated[int, msgspec.Meta(ge=INT_MIN, le=INT_MAX)]),
+_LEAVES: dict[object, Codec] = {
+    int: Codec(Annotated[int, msgspec.Meta(ge=INT_MIN, le=INT_MAX)]),
     # "Not a number" is neither before nor after any time.
-    float: Way(Annotated[float, msgspec.Meta(ge=-sys.float_info.max, le=sys.float_info.max)]),
-    object: Way(_stand_in(to_native), from_native),
+    float: Codec(Annotated[float, msgspec.Meta(ge=-sys.float_info.max, le=sys.float_info.max)]),
+    object: Codec(_placeholder(to_native), from_native),
 }
 
 # --- what a store answers ---
@@ -290,4 +292,4 @@ def _to_answer(plain: Any, *, may_be_tuple: bool = True) -> object:
     refuse("an array of tag and fields", plain)
 
 
-_ANSWERS = _each(tuple, Way(_stand_in(_to_answer), _from_answer))
+_ANSWERS = _each(tuple, Codec(_placeholder(_to_answer), _from_answer))

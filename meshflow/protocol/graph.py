@@ -53,11 +53,11 @@ class TaskSpec(NamedTuple):
     """Whether a large result is saved in the store at once, where it stays as long as the run."""
     files: tuple[str, ...] = ()
     """The names of its input files, exactly as declared; only used to find a node that has them."""
-    made_of: str = ""
+    fingerprint: str = ""
     """Its fingerprint (`fingerprints/fingerprint.py`). A retry keeps the result of a task only if this is the same.
     Empty: unknown."""
     store_keys: tuple[str, ...] | None = None
-    """Only builds of format 1 and 2 set this."""
+    """Only version 0.1.0 sets this."""
     has_files: bool = False
     """Whether it declares files on a volume."""
     has_free_name: bool = False
@@ -123,10 +123,10 @@ class Tasks(Sequence[TaskSpec]):
     def __getitem__(self, index: int | slice) -> "TaskSpec | Tasks":
         if isinstance(index, slice):
             return Tasks(self.names[index], self.shapes[index])
-        return _named(self.names[index], self.shapes[index])
+        return _with_name(self.names[index], self.shapes[index])
 
     def __iter__(self) -> Iterator[TaskSpec]:
-        return map(_named, self.names, self.shapes)
+        return map(_with_name, self.names, self.shapes)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Tasks | tuple) and tuple(self) == tuple(other)
@@ -153,7 +153,7 @@ def compact(names: Sequence[str], shapes: Sequence[TaskSpec]) -> Sequence[TaskSp
     return tasks if len(names) >= MANY else tuple(tasks)
 
 
-def _named(name: str, shape: TaskSpec) -> TaskSpec:
+def _with_name(name: str, shape: TaskSpec) -> TaskSpec:
     return tuple.__new__(TaskSpec, (name, *shape[1:]))
 
 
@@ -192,7 +192,7 @@ class DagSpec(Struct, tag=82):
     profile: bytes = b""
     """What its tasks need of their processes (`profile.py`); empty: it is unknown."""
     ingredients: dict[str, Ingredients] | None = None
-    """By fingerprint, for the first tasks. None: the dag is of a build that has not observed its tasks."""
+    """By fingerprint, for the first tasks. None: the dag is of version 0.1.0, which does not observe tasks."""
     reusing: tuple[str, ...] = ()
     """In a retry: the mapped tasks whose instances look for a result of the old run (`core/retry/elements.py`)."""
     forced: tuple[str, ...] = ()
@@ -312,12 +312,12 @@ def find_cycle(count: int, edges: list[tuple[int, int]]) -> list[int]:
             waiting[child] -= 1
             if waiting[child] == 0:
                 free.append(child)
-    tangled = [index for index in range(count) if waiting[index] > 0]
-    if not tangled:
+    cyclic = [index for index in range(count) if waiting[index] > 0]
+    if not cyclic:
         return []
     # Every tangled node has a tangled parent, so walking upwards must meet a node twice.
     steps: dict[int, int] = {}
-    node = tangled[0]
+    node = cyclic[0]
     while node not in steps:
         steps[node] = len(steps)
         node = next(parent for parent in parents[node] if waiting[parent] > 0)
@@ -325,4 +325,4 @@ def find_cycle(count: int, edges: list[tuple[int, int]]) -> list[int]:
 
 
 LISTS = "_lists"
-"""The key in `made_of` for the lists of a mapped task."""
+"""The key for the lists of a mapped task, among the parts of its fingerprint."""

@@ -11,8 +11,8 @@ from typing import NamedTuple
 from meshflow.ids import RunId
 from meshflow.protocol.attempts import Attempt
 
-_STAYS = "result/"
-OF_RESULTS = ("value/", _STAYS)
+_PERSISTENT = "result/"
+RESULT_PREFIXES = ("value/", _PERSISTENT)
 """The beginnings of the keys of all blobs with results of tasks."""
 _PART = re.compile(r"#(\d{1,19}):(\d{1,19})\+(\d{1,19})")
 
@@ -39,7 +39,7 @@ def attempt_key(attempt: Attempt) -> str:
 def value_key(attempt: Attempt, *, persist: bool) -> str:
     """The key of the blob with the result of an attempt. Blobs under `value/` are removed from the store when the run
     has completed; results that a task persists stay as long as the run."""
-    return f"{_STAYS if persist else 'value/'}{attempt_key(attempt)}"
+    return f"{_PERSISTENT if persist else 'value/'}{attempt_key(attempt)}"
 
 
 def reuse_key(dag_run: str, mapped: str, row: str) -> str:
@@ -64,9 +64,9 @@ def whole_of(key: str) -> str:
     return key if part is None else part.key
 
 
-def stays(key: str) -> bool:
+def is_persistent(key: str) -> bool:
     """Whether the blob of that key is in the store as long as its run."""
-    return key.startswith(_STAYS)
+    return key.startswith(_PERSISTENT)
 
 
 def start_key(attempt: Attempt, number: int) -> str:

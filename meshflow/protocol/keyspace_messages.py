@@ -1,8 +1,8 @@
 """Messages between the keepers of the keyspace: about the layout, about changes of keys, and about requests of clients.
 
 A *keeper* is a process that stores keys (`meshflow/keyspace/cluster/`). The first holder is the leader: it executes the
-requests, and the others follow. All keys together are one *shard* with the number 0. Older builds may have 256 shards,
-each with its own leader; some messages exist only for them.
+requests, and the others follow. All keys together are one *shard* with the number 0. Keepers before version 0.1.0 may
+have 256 shards, each with its own leader; some messages exist only for them.
 """
 
 from typing import NamedTuple
@@ -21,7 +21,7 @@ class Keeper(NamedTuple):
     """`host:port` where clients find it; empty if it has no port."""
 
 
-class Holding(NamedTuple):
+class ShardHolders(NamedTuple):
     """The holders of a shard."""
 
     term: int
@@ -37,10 +37,10 @@ class Layout(Struct):
     number: int = 0
     keepers: tuple[Keeper, ...] = ()
     """The keepers in the order in which they joined."""
-    shards: tuple[Holding, ...] = ()
-    """One shard; or 256 shards from an earlier build."""
+    shards: tuple[ShardHolders, ...] = ()
+    """One shard; or 256 shards from before version 0.1.0."""
     is_gathering: bool = False
-    """Whether a keeper of an earlier build is moving all shards to one leader."""
+    """Whether a keeper from before version 0.1.0 is moving all shards to one leader."""
 
 
 class Ballot(NamedTuple):
@@ -124,7 +124,7 @@ class Settled(Struct, tag=127):
 
 
 class AskTogether(Struct, tag=128):
-    """To a keeper of an earlier build: move all shards to one leader."""
+    """To a keeper from before version 0.1.0: move all shards to one leader."""
 
 
 class Change(NamedTuple):
@@ -136,7 +136,7 @@ class Change(NamedTuple):
     request: list[bytes]
 
 
-class Given(NamedTuple):
+class CachedReply(NamedTuple):
     """The answer that a client has received. If the client repeats the request because the leader has died, it gets the
     same answer. Number 0: the client is gone, forget it."""
 
@@ -147,7 +147,7 @@ class Given(NamedTuple):
     replies: tuple[bytes, ...]
 
 
-class Handed(NamedTuple):
+class PendingDelivery(NamedTuple):
     """The values that were removed for a client that may not have received them, and how to restore them."""
 
     front: NodeId
@@ -163,8 +163,8 @@ class Entry(NamedTuple):
     """All changes of a shard in one turn of the leader. Followers apply them as a whole."""
 
     changes: tuple[Change, ...]
-    given: tuple[Given, ...] = ()
-    handed: tuple[Handed, ...] = ()
+    given: tuple[CachedReply, ...] = ()
+    handed: tuple[PendingDelivery, ...] = ()
 
 
 class Mark(NamedTuple):
@@ -201,7 +201,7 @@ class Followed(Struct, tag=130):
     """The follower to the leader: its position in each shard."""
 
     marks: tuple[ShardMark, ...]
-    lacking: tuple[int, ...] = ()
+    missing: tuple[int, ...] = ()
     """The shards that the follower needs completely."""
 
 
@@ -214,12 +214,12 @@ class ShardData(Struct, tag=131):
     is_last: bool
     data: bytes
     """See `keyspace/dumps.py`."""
-    given: tuple[Given, ...] = ()
-    handed: tuple[Handed, ...] = ()
+    given: tuple[CachedReply, ...] = ()
+    handed: tuple[PendingDelivery, ...] = ()
     """Only in the last part."""
 
 
-class Asked(NamedTuple):
+class ClientRequest(NamedTuple):
     """Requests of one client that are answered together."""
 
     session: int
@@ -242,11 +242,11 @@ class Ask(Struct, tag=132):
 
     number: int
     """The number of the layout that the front knows."""
-    asked: tuple[Asked, ...]
+    asked: tuple[ClientRequest, ...]
 
 
-class Answered(NamedTuple):
-    """The answer to `Asked` for a client."""
+class ClientReply(NamedTuple):
+    """The answer to `ClientRequest` for a client."""
 
     session: int
     number: int
@@ -256,10 +256,10 @@ class Answered(NamedTuple):
 class Answers(Struct, tag=133):
     """The answers of a leader to a front."""
 
-    answered: tuple[Answered, ...]
+    answered: tuple[ClientReply, ...]
 
 
-class Ending(NamedTuple):
+class DeliveryState(NamedTuple):
     """The state of an answered client, as its front knows it. If both fields are False, everything that was sent has
     arrived at the client's host."""
 
@@ -275,14 +275,14 @@ class Delivered(Struct, tag=135):
 
     number: int
     """The number of the layout that the front knows."""
-    endings: tuple[Ending, ...]
+    endings: tuple[DeliveryState, ...]
 
 
 class AnswerForShards(Struct, tag=134):
-    """Between keepers of an earlier build: one answer for all these shards."""
+    """Between keepers from before version 0.1.0: one answer for all these shards."""
 
     number: int
-    """The number of the `Asked` request."""
+    """The number of the `ClientRequest` request."""
     shards: tuple[int, ...]
     value: object
     """Native (see `requests.py`), or the text of a refusal."""

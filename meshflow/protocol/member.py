@@ -38,10 +38,10 @@ class Member(Struct, tag=46):
     is_keeper: bool = False
     """Not a node, but a process that only stores Redis keys (`keyspace/cluster/`)."""
     mesh: str = ""
-    """The name of its mesh. Empty: any mesh, as for older nodes without this field."""
+    """The name of its mesh. Empty: any mesh, as for nodes that do not send this field."""
     build: int = 0
     """The runs that it can manage: see `version.BUILD`."""
 
-    def is_stranger_to(self, mesh: str) -> bool:
+    def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""
         return bool(self.mesh and mesh) and self.mesh != mesh

@@ -25,9 +25,9 @@ PART_BYTES = 8 * 1024 * 1024
 SUFFIX = ".part"
 """The end of the keys of parts, and of no other keys."""
 
-_FIRST = b"\x01parts"
-"""The beginning of a head. No pickle, parcel or message begins like this. After it come the size of the value and the
-size of the name, in `_SIZE_BYTES` each; the name; and the note."""
+_MAGIC = b"\x01parts"
+"""The beginning of a head. No pickle, large value or message begins like this. After it come the size of the value and
+the size of the name, in `_SIZE_BYTES` each; the name; and the note."""
 _SIZE_BYTES = 8
 
 T = TypeVar("T")
@@ -47,7 +47,7 @@ class Head(Struct):
         """The blob."""
         name = self.name.encode()
         sizes = (size.to_bytes(_SIZE_BYTES, "big") for size in (self.size_bytes, len(name)))
-        return b"".join((_FIRST, *sizes, name, self.note))
+        return b"".join((_MAGIC, *sizes, name, self.note))
 
     def parts(self) -> Generator[tuple[str, int, int], None, None]:
         """The key, start and size of each part."""
@@ -56,13 +56,13 @@ class Head(Struct):
             yield f"{self.name}/{left_bytes}{SUFFIX}", start, min(left_bytes, PART_BYTES)
 
 
-def head_in(answer: Answer) -> Head | None:
+def parse_head(answer: Answer) -> Head | None:
     """The head in an answer to GetBlob; None: it is a whole value, or none."""
-    if not isinstance(answer, bytes) or not answer.startswith(_FIRST):
+    if not isinstance(answer, bytes) or not answer.startswith(_MAGIC):
         return None
-    middle, start = len(_FIRST) + _SIZE_BYTES, len(_FIRST) + 2 * _SIZE_BYTES
+    middle, start = len(_MAGIC) + _SIZE_BYTES, len(_MAGIC) + 2 * _SIZE_BYTES
     end = start + int.from_bytes(answer[middle:start], "big")
-    size_bytes = int.from_bytes(answer[len(_FIRST) : middle], "big")
+    size_bytes = int.from_bytes(answer[len(_MAGIC) : middle], "big")
     return Head(answer[start:end].decode(errors="replace"), size_bytes, answer[end:])
 
 
@@ -86,13 +86,13 @@ def write(run: RunId, key: str, head: Head, piece: Callable[[int, int], bytes]) 
     return None if answer is True else _refusal(answer)
 
 
-def read(run: RunId, head: Head, take: Callable[[bytes], object]) -> Steps[bool]:
-    """Pass the parts of a value to `take`, in order. Returns whether all were there."""
+def read(run: RunId, head: Head, consume: Callable[[bytes], object]) -> Steps[bool]:
+    """Pass the parts of a value to `consume`, in order. Returns whether all were there."""
     for part, _, size_bytes in head.parts():
         (answer,) = yield (GetBlob(run, part),)
         if not isinstance(answer, bytes) or len(answer) != size_bytes:
             return False
-        take(answer)
+        consume(answer)
     return True
 
 

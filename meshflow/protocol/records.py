@@ -290,7 +290,7 @@ SingleEntry = (
 )
 
 Entry = SingleEntry | PackStarted | PackEnded
-"""An entry of a log. `packs.singly` replaces the last two by entries for single tasks."""
+"""An entry of a log. `packs.expand_packs` replaces the last two by entries for single tasks."""
 
 
 class Batch(Struct, tag=68):

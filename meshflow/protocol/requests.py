@@ -117,7 +117,7 @@ class ReadLog(Struct, tag=96):
     since: int = 0
     max_bytes: int = 4 * 1024 * 1024
     with_values: bool = True
-    """False: the results of tasks are left out, because only their states are wanted. Earlier builds ignore this."""
+    """False: the results of tasks are left out, because only their states are wanted. A store may ignore this."""
 
 
 class PutBlob(Struct, tag=97):

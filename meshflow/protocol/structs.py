@@ -53,8 +53,8 @@ def tagged(tag: int) -> Callable[[type[T]], type[T]]:
 
 
 class _AsDataclass:
-    """Lets `dataclasses.fields`, `asdict` and `replace` accept a Struct. Records were dataclasses before, and programs
-    use these functions with them."""
+    """Lets `dataclasses.fields`, `asdict` and `replace` accept a Struct. Programs use these functions with
+    records."""
 
     def __get__(self, instance: object, owner: type[msgspec.Struct]) -> Mapping[str, dataclasses.Field[Any]]:
         return _dataclass_fields(owner)
@@ -67,8 +67,8 @@ def _dataclass_fields(cls: type[msgspec.Struct]) -> Mapping[str, dataclasses.Fie
         given = {"default": each.default, "default_factory": each.default_factory}
         given = {name: value for name, value in given.items() if value is not msgspec.NODEFAULT}
         specs.append((each.name, each.type, dataclasses.field(**given)))
-    made: Any = dataclasses.make_dataclass(cls.__name__, specs, kw_only=len(cls.__match_args__) < len(specs))
-    found: Mapping[str, dataclasses.Field[Any]] = made.__dataclass_fields__
+    created: Any = dataclasses.make_dataclass(cls.__name__, specs, kw_only=len(cls.__match_args__) < len(specs))
+    found: Mapping[str, dataclasses.Field[Any]] = created.__dataclass_fields__
     return found
 
 
@@ -114,8 +114,8 @@ else:
         """Takes the tag from the head of a class."""
 
         def __new__(cls, name, bases, content, *, tag=None, **config):
-            made = super().__new__(cls, name, bases, content, **config)
-            return made if tag is None else tagged(tag)(made)
+            created = super().__new__(cls, name, bases, content, **config)
+            return created if tag is None else tagged(tag)(created)
 
     class Struct(msgspec.Struct, frozen=True, array_like=True, metaclass=_Tagged):
         __dataclass_fields__ = _AsDataclass()

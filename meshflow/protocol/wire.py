@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Any, TypeVar, overload
 
 from meshflow.errors import PeerError, UsageError
-from meshflow.protocol.fields import class_of, known, read_stand_in, tagged, with_place
+from meshflow.protocol.fields import class_of, describe_error, read_placeholder, register, tagged
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.messages import Message
 from meshflow.protocol.native import from_extension, from_native, to_native
@@ -67,7 +67,7 @@ def decode_message(data: bytes | memoryview, max_bytes: int) -> Message:
         raise PeerError("an empty message; expected a protocol version and a body")
     if data[0] != PROTOCOL_VERSION:
         raise ProtocolMismatch(data[0])
-    message: Message = _decoded(_MESSAGES, memoryview(data)[1:])
+    message: Message = _decode(_MESSAGES, memoryview(data)[1:])
     return message
 
 
@@ -81,7 +81,7 @@ def encode(value: object, *, is_sound: bool = False) -> bytes:
     Raises:
         UsageError: a field contains a value that cannot be sent; the message names the field.
     """
-    data = _written(lambda: tagged(value, (type(value),)))
+    data = _serialize(lambda: tagged(value, (type(value),)))
     if is_sound:
         return data
     try:
@@ -102,7 +102,7 @@ def decode(kind: Any, data: bytes | memoryview) -> object:
     Raises:
         PeerError: the bytes are damaged, or contain another class.
     """
-    return _decoded(_classes(kind), data)
+    return _decode(_classes(kind), data)
 
 
 def encode_value(value: object) -> bytes:
@@ -111,7 +111,7 @@ def encode_value(value: object) -> bytes:
     Raises:
         UsageError: it is not native, or nested deeper than `native.MAX_DEPTH`.
     """
-    return _written(lambda: from_native(value))
+    return _serialize(lambda: from_native(value))
 
 
 def decode_value(data: bytes | memoryview) -> object:
@@ -141,20 +141,20 @@ _UNREADABLE = (msgspec.MsgspecError, ValueError, TypeError, OverflowError, Recur
 @functools.cache
 def reader(cls: Any) -> msgspec.msgpack.Decoder[Any]:
     """Reads the fields of a Struct. Raises all exceptions of msgspec."""
-    return msgspec.msgpack.Decoder(known(cls), dec_hook=read_stand_in, ext_hook=from_extension)
+    return msgspec.msgpack.Decoder(register(cls), dec_hook=read_placeholder, ext_hook=from_extension)
 
 
-def _decoded(classes: tuple[type, ...], data: bytes | memoryview) -> Any:
+def _decode(classes: tuple[type, ...], data: bytes | memoryview) -> Any:
     cls = None
     try:
         tag, row = TAGGED.decode(data)
         cls = class_of(tag, classes)
         return reader(cls).decode(row)
     except _UNREADABLE as problem:
-        raise PeerError(f"cannot decode {with_place(cls, problem)}") from None
+        raise PeerError(f"cannot decode {describe_error(cls, problem)}") from None
 
 
-def _written(pack: Callable[[], object]) -> bytes:
+def _serialize(pack: Callable[[], object]) -> bytes:
     try:
         return write(pack())
     except (ValueError, TypeError, OverflowError, RecursionError) as problem:
@@ -166,21 +166,21 @@ def write(plain: object) -> bytes:
     try:
         return _ENCODER.encode(plain)
     except UnicodeEncodeError:
-        return _ENCODER.encode(_spelled_out(plain))
+        return _ENCODER.encode(_escape_surrogates(plain))
 
 
-def _spelled_out(plain: Any) -> Any:
+def _escape_surrogates(plain: Any) -> Any:
     """The same value without lone surrogates, which UTF-8 cannot encode. Text from bytes of another encoding may
     contain some, such as a file name in an error, and a result must not be lost because of them."""
     match plain:
         case str():
             return plain.encode(errors="backslashreplace").decode()
         case dict():
-            return {_spelled_out(key): _spelled_out(value) for key, value in plain.items()}
+            return {_escape_surrogates(key): _escape_surrogates(value) for key, value in plain.items()}
         case list() | tuple():
-            return [_spelled_out(each) for each in plain]
+            return [_escape_surrogates(each) for each in plain]
         case msgspec.Struct():
-            row = [_spelled_out(getattr(plain, name)) for name in plain.__struct_fields__]
+            row = [_escape_surrogates(getattr(plain, name)) for name in plain.__struct_fields__]
             return row if (kind := plain.__struct_config__.tag) is None else [kind, *row]
     return plain
 

@@ -67,11 +67,11 @@ def main() -> None:
 async def _serve(options: KeeperOptions) -> None:
     loop = asyncio.get_running_loop()
     try:
-        keeper = _put_together(options, loop)
+        keeper = _build_keeper(options, loop)
         await keeper.port.listen_at(socket.socket(fileno=options.listener))
         number = await _listen(keeper, options) if options.host else 0
     except (MeshflowError, OSError) as problem:
-        _say(error=str(problem))
+        _report(error=str(problem))
         return
     mesh = MeshSettings(name=options.mesh, key_file=options.key_file)
     events = RunEvents(keeper.engine, loop, keeper.wake, mesh, options.seeds[0])
@@ -82,7 +82,7 @@ async def _serve(options: KeeperOptions) -> None:
     try:
         with suppress(TimeoutError):
             await asyncio.wait_for(keeper.is_ready.wait(), _READY_S)
-        _say(port=number)
+        _report(port=number)
         await ended.wait()
         loop.remove_reader(sys.stdin.fileno())
         keeper.leave()
@@ -95,12 +95,12 @@ async def _serve(options: KeeperOptions) -> None:
         keeper.close()
 
 
-def _say(**words: object) -> None:
+def _report(**fields: object) -> None:
     with suppress(OSError):  # The node may be gone.
-        print(json.dumps(words), flush=True)
+        print(json.dumps(fields), flush=True)
 
 
-def _put_together(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> KeeperLoop:
+def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> KeeperLoop:
     folder = runtime_folder(options.mesh, os.environ)
     ring = KeyRing(folder, state_path(options.mesh, os.environ), options.key_file)
     rng = random.SystemRandom()

@@ -12,7 +12,7 @@ from meshflow.config.settings import MeshSettings, Settings
 from meshflow.core.spans import parent_of
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
-from meshflow.node.monitor import Done, Setup
+from meshflow.node.monitor import MonitorReply, MonitorSetup
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import GetBlob, LoadRun, PutBlob, Request
 from meshflow.protocol.structs import msgspec
@@ -27,23 +27,25 @@ from meshflow.views.follower import Follower
 
 def main() -> None:
     """Answer the orders on standard input until it ends."""
-    setup = msgspec.json.decode(sys.stdin.buffer.readline(), type=Setup)
+    setup = msgspec.json.decode(sys.stdin.buffer.readline(), type=MonitorSetup)
     mesh = open_mesh(Settings(mesh=MeshSettings(setup.mesh, key_file=setup.key_file)), setup.address)
-    work = Traces(mesh) if setup.longer_than_s is None else Waits(mesh, setup.longer_than_s, setup.recipients)
+    work = (
+        TraceMonitor(mesh) if setup.longer_than_s is None else WaitMonitor(mesh, setup.longer_than_s, setup.recipients)
+    )
     for line in sys.stdin.buffer:
         try:
-            done = work.do(json.loads(line))
+            reply = work.run(json.loads(line))
         except MeshflowError as problem:
-            done = Done(problem=str(problem))
+            reply = MonitorReply(problem=str(problem))
         try:
-            sys.stdout.buffer.write(msgspec.json.encode(done) + b"\n")
+            sys.stdout.buffer.write(msgspec.json.encode(reply) + b"\n")
             sys.stdout.buffer.flush()
         except BrokenPipeError:  # The node has died.
             break
     os._exit(0)
 
 
-class Waits:
+class WaitMonitor:
     """Finds the waits of which no node has told these recipients. A blob of the run notes that one has."""
 
     def __init__(self, mesh: Mesh, longer_than_s: float, recipients: str) -> None:
@@ -53,7 +55,7 @@ class Waits:
         self._token = secrets.token_bytes(8)
         """With it, this process knows its own note if a request is repeated."""
 
-    def do(self, runs: Sequence[RunId]) -> Done:
+    def run(self, runs: Sequence[RunId]) -> MonitorReply:
         """Look at these runs."""
         found = self._late.poll(runs, time.time())
         requests: list[Request] = []
@@ -63,24 +65,26 @@ class Waits:
         notes = self._mesh.perform(requests)[::2] if requests else []
         for late in found:
             self._late.mark_reported(late)
-        return Done(tuple(late.notice for late, note in zip(found, notes, strict=True) if note in (None, self._token)))
+        return MonitorReply(
+            tuple(late.notice for late, note in zip(found, notes, strict=True) if note in (None, self._token))
+        )
 
 
-class Traces(logging.Handler):
+class TraceMonitor(logging.Handler):
     """Exports the traces of runs that have ended. It keeps the messages of OpenTelemetry for the log of the node."""
 
     def __init__(self, mesh: Mesh) -> None:
         super().__init__(logging.WARNING)
         logging.getLogger().addHandler(self)
         self._mesh = mesh
-        self._said: list[str] = []
+        self._messages: list[str] = []
         self._exporter = Exporter()
 
     def emit(self, record: logging.LogRecord) -> None:
         """Keep a message."""
-        self._said.append(record.getMessage())
+        self._messages.append(record.getMessage())
 
-    def do(self, runs: Sequence[RunId]) -> Done:
+    def run(self, runs: Sequence[RunId]) -> MonitorReply:
         """Export these runs."""
         from meshflow.processes.runner.tracing import is_sampled
 
@@ -90,7 +94,9 @@ class Traces(logging.Handler):
                 continue
             following = RunSubscription(self._mesh, Follower(run, node_name=self._mesh.node_name, with_output=False))
             events = [news for news in following.catch_up() if isinstance(news, JobEvent)]
-            self._said.clear()
+            self._messages.clear()
             if not self._exporter.export(parent.trace, spans_of(record, following.view, events)):
-                return Done(problem=f"the collector did not take the trace of run {run}: {''.join(self._said[:1])}")
-        return Done()
+                return MonitorReply(
+                    problem=f"the collector did not take the trace of run {run}: {''.join(self._messages[:1])}"
+                )
+        return MonitorReply()

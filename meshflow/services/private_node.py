@@ -41,13 +41,13 @@ def main() -> None:
             name, queues, slots, profile, is_alone = json.loads(line)
             if not queues:
                 raise UsageError(f"the plan of node {name!r} names no queue")
-            end_with_input()
+            exit_with_stdin()
             install({}, logging.WARNING)
             options = node_options(
                 Config.from_file(None), name=name, queues=tuple(queues), slots=slots, on_ready=announce, quiet=True
             )
-            executor = replace(options.executor, expected=profile_of(bytes.fromhex(profile)))
-            code = serve(replace(options, executor=executor, is_alone=is_alone))
+            supervisor = replace(options.supervisor, expected=profile_of(bytes.fromhex(profile)))
+            code = serve(replace(options, supervisor=supervisor, is_alone=is_alone))
     except MeshflowError as problem:
         sys.exit(f"error: {problem}")
     os._exit(code)  # Everything is closed. Python would remove every module first, while the user waits.
@@ -58,7 +58,7 @@ def announce(member: "Member") -> None:
     print(f"ready {member.address}", flush=True)
 
 
-def end_with_input() -> None:
+def exit_with_stdin() -> None:
     """End the node when stdin is closed. The process that has started the node holds the other end, which closes when
     that process ends for any reason."""
     threading.Thread(target=_await_end, daemon=True).start()

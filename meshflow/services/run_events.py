@@ -20,7 +20,7 @@ from meshflow.strict_json import dumps
 
 _CHANNELS = b"meshflow:events:"
 
-_AGAIN_S = 1.0
+_RETRY_S = 1.0
 
 
 class RunEvents:
@@ -35,24 +35,24 @@ class RunEvents:
         self,
         engine: Engine,
         loop: asyncio.AbstractEventLoop,
-        have_turn: Callable[[], None],
+        wake: Callable[[], None],
         mesh: MeshSettings,
         node: str,
     ) -> None:
         self._engine = engine
-        self._have_turn = have_turn
+        self._wake = wake
         self._loop = loop
         self._mesh = mesh
         self._node = node
         self._is_over = threading.Event()
         self._thread: threading.Thread | None = None
-        engine.channels.on_listening = self._listened
+        engine.channels.on_listening = self._on_subscribe
 
     def close(self) -> None:
         """Stop following runs."""
         self._is_over.set()
 
-    def _listened(self, channel: bytes) -> None:
+    def _on_subscribe(self, channel: bytes) -> None:
         """A client has subscribed to a channel or pattern."""
         fixed = re.split(rb"[*?\[\\]", channel)[0]
         if self._thread is None and (fixed.startswith(_CHANNELS) or _CHANNELS.startswith(fixed)):
@@ -67,15 +67,15 @@ class RunEvents:
                 while not self._is_over.is_set():
                     events = [news for news in following.step() if isinstance(news, JobEvent)]
                     if events:
-                        self._loop.call_soon_threadsafe(self._tell, events)
+                        self._loop.call_soon_threadsafe(self._publish, events)
             except (MeshflowError, OSError) as problem:
                 log_problem(f"what happens to runs cannot be told to Redis clients: {problem}")
-                self._is_over.wait(_AGAIN_S)
+                self._is_over.wait(_RETRY_S)
             finally:
                 mesh.close()
 
-    def _tell(self, events: list[JobEvent]) -> None:
+    def _publish(self, events: list[JobEvent]) -> None:
         for event in events:
             text = dumps(event.to_event() | {"time": str(event.event_time)}, ascii_only=True).encode()
             self._engine.channels.tell(_CHANNELS + event.workflow_id.encode(), text)
-        self._have_turn()
+        self._wake()

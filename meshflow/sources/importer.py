@@ -98,7 +98,7 @@ class Entered:
         standard = [(name, path) for name, path in tops if name in sys.stdlib_module_names]
         self.own_names = {name for name, path in standard if path != script}
         """Names of the standard library that the program used for modules of its own."""
-        # The template may have imported packages with the names of the user's modules.
+        # The fork server may have imported packages with the names of the user's modules.
         self._aside = set_aside(f"{folder}/{origin.file}", self._roots, self.own_names, dict(tops))
         if self._script is not None:
             sys.modules[origin.script] = self._script

@@ -1,4 +1,4 @@
-"""The state of files, by which a node notices that the packages of a template have changed."""
+"""The state of files, by which a node notices that the packages of a fork server have changed."""
 
 import os
 from collections.abc import Iterable, Sequence

@@ -1,8 +1,8 @@
-"""Lets a new task process copy the pages of its template before it gets a task, and not while the task runs.
+"""Lets a new task process copy the pages of its fork server before it gets a task, and not while the task runs.
 
 Python writes to every object that it reads. So a run with pandas makes the kernel copy some thousand pages, one at a
-time, which takes as long as a small analysis. The first processes of a template note at their end which pages they have
-copied. Later ones ask the kernel for these pages while they wait.
+time, which takes as long as a small analysis. The first processes of a fork server note at their end which pages they
+have copied. Later ones ask the kernel for these pages while they wait.
 
 Source: Linux, Documentation/admin-guide/mm/pagemap.rst; madvise(2), MADV_POPULATE_WRITE.
 """
@@ -16,7 +16,7 @@ from contextlib import suppress
 
 _POPULATE_WRITE = 23
 
-_TEACHERS = 3
+_SAMPLE_COUNT = 3
 """The number of processes that note their pages. The processes of one run do different things."""
 
 _MAX_PAGES = 32 * 1024 * 1024 // mmap.PAGESIZE
@@ -25,7 +25,7 @@ _MAX_PAGES = 32 * 1024 * 1024 // mmap.PAGESIZE
 _MAX_AREA_BYTES = 256 * 1024 * 1024
 """Larger areas of memory are only reserved, or contain large data."""
 
-_LOOK_EVERY = 64
+_POLL_EVERY = 64
 """The number of ranges between two looks for a task."""
 
 _ENTRY_BYTES = 8
@@ -36,7 +36,7 @@ _RANGE = re.compile(b"\1+")
 
 
 class HotPages:
-    """Is made in a template, and shared by the processes that it forks."""
+    """Is made in a fork server, and shared by the processes that it forks."""
 
     def __init__(self) -> None:
         self._areas: list[tuple[int, int, int]] = []
@@ -55,21 +55,21 @@ class HotPages:
 
     def copy(self, has_task: Callable[[], object]) -> None:
         """In a new process: copy the pages that others have noted, until there is a task."""
-        if self._marks[0] < _TEACHERS:
+        if self._marks[0] < _SAMPLE_COUNT:
             return
         marks, room, count = self._marks[:], _MAX_PAGES, 0
         for address, start, end in self._areas:
             for found in _RANGE.finditer(marks, start, end):
                 first, last = found.span()
                 count, room = count + 1, room - (last - first)
-                if room < 0 or (count % _LOOK_EVERY == 0 and has_task()):
+                if room < 0 or (count % _POLL_EVERY == 0 and has_task()):
                     return
                 # The area may be gone, or the kernel older than 5.14. Then the task copies the page.
                 self._advise(address + (first - start) * mmap.PAGESIZE, (last - first) * mmap.PAGESIZE, _POPULATE_WRITE)
 
-    def note(self) -> None:
+    def record(self) -> None:
         """At the end of a process that has run tasks: note the pages that it has copied."""
-        if self._marks[0] >= _TEACHERS:
+        if self._marks[0] >= _SAMPLE_COUNT:
             return
         with suppress(OSError), open("/proc/self/pagemap", "rb", buffering=0) as file:
             for address, start, end in self._areas:
@@ -77,4 +77,4 @@ class HotPages:
                 entries = os.pread(file.fileno(), size * _ENTRY_BYTES, address // mmap.PAGESIZE * _ENTRY_BYTES)
                 own = entries[_ENTRY_BYTES - 1 :: _ENTRY_BYTES].translate(_IS_OWN).ljust(size, b"\0")
                 self._marks[start:end] = (int.from_bytes(own) | int.from_bytes(self._marks[start:end])).to_bytes(size)
-            self._marks[0] = min(_TEACHERS, self._marks[0] + 1)
+            self._marks[0] = min(_SAMPLE_COUNT, self._marks[0] + 1)

@@ -82,4 +82,4 @@ def _system_call(name: str, number: int | None) -> Callable[..., int]:
 
 
 if not hasattr(os, "memfd_create") and sys.platform == "linux":
-    _memfd_create()  # Now, in a template, and not in each process that is forked from it.
+    _memfd_create()  # Now, in a fork server, and not in each process that is forked from it.

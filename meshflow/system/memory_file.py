@@ -19,8 +19,8 @@ _FLAGS = linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING
 
 
 class MemoryFile:
-    """A large value in a file, beginning at `offset`. The descriptor belongs to this parcel. If it is a part of another
-    parcel, that one owns the descriptor, and keeps it open as long as any part exists."""
+    """A large value in a file, beginning at `offset`. The descriptor belongs to this memory file. If it is a part of
+    another memory file, that one owns the descriptor, and keeps it open as long as any part exists."""
 
     open_count = 0
 
@@ -40,7 +40,7 @@ class MemoryFile:
         return os.urandom(_NAME_BYTES).hex()
 
     def shared(self) -> None:
-        """Do nothing: a parcel in the arguments of a call has no other users."""
+        """Do nothing: a memory file in the arguments of a call has no other users."""
 
     @property
     def is_in_memory(self) -> bool:
@@ -57,12 +57,12 @@ class MemoryFile:
             OSError: the file cannot be read, or has become shorter.
         """
         pieces: list[bytes] = []
-        there_bytes = 0
-        while there_bytes < len(self):
-            pieces.append(os.pread(self.fileno, len(self) - there_bytes, self.offset + there_bytes))
+        read_bytes = 0
+        while read_bytes < len(self):
+            pieces.append(os.pread(self.fileno, len(self) - read_bytes, self.offset + read_bytes))
             if not pieces[-1]:
-                raise _cut_off(there_bytes, self)
-            there_bytes += len(pieces[-1])
+                raise _truncated_error(read_bytes, self)
+            read_bytes += len(pieces[-1])
         return b"".join(pieces)
 
     def read(self, start: int, size_bytes: int) -> bytes:
@@ -73,22 +73,22 @@ class MemoryFile:
         """The part of the file at this position."""
         return MemoryFile(self.fileno, size_bytes, offset, self)
 
-    def read_into(self, room: memoryview, start: int = 0) -> None:
-        """Fill `room` with the content of the parcel from `start`. Raises OSError as `flatten` does."""
+    def read_into(self, buffer: memoryview, start: int = 0) -> None:
+        """Fill `buffer` with the content of the memory file from `start`. Raises OSError as `flatten` does."""
         at = 0
-        while at < len(room):
-            count = os.preadv(self.fileno, [room[at:]], self.offset + start + at)
+        while at < len(buffer):
+            count = os.preadv(self.fileno, [buffer[at:]], self.offset + start + at)
             if not count:
-                raise _cut_off(start + at, self)
+                raise _truncated_error(start + at, self)
             at += count
 
     def resize(self, size_bytes: int) -> None:
-        """Shorten the parcel, or extend it with a gap. It must be at the end of its file."""
+        """Shorten the memory file, or extend it with a gap. It must be at the end of its file."""
         os.ftruncate(self.fileno, self.offset + size_bytes)
         self._size_bytes = size_bytes
 
     def append(self, *pieces: bytes | memoryview) -> None:
-        """Add data at the end of the parcel, which must be at the end of its file. Raises OSError if there is no
+        """Add data at the end of the memory file, which must be at the end of its file. Raises OSError if there is no
         room."""
         for start in range(0, len(pieces), _MAX_PIECES):
             some = pieces[start : start + _MAX_PIECES]
@@ -112,16 +112,16 @@ class MemoryFile:
             self.close()
 
 
-def _cut_off(there_bytes: int, parcel: MemoryFile) -> OSError:
-    return OSError(errno.EIO, f"{there_bytes} of {len(parcel)} bytes are there")
+def _truncated_error(read_bytes: int, memory_file: MemoryFile) -> OSError:
+    return OSError(errno.EIO, f"{read_bytes} of {len(memory_file)} bytes are there")
 
 
-def filed(pieces: Iterable[bytes | memoryview]) -> MemoryFile:
+def write_memory_file(pieces: Iterable[bytes | memoryview]) -> MemoryFile:
     """The pieces in a new file in memory, one after the other.
 
     Raises:
         OSError: there is no descriptor or memory for it.
     """
-    parcel = MemoryFile(linux.memfd_create("meshflow-value", _FLAGS), 0)
-    parcel.append(*pieces)
-    return parcel
+    memory_file = MemoryFile(linux.memfd_create("meshflow-value", _FLAGS), 0)
+    memory_file.append(*pieces)
+    return memory_file

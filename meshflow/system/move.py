@@ -139,17 +139,17 @@ class _Fork:
             _write(fileno, chunks)
 
     def _start(self, fileno: int, chunks: list[_Chunk]) -> None:
-        self._talk, theirs = socket.socketpair()
+        self._channel, theirs = socket.socketpair()
         is_ready = False
         try:
             with theirs, warnings.catch_warnings(action="ignore"):  # They are about threads, which it does not need.
                 self._pid = os.fork()
                 if not self._pid:
-                    self._talk.close()
+                    self._channel.close()
                     _copy(theirs, fileno, chunks)
-            self._talk.settimeout(_READY_S)
-            is_ready = self._talk.recv(1) == _READY
-            self._talk.settimeout(None)
+            self._channel.settimeout(_READY_S)
+            is_ready = self._channel.recv(1) == _READY
+            self._channel.settimeout(None)
         finally:
             if not is_ready:
                 self._end(must_kill=True)
@@ -165,8 +165,8 @@ class _Fork:
         answer = b""
         try:
             with suppress(OSError):
-                self._talk.sendall(_GO, socket.MSG_NOSIGNAL)
-                answer = self._talk.recv(1)
+                self._channel.sendall(_GO, socket.MSG_NOSIGNAL)
+                answer = self._channel.recv(1)
         finally:
             self._end(must_kill=not answer)
         if answer != _DONE:
@@ -175,7 +175,7 @@ class _Fork:
 
     def _end(self, *, must_kill: bool) -> None:
         pid, self._pid = self._pid, 0
-        self._talk.close()
+        self._channel.close()
         with suppress(OSError):  # The user's code may wait for all processes, or let the kernel do it.
             if pid and must_kill and not os.waitpid(pid, os.WNOHANG)[0]:
                 os.kill(pid, signal.SIGKILL)
@@ -183,20 +183,20 @@ class _Fork:
                 os.waitpid(pid, 0)
 
 
-def _copy(talk: socket.socket, fileno: int, chunks: list[_Chunk]) -> NoReturn:
+def _copy(channel: socket.socket, fileno: int, chunks: list[_Chunk]) -> NoReturn:
     """The forked process."""
     try:
         gc.disable()  # Finalizers belong to the other process.
         private = _PrivateMemory()
         if all(chunk in private for chunk in chunks):  # Drivers keep some memory out of forks.
-            talk.sendall(_READY)
+            channel.sendall(_READY)
         else:
             os._exit(0)
-        if talk.recv(1) == _GO:
+        if channel.recv(1) == _GO:
             _write_and_release(fileno, chunks)
-            talk.sendall(_DONE)
+            channel.sendall(_DONE)
     except OSError as problem:
-        talk.sendall(bytes([problem.errno or 255]))
+        channel.sendall(bytes([problem.errno or 255]))
     finally:
         os._exit(0)
 

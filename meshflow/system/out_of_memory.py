@@ -15,20 +15,20 @@ _SHORT = 0.1
 """Memory is short if less than this part of it is available."""
 
 
-class Victims:
+class OomKills:
     """The processes that the kernel has killed in the control group of this process since this object was made. `root`
     is the folder with `proc` and `sys`. Forked processes share the count, so only one of them takes a victim."""
 
     def __init__(self, root: str = "/") -> None:
         self._root = root
-        self._taken = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("q")
-        self._taken[0] = _count(root)
+        self._claimed = memoryview(mmap.mmap(-1, mmap.PAGESIZE)).cast("q")
+        self._claimed[0] = _count(root)
 
     def take(self) -> bool:
         """Whether there is a victim that no earlier call has taken."""
-        if _count(self._root) <= self._taken[0]:
+        if _count(self._root) <= self._claimed[0]:
             return False
-        self._taken[0] += 1
+        self._claimed[0] += 1
         return True
 
 

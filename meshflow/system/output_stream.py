@@ -1,6 +1,6 @@
 """Processes one output stream of a command.
 
-`Output` keeps it in a file, passes it on line by line, or both. `KeptOutput` writes it to the log of the task
+`Output` keeps it in a file, passes it on line by line, or both. `RecordedOutput` writes it to the log of the task
 immediately, and keeps it, or its end, as a text.
 
 Invariants:
@@ -23,7 +23,7 @@ MAX_LINE_CHARS = 16 * 1024 * 1024
 """The limit is longer than any line that is meant as one, including a JSON document. It costs at most 64 MiB of memory
 per stream."""
 
-MAX_KEPT_BYTES = 1024 * 1024
+MAX_RECORDED_BYTES = 1024 * 1024
 """The limit for a stream that is only used in the report of a failure. The log of the task has the complete stream."""
 
 _TAIL_BYTES = 4096
@@ -40,27 +40,27 @@ class Lines:
     def __init__(self, max_chars: int = MAX_LINE_CHARS) -> None:
         self._max_chars = max_chars
         self._decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-        self._begun = io.StringIO()
+        self._partial = io.StringIO()
 
     def feed(self, chunk: bytes) -> Iterator[str]:
         """The lines that are complete with `chunk`, each with its newline."""
         *ends, rest = self._decoder.decode(chunk).split("\n")
         for end in ends:
-            self._begun.write(end + "\n")
+            self._partial.write(end + "\n")
             yield self._take()
-        self._begun.write(rest)
-        if self._begun.tell() >= self._max_chars:
+        self._partial.write(rest)
+        if self._partial.tell() >= self._max_chars:
             yield self._take()
 
     def finish(self) -> Iterator[str]:
         """The last line, if it has no newline."""
-        self._begun.write(self._decoder.decode(b"", final=True))
-        if self._begun.tell():
+        self._partial.write(self._decoder.decode(b"", final=True))
+        if self._partial.tell():
             yield self._take()
 
     def _take(self) -> str:
-        line = self._begun.getvalue()
-        self._begun = io.StringIO()
+        line = self._partial.getvalue()
+        self._partial = io.StringIO()
         return line
 
 
@@ -99,15 +99,15 @@ class Output:
             self.file.seek(0)
 
 
-class KeptOutput:
+class RecordedOutput:
     """Passes one stream on to the log of the task, and keeps all of it or its end."""
 
-    def __init__(self, fileno: int, max_bytes: int | None = MAX_KEPT_BYTES) -> None:
+    def __init__(self, fileno: int, max_bytes: int | None = MAX_RECORDED_BYTES) -> None:
         """`fileno` is the target of the stream: 1 is the standard output of the task, 2 its standard error. At the end,
         the last `max_bytes` are kept; None: everything."""
         self._fileno = fileno
         self._max_bytes = max_bytes
-        self._kept = bytearray()
+        self._recorded = bytearray()
 
     def feed(self, chunk: bytes) -> None:
         """Process the next bytes."""
@@ -115,10 +115,10 @@ class KeptOutput:
         left = memoryview(chunk)
         while left:
             left = left[os.write(self._fileno, left) :]
-        self._kept += chunk
+        self._recorded += chunk
         # Not for each chunk, as the rest is moved to the front.
-        if self._max_bytes is not None and len(self._kept) > 2 * self._max_bytes:
-            del self._kept[: -self._max_bytes]
+        if self._max_bytes is not None and len(self._recorded) > 2 * self._max_bytes:
+            del self._recorded[: -self._max_bytes]
 
     def finish(self) -> None:
         """Called at the end of the stream."""
@@ -126,8 +126,8 @@ class KeptOutput:
     @property
     def text(self) -> str:
         """The kept output."""
-        kept = self._kept if self._max_bytes is None else self._kept[-self._max_bytes :]
-        return kept.decode(errors="surrogateescape")
+        recorded = self._recorded if self._max_bytes is None else self._recorded[-self._max_bytes :]
+        return recorded.decode(errors="surrogateescape")
 
 
 def last_lines(file: IO[bytes]) -> str:

@@ -105,7 +105,7 @@ class JobQueue:
         self._waiting.clear()
         return numbers
 
-    def sent_back(self, number: int) -> list[int]:
+    def returned_files(self, number: int) -> list[int]:
         """The descriptors that the process has sent under this number, over its end of the queue. The caller must close
         them. None if there are none."""
         with suppress(OSError, struct.error):  # There is no valid packet, because a task may write anything.

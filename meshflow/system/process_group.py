@@ -57,7 +57,7 @@ class TimeLimitReached(WorkflowError):
         super().__init__(f"it was ended at its time limit of {limit_s:g} s")
 
 
-class StopWatch(NamedTuple):
+class StopSignal(NamedTuple):
     """Tells when a command must end early."""
 
     fileno: int
@@ -150,11 +150,11 @@ class ProcessGroup:
         self._input = memoryview(b"")
         self._open_output_count = 0
         self._has_exited = False
-        self._is_deserted = False
+        self._is_empty = False
         self._is_ending = False
         self._is_over = False
 
-    def wait(self, stop: StopWatch | None, limit_s: float | None = None) -> int:
+    def wait(self, stop: StopSignal | None, limit_s: float | None = None) -> int:
         """Serve the command until it has ended, and return its exit code. A negative one is the number of the signal
         that ended it.
 
@@ -235,13 +235,13 @@ class ProcessGroup:
         self._has_exited = True
         self._selector.unregister(exit_fileno)
 
-    def _note_stop(self, stop: StopWatch) -> None:
+    def _note_stop(self, stop: StopSignal) -> None:
         self._selector.unregister(stop.fileno)
         if stop.is_urgent():
             raise StopTask("the run was asked to stop")
 
-    def _note_desertion(self) -> None:
-        self._is_deserted = True
+    def _note_empty(self) -> None:
+        self._is_empty = True
         self._selector.unregister(self._lifeline)
 
     def _end(self, grace_s: float) -> None:
@@ -249,10 +249,10 @@ class ProcessGroup:
             return
         self._is_ending = True
         self._input = self._input[:0]
-        self._selector.register(self._lifeline, selectors.EVENT_READ, self._note_desertion)
+        self._selector.register(self._lifeline, selectors.EVENT_READ, self._note_empty)
         self._signal(signal.SIGTERM)
         try:
-            self._serve(lambda: self._has_exited and self._is_deserted, grace_s)
+            self._serve(lambda: self._has_exited and self._is_empty, grace_s)
         finally:
             self._signal(signal.SIGKILL)
         # Not for ever: a process stuck in the kernel (a dead network disk) dies only when that answers.

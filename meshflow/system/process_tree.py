@@ -1,6 +1,6 @@
 """Processes as the operating system sees them: their parents, how they are ended together, and their exit codes.
 
-Only Linux supports all of this. On other systems, `hear_of_parents_end` and `adopt_orphans` do nothing and only the
+Only Linux supports all of this. On other systems, `exit_with_parent` and `adopt_orphans` do nothing and only the
 process itself is found, so background processes of a killed task may remain.
 """
 
@@ -41,7 +41,7 @@ _OOM_SCORE = b"500"
 node."""
 
 
-def hear_of_parents_end(parent: int) -> None:
+def exit_with_parent(parent: int) -> None:
     """Ask the kernel to send SIGTERM to this process as soon as its parent, the process `parent`, has ended."""
     if not _IS_LINUX:
         return
@@ -57,7 +57,7 @@ def adopt_orphans() -> None:
         _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
-def offer_to_oom_killer() -> None:
+def raise_oom_score() -> None:
     """Make this process and its children the first choice of the kernel when it must end a process because of low
     memory."""
     with suppress(OSError):  # This is not Linux, or a sandbox forbids it. Then the kernel decides itself.
@@ -125,8 +125,8 @@ def _environment_of(pid: int) -> bytes:
             variables = file.read()
         stat = _stat_of(pid)
         is_whole = int(stat[_START_CODE]) and len(variables) == int(stat[_ENV_END]) - int(stat[_ENV_START])
-        is_untold = int(stat[_FLAGS]) & _PF_EXITING or not int(_stat_of(os.getpid())[_ENV_END])  # as in some sandboxes
-        if is_whole or is_untold or time.monotonic() > give_up_at:
+        is_hidden = int(stat[_FLAGS]) & _PF_EXITING or not int(_stat_of(os.getpid())[_ENV_END])  # as in some sandboxes
+        if is_whole or is_hidden or time.monotonic() > give_up_at:
             return variables
         time.sleep(_EXEC_POLL_S)
 
@@ -205,7 +205,7 @@ def _prctl(option: int, value: int) -> None:
 
 @cache
 def _libc() -> "ctypes.CDLL":
-    """The C library. It is loaded once, in the template, because loading it in each fork would copy memory."""
+    """The C library. It is loaded once, in the fork server, because loading it in each fork would copy memory."""
     import ctypes
 
     return ctypes.CDLL(None, use_errno=True)

@@ -1,9 +1,9 @@
 """Runs a command after a task, to remove things that do not end with it, such as a container.
 
-The processes of a task end with the task or its node, because the template kills them all. But the template does not
-know what other programs have started for the task. So a small process waits for the end of the task. Its standard input
-is a pipe from the task, which the kernel closes when the task ends in any way. An environment variable marks this
-process, so that the template does not kill it (`processes/runner/template.py`).
+The processes of a task end with the task or its node, because the fork server kills them all. But the fork server does
+not know what other programs have started for the task. So a small process waits for the end of the task. Its standard
+input is a pipe from the task, which the kernel closes when the task ends in any way. An environment variable marks this
+process, so that the fork server does not kill it (`processes/runner/fork_server.py`).
 """
 
 import logging
@@ -29,7 +29,7 @@ _pipes: "WeakSet[IO[bytes]]" = WeakSet()
 
 
 @contextmanager
-def afterwards(
+def run_at_exit(
     command: Sequence[str], limit_s: float, on_failure: Callable[[], object] = lambda: None
 ) -> Iterator[int]:
     """Run a program when the block ends, and wait for its end for at most `limit_s`. `on_failure` is called if it
@@ -46,7 +46,7 @@ def afterwards(
         start_new_session=True,
     )
     assert waiting.stdin is not None
-    not_for_forks(waiting.stdin)
+    close_in_forks(waiting.stdin)
     try:
         yield waiting.stdin.fileno()
     finally:
@@ -62,15 +62,15 @@ def afterwards(
             )
 
 
-def not_for_forks(pipe: IO[bytes]) -> None:
+def close_in_forks(pipe: IO[bytes]) -> None:
     """Close the pipe in all processes that this one forks. They may live longer, and another process waits for the end
     of the pipe."""
     _pipes.add(pipe)
 
 
-def _let_go() -> None:
+def _close_pipes() -> None:
     for pipe in _pipes:
         pipe.close()
 
 
-os.register_at_fork(after_in_child=_let_go)
+os.register_at_fork(after_in_child=_close_pipes)

@@ -15,35 +15,35 @@ import sys
 
 from meshflow.system import linux
 
-BEGUN, HALT, NOTED, SHOWN = range(4)
+STARTED, HALT, BUFFERED, RESULT_ENDS = range(4)
 """The cells for the started call and its packet, for the packet that must be stopped, and for the state of
-`Progress.notes` (`processes/ipc/pack_results.py`). The cells from `SHOWN` on contain the position in the notes at which
-each result of a packet ends (`packing/calls.py`)."""
+`Progress.buffer` (`processes/ipc/pack_results.py`). The cells from `RESULT_ENDS` on contain the position in the notes
+at which each result of a packet ends (`packing/calls.py`)."""
 
 BITS = 32
 """The bits for the number of a call. The bits above contain the number of the packet."""
 
 _CELLS_BYTES = mmap.PAGESIZE
-MAX_SHOWN = 500
+MAX_RESULTS = 500
 """The maximum number of results of a packet: the smallest page has this number of cells."""
-_NOTES_BYTES = 48 * 1024
+_BUFFER_BYTES = 48 * 1024
 
 
 class Progress:
     """The shared pages. `fileno` is the descriptor from the other side. This object closes it. None: create new pages,
     with room for this number of bytes of notes. They use no memory before they are written."""
 
-    def __init__(self, fileno: int | None = None, notes_bytes: int = _NOTES_BYTES) -> None:
+    def __init__(self, fileno: int | None = None, buffer_bytes: int = _BUFFER_BYTES) -> None:
         """Raises OSError: there is no descriptor or memory for it."""
         self.fileno = linux.memfd_create("meshflow-progress") if fileno is None else fileno
         """The descriptor for the other side. `sent` closes it."""
         try:
             if fileno is None:
-                os.ftruncate(self.fileno, _CELLS_BYTES + notes_bytes)
+                os.ftruncate(self.fileno, _CELLS_BYTES + buffer_bytes)
             pages = memoryview(mmap.mmap(self.fileno, 0))
             self.cells: memoryview[int] | list[int] = pages[:_CELLS_BYTES].cast("Q")
             """The cells for `calls.Callee`."""
-            self.notes = pages[_CELLS_BYTES:]
+            self.buffer = pages[_CELLS_BYTES:]
             """The notes of a task process for its node. They use no memory before they are written."""
         except BaseException:
             os.close(self.fileno)
@@ -63,7 +63,7 @@ class Progress:
 
     def close(self) -> None:
         """Release the pages. Afterwards nothing is read or written."""
-        self.cells, self.notes = [0, 0, 0], memoryview(b"")
+        self.cells, self.buffer = [0, 0, 0], memoryview(b"")
 
     def halt(self, packet: int) -> None:
         """Tell the process to start no more calls of a packet, except the first."""
@@ -72,5 +72,5 @@ class Progress:
     def begun(self, packet: int) -> int:
         """The number of started calls of a packet. It is larger than the size of the packet if the process already runs
         a later one."""
-        number, count = divmod(self.cells[BEGUN], 1 << BITS)
+        number, count = divmod(self.cells[STARTED], 1 << BITS)
         return int(count) if number == packet else sys.maxsize if number > packet else 0

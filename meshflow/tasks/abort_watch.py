@@ -2,10 +2,10 @@
 
 from meshflow.errors import RequestFailed
 from meshflow.models.signal import TaskSignal
-from meshflow.system.process_group import StopWatch
+from meshflow.system.process_group import StopSignal
 
 
-def abort_watch(task_signal: TaskSignal) -> StopWatch | None:
+def abort_watch(task_signal: TaskSignal) -> StopSignal | None:
     """Ends a command only if its run is aborted. After a stop, or the failure of another task, its work is saved."""
 
     def is_aborted() -> bool:
@@ -15,4 +15,4 @@ def abort_watch(task_signal: TaskSignal) -> StopWatch | None:
             return False
 
     fileno = task_signal.stop_fileno()
-    return None if fileno is None else StopWatch(fileno, is_aborted)
+    return None if fileno is None else StopSignal(fileno, is_aborted)

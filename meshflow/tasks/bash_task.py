@@ -25,7 +25,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.models.task_parameters import TaskParameters
 from meshflow.system.credentials import resolve
 from meshflow.system.output_stream import Output, last_lines
-from meshflow.system.process_group import StopWatch, running
+from meshflow.system.process_group import StopSignal, running
 from meshflow.tasks.options import Given, TaskOptions
 
 ProcessCallback: TypeAlias = Callable[[int, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
@@ -187,7 +187,7 @@ class BashTask(BaseTask):
             if self._callback_process is not None:
                 self._callback_process(group.pid, *arguments)
             # A signal object from a test has no descriptor, and requests no stop.
-            return group.wait(StopWatch(stop_fileno) if isinstance(stop_fileno, int) else None)
+            return group.wait(StopSignal(stop_fileno) if isinstance(stop_fileno, int) else None)
 
     def _failure(self, code: int, ok_codes: Collection[int] | None, stderr: IO[bytes] | None) -> str | None:
         """Why the task fails, or None if the exit code is a success."""

@@ -15,8 +15,8 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
-from meshflow.system.output_stream import MAX_KEPT_BYTES, KeptOutput
-from meshflow.system.process_group import Sink, StopWatch
+from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
+from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
@@ -105,7 +105,7 @@ class CommandStep(Step, ABC):
         stderr: list[str] = []
         with self._staged(data, store) as staged, self._executing(staged, abort_watch(signal)) as execute:
             for command in commands:
-                outputs = KeptOutput(1, MAX_KEPT_BYTES if self._arg is None else None), KeptOutput(2)
+                outputs = RecordedOutput(1, MAX_RECORDED_BYTES if self._arg is None else None), RecordedOutput(2)
                 code = execute(guarded(command) if isinstance(command, str) else guarded_arguments(command), *outputs)
                 stdout.append(outputs[0].text)
                 stderr.append(outputs[1].text)
@@ -116,7 +116,7 @@ class CommandStep(Step, ABC):
         return Action(data)
 
     @abstractmethod
-    def _executing(self, staged: Path | None, stop: StopWatch | None) -> AbstractContextManager[Execute]:
+    def _executing(self, staged: Path | None, stop: StopSignal | None) -> AbstractContextManager[Execute]:
         """The function that runs the commands of one attempt. `staged` is the folder with its files, None if it has
         none; `stop` is as `ProcessGroup.wait` takes it."""
 

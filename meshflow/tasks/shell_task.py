@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Unpack
 
 from meshflow.errors import WorkflowError
-from meshflow.system.process_group import Sink, StopWatch, running
+from meshflow.system.process_group import Sink, StopSignal, running
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
@@ -84,7 +84,7 @@ class ShellTask(CommandStep):
         return {"python": sys.executable, "java": java, **super()._vars}
 
     @contextmanager
-    def _executing(self, staged: Path | None, stop: StopWatch | None) -> Iterator[Execute]:
+    def _executing(self, staged: Path | None, stop: StopSignal | None) -> Iterator[Execute]:
         cwd = staged or self._cwd
         env = {key: os.environ[key] for key in (*_THREADS, *self._inherit) if key in os.environ} | self._env
 

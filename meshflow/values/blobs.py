@@ -30,18 +30,18 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
 from meshflow.protocol.structs import Struct, field
 from meshflow.store.store_thread import Storage
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values.exchange import Exchange
-from meshflow.values.far_store import FarStore
-from meshflow.values.large_values import LargeValues, Then, is_in_parts
+from meshflow.values.large_values import Callback, LargeValues, is_in_parts
 from meshflow.values.shelf import Shelf
+from meshflow.values.store_proxy import StoreProxy
 from meshflow.values.ticket_port import AT_ONCE
 
 _AT_ONCE_BYTES = 256 * 1024 * 1024
 """The maximum total size of values that are fetched at the same time. A single value may be larger."""
 
 
-class Lacking(Struct):
+class MissingInputs(Struct):
     """The inputs of a job that are not available."""
 
     keys: tuple[str, ...]
@@ -81,21 +81,21 @@ class Blobs:
         self._loop = loop
         self.exchange = Exchange(transport.me, transport.host, loop, self)
         """Exchanges blobs with other nodes."""
-        self._far_store = FarStore(node, self.exchange, transport.max_message_bytes - MARGIN_BYTES, loop)
+        self._store_proxy = StoreProxy(node, self.exchange, transport.max_message_bytes - MARGIN_BYTES, loop)
         self._fetches: dict[str, _Fetch] = {}
         self._waiting: deque[_Fetch] = deque()
-        self._storing: dict[str, list[Then]] = {}
+        self._storing: dict[str, list[Callback]] = {}
         """The blobs that are being saved in parts, and who waits for each. Owners repeat their requests meanwhile."""
         self._running_count = self._running_bytes = 0
 
-    def get(self, job: Job, then: Callable[[Mapping[str, MemoryFile] | Lacking], None]) -> None:
+    def get(self, job: Job, then: Callable[[Mapping[str, MemoryFile] | MissingInputs], None]) -> None:
         """Get all large values of a job, and call `then` with them. If all are here, this happens at once."""
         wanted = {value.blob: value for value in job.blobs}
         files: dict[str, MemoryFile] = {}
         gone: list[str] = []
         problem = ""
 
-        def came(key: str, found: Found) -> None:
+        def fetched(key: str, found: Found) -> None:
             nonlocal problem
             del wanted[key]
             if isinstance(found, MemoryFile):
@@ -105,53 +105,53 @@ class Blobs:
             else:
                 problem = f"its input {key!r} cannot be read: {found.reason}"
             if not wanted:
-                then(Lacking(tuple(gone), problem) if gone or problem else files)
+                then(MissingInputs(tuple(gone), problem) if gone or problem else files)
 
         for key, value in list(wanted.items()):
-            here = self.find(key)
-            if here is not None:
-                came(key, here)
+            local = self.find(key)
+            if local is not None:
+                fetched(key, local)
             else:
-                self._fetch_input(job.attempt.run, value, partial(came, key))
+                self._fetch_input(job.attempt.run, value, partial(fetched, key))
 
-    def keep(
+    def save_result(
         self, attempt: Attempt, result: MemoryFile | bytes, then: Callable[[Value | Refused], None], *, persist: bool
     ) -> None:
         """Keep the result of an attempt. `then` gets its key, or the reason why it could not be kept."""
         run, key = attempt.run, value_key(attempt, persist=persist)
         try:
-            parcel = result if isinstance(result, MemoryFile) else filed([result])
+            memory_file = result if isinstance(result, MemoryFile) else write_memory_file([result])
             if persist or self._shelf.is_full:
-                self._keep_copy(run, key, parcel)
+                self._cache_copy(run, key, memory_file)
                 self._store(run, key, then)
                 return
         except OSError as problem:
             then(Refused(str(problem)))
             return
-        self._shelf.put(run, key, parcel)
-        value = Value(b"", key, len(parcel), self._transport.me)
-        self._shelf.call_when_roomy(partial(then, value))
+        self._shelf.put(run, key, memory_file)
+        value = Value(b"", key, len(memory_file), self._transport.me)
+        self._shelf.call_after_spill(partial(then, value))
 
     def put_all_into_store(self, run: RunId, keys: Sequence[str], then: Callable[[], None]) -> None:
         """Save the local ones of these blobs in the store, one after the other, then call `then`."""
         left = iter(keys)
 
-        def go_on() -> None:
+        def save_next() -> None:
             key = next(left, None)
             if key is None:
                 then()
-            else:  # A direct call of `go_on` would cause a deep recursion if thousands of blobs are missing.
-                self.put_into_store(run, key, lambda _: self._loop.call_soon(go_on))
+            else:  # A direct call of `save_next` would cause a deep recursion if thousands of blobs are missing.
+                self.put_into_store(run, key, lambda _: self._loop.call_soon(save_next))
 
-        go_on()
+        save_next()
 
     def drop(self, run: RunId, keys: tuple[str, ...]) -> None:
         """Remove blobs that are no longer needed; empty: all blobs of the run."""
         self._shelf.drop(run, keys)
 
-    def _keep_copy(self, run: RunId, key: str, parcel: MemoryFile) -> None:
-        self._shelf.put(run, key, parcel, is_copy=True)
-        self._node.inventory.fetched(run, self._loop.time())
+    def _cache_copy(self, run: RunId, key: str, memory_file: MemoryFile) -> None:
+        self._shelf.put(run, key, memory_file, is_copy=True)
+        self._node.inventory.note_fetched(run, self._loop.time())
 
     # --- what the exchange needs (Surroundings) ---
 
@@ -167,9 +167,9 @@ class Blobs:
 
     def new_file(self, size_bytes: int) -> MemoryFile:
         """An empty file for a blob of this size: in memory if there is room. Called in a thread."""
-        return filed([]) if self._shelf.has_room_for(size_bytes) else self._shelf.open_file()
+        return write_memory_file([]) if self._shelf.has_room_for(size_bytes) else self._shelf.open_file()
 
-    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
+    def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """Fetch a blob for another node, if this node has the store but not the blob: from its holder, or from the
         store."""
         if self._node.membership.me.has_store:
@@ -181,38 +181,38 @@ class Blobs:
     def put_into_store(self, run: RunId, key: str, then: Callable[[bool], object]) -> None:
         """Save a blob in the store, if it is local; `then` gets whether this succeeded."""
         try:
-            self._store(run, key, lambda kept: then(isinstance(kept, Value)))
+            self._store(run, key, lambda saved: then(isinstance(saved, Value)))
         except OSError as problem:
             log_problem(f"the large value {key!r} is lost, its file cannot be read: {problem}")
             then(False)
 
     def _store(self, run: RunId, key: str, then: Callable[[Value | Refused], object]) -> None:
-        parcel = self._shelf.find(key)
-        if parcel is None:
+        memory_file = self._shelf.find(key)
+        if memory_file is None:
             then(Refused("it is not here"))
         elif key in self._storing:
             self._storing[key].append(then)
-        elif is_in_parts(run, len(parcel)):
+        elif is_in_parts(run, len(memory_file)):
             self._storing[key] = [then]
-            self._large.put_parts(run, key, parcel, partial(self._stored, key))
-        elif self._far_store.is_way_for(len(parcel)):
-            self._far_store.put(run, key, parcel, then)
+            self._large.put_parts(run, key, memory_file, partial(self._stored, key))
+        elif self._store_proxy.is_needed_for(len(memory_file)):
+            self._store_proxy.put(run, key, memory_file, then)
         else:
-            self._large.put(run, key, parcel.flatten(), then)
+            self._large.put(run, key, memory_file.flatten(), then)
 
-    def _stored(self, key: str, kept: Value | Refused) -> None:
+    def _stored(self, key: str, saved: Value | Refused) -> None:
         for then in self._storing.pop(key):
-            then(kept)
+            then(saved)
 
     def host_of(self, node: NodeId) -> str:
         """The host of this node; empty: the node is gone."""
         member = self._node.membership.members.get(node)
-        is_there = member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
+        is_alive = member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
         with suppress(BadAddress):  # The node reports its own address.
-            return parse_address(member.address).host if member is not None and is_there else ""
+            return parse_address(member.address).host if member is not None and is_alive else ""
         return ""
 
-    def tell(self, node: NodeId, message: AskBlob | BlobAt) -> None:
+    def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """Send a message, which may get lost."""
         self._transport.send(node, message)
 
@@ -221,16 +221,16 @@ class Blobs:
     def _fetch_input(self, run: RunId, value: Value, then: Callable[[Found], None]) -> None:
         """Fetch a blob. For a part of a blob that its holder no longer has, fetch the whole blob from the store."""
 
-        def came(found: Found) -> None:
+        def fetched(found: Found) -> None:
             if found is None and (part := part_of(value.blob)) is not None:
-                self._fetch(run, Value(b"", part.key, part.total_bytes), whole_came)
+                self._fetch(run, Value(b"", part.key, part.total_bytes), whole_fetched)
             else:
                 then(found)
 
-        def whole_came(found: Found) -> None:
+        def whole_fetched(found: Found) -> None:
             then(self.find(value.blob) if isinstance(found, MemoryFile) else found)
 
-        self._fetch(run, value, came)
+        self._fetch(run, value, fetched)
 
     def _fetch(self, run: RunId, value: Value, then: Callable[[Found], None]) -> None:
         fetch = self._fetches.get(value.blob)
@@ -238,9 +238,9 @@ class Blobs:
             fetch = self._fetches[value.blob] = _Fetch(run, value)
             self._waiting.append(fetch)
         fetch.then.append(then)
-        self._go_on()
+        self._start_fetches()
 
-    def _go_on(self) -> None:
+    def _start_fetches(self) -> None:
         while self._waiting and self._running_count < AT_ONCE:
             size_bytes = self._waiting[0].value.size_bytes
             if self._running_count and self._running_bytes + size_bytes > _AT_ONCE_BYTES:
@@ -251,47 +251,49 @@ class Blobs:
             self._shelf.make_room(self._running_bytes)
             holder = fetch.value.holder
             if holder and holder != self._transport.me:
-                self.exchange.fetch(fetch.run, fetch.value.blob, holder, partial(self._came_from_holder, fetch))
+                self.exchange.fetch(fetch.run, fetch.value.blob, holder, partial(self._on_holder_reply, fetch))
             else:
                 self._ask_store(fetch)
 
-    def _came_from_holder(self, fetch: _Fetch, found: MemoryFile | None) -> None:
+    def _on_holder_reply(self, fetch: _Fetch, found: MemoryFile | None) -> None:
         if found is None:
             self._ask_store(fetch)
         else:
-            self._came(fetch, found)
+            self._on_fetched(fetch, found)
 
     def _ask_store(self, fetch: _Fetch) -> None:
         size_bytes = fetch.value.size_bytes
-        if self._far_store.is_way_for(size_bytes) and not is_in_parts(fetch.run, size_bytes):
-            self._far_store.get(fetch.run, fetch.value.blob, partial(self._came, fetch))
+        if self._store_proxy.is_needed_for(size_bytes) and not is_in_parts(fetch.run, size_bytes):
+            self._store_proxy.get(fetch.run, fetch.value.blob, partial(self._on_fetched, fetch))
             return
 
         def reply(answers: list[Answer]) -> None:
             (answer,) = answers
             if not isinstance(answer, bytes):
-                self._came(fetch, answer if isinstance(answer, Refused) else None)
+                self._on_fetched(fetch, answer if isinstance(answer, Refused) else None)
                 return
             try:
-                if head := parts.head_in(answer):
+                if head := parts.parse_head(answer):
                     self._shelf.make_room(head.size_bytes)
-                    self._large.get_parts(fetch.run, head, self.new_file(head.size_bytes), partial(self._came, fetch))
+                    self._large.get_parts(
+                        fetch.run, head, self.new_file(head.size_bytes), partial(self._on_fetched, fetch)
+                    )
                     return
-                parcel = self.new_file(len(answer))
-                parcel.append(answer)
-                self._came(fetch, parcel)
+                memory_file = self.new_file(len(answer))
+                memory_file.append(answer)
+                self._on_fetched(fetch, memory_file)
             except (OSError, MeshflowError) as problem:
-                self._came(fetch, Refused(f"there is no room for it: {problem}"))
+                self._on_fetched(fetch, Refused(f"there is no room for it: {problem}"))
 
         self._storage.ask([GetBlob(workflow_of(fetch.run), fetch.value.blob)], reply)
 
-    def _came(self, fetch: _Fetch, found: Found) -> None:
+    def _on_fetched(self, fetch: _Fetch, found: Found) -> None:
         self._running_count -= 1
         self._running_bytes -= fetch.value.size_bytes
         key = fetch.value.blob
         del self._fetches[key]
         if isinstance(found, MemoryFile):
-            self._keep_copy(fetch.run, key, found)
+            self._cache_copy(fetch.run, key, found)
         for then in fetch.then:
             then(self._shelf.find(key) if isinstance(found, MemoryFile) else found)
-        self._go_on()
+        self._start_fetches()

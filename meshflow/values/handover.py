@@ -17,24 +17,24 @@ _PLACE = struct.Struct("=QQ")
 """The position of a value in a file: offset and size."""
 
 
-def open_door(me: NodeId) -> socket.socket:
+def listen(me: NodeId) -> socket.socket:
     """The socket on which `me` accepts files. It does not block.
 
     Raises:
         OSError: it cannot be opened.
     """
     with ExitStack() as opened:
-        door = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK))
-        door.bind(_door_of(me))
-        door.listen(_BACKLOG)
+        listener = opened.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK))
+        listener.bind(_address_of(me))
+        listener.listen(_BACKLOG)
         opened.pop_all()
-    return door
+    return listener
 
 
-def accept(door: socket.socket) -> socket.socket | None:
-    """The connection of a holder, for `take`; None: there is none. It does not block."""
+def accept(listener: socket.socket) -> socket.socket | None:
+    """The connection of a holder, for `receive`; None: there is none. It does not block."""
     with suppress(OSError):
-        peer, _ = door.accept()
+        peer, _ = listener.accept()
         peer.setblocking(False)
         if is_own(peer):
             return peer
@@ -42,7 +42,7 @@ def accept(door: socket.socket) -> socket.socket | None:
     return None
 
 
-def take(peer: socket.socket) -> tuple[int, MemoryFile] | None:
+def receive(peer: socket.socket) -> tuple[int, MemoryFile] | None:
     """The number of the request and the value that has arrived. The connection is closed."""
     with peer:
         try:
@@ -53,19 +53,19 @@ def take(peer: socket.socket) -> tuple[int, MemoryFile] | None:
             return None
 
 
-def give(to: NodeId, number: int, parcel: MemoryFile) -> bool:
+def send(to: NodeId, number: int, memory_file: MemoryFile) -> bool:
     """Send a value in answer to the request with this number. False: the receiver is not on this host."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK) as peer:
         try:
-            peer.connect(_door_of(to))
+            peer.connect(_address_of(to))
             if not is_own(peer):
                 return False
-            packet_queue.send(peer, number, _PLACE.pack(parcel.offset, len(parcel)), (parcel.fileno,))
+            packet_queue.send(peer, number, _PLACE.pack(memory_file.offset, len(memory_file)), (memory_file.fileno,))
         except (OSError, struct.error):  # The number comes from the other side, and may be invalid.
             return False
     return True
 
 
-def _door_of(node: NodeId) -> str:
+def _address_of(node: NodeId) -> str:
     """The name is in the abstract namespace, so no file remains."""
     return f"\0meshflow-blobs-{node}"

@@ -30,7 +30,7 @@ def with_file(finished: Finished, file: Value) -> Finished:
     return replace(finished, rows=tuple(rows))
 
 
-def keep_rows(large: LargeValues, finished: Finished, max_row_bytes: int, then: Callable[[Finished], None]) -> None:
+def save_rows(large: LargeValues, finished: Finished, max_row_bytes: int, then: Callable[[Finished], None]) -> None:
     """Save the rows that are too large for the report in the store. `then` gets the report in the form in which it can
     be sent, at once if nothing had to be saved; or the report of a failure, if a row cannot be saved."""
     rows, attempt = list(finished.rows or ()), finished.attempt
@@ -45,7 +45,7 @@ def keep_rows(large: LargeValues, finished: Finished, max_row_bytes: int, then: 
     if not to_put:
         then(finished)
         return
-    bare, left, refusal = replace(finished, rows=None), len(to_put), ""
+    report, left, refusal = replace(finished, rows=None), len(to_put), ""
 
     def put(place: int, value: Value | Refused) -> None:
         nonlocal left, refusal
@@ -55,9 +55,9 @@ def keep_rows(large: LargeValues, finished: Finished, max_row_bytes: int, then: 
         else:
             rows[place] = value
         if not left and refusal:
-            then(replace(bare, state=State.FAILED, value=Value(), reason=refusal))
+            then(replace(report, state=State.FAILED, value=Value(), reason=refusal))
         elif not left:
-            then(replace(bare, rows=tuple(rows)))
+            then(replace(report, rows=tuple(rows)))
 
     prefix = f"value/{attempt.run}/{attempt.task}/{attempt.attempt}.{attempt.epoch}"
     for place in to_put:

@@ -34,7 +34,7 @@ _AT_ONCE_BYTES = 8 * 1024 * 1024
 """The maximum size of values that are being saved in the store at the same time. It is large enough for values of 100
 KB to share commits."""
 
-Then = Callable[[Value | Refused], object]
+Callback = Callable[[Value | Refused], object]
 T = TypeVar("T")
 
 
@@ -44,32 +44,32 @@ class _Waiting(Struct):
     item: bytes | int
     """The item that represents the value (`Backlog.put_value`)."""
     size_bytes: int
-    then: Then
+    then: Callback
 
 
 class LargeValues:
     """Saves values in the store, and limits the memory for the waiting ones."""
 
-    def __init__(self, storage: Storage, kept: Backlog, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, storage: Storage, backlog: Backlog, loop: asyncio.AbstractEventLoop) -> None:
         self._storage = storage
-        self._kept = kept
+        self._backlog = backlog
         self._loop = loop
         self._waiting: deque[_Waiting] = deque()
-        self._asked_bytes = 0
+        self._pending_bytes = 0
         """The size of the values that were sent to the store, without an answer yet."""
 
-    def put(self, run: RunId, key: str, data: bytes, then: Then) -> None:
+    def put(self, run: RunId, key: str, data: bytes, then: Callback) -> None:
         """Save a value in the store. `then` gets its reference, or the reason why it could not be saved. `then` must
         not refer to `data`, because this would keep it in memory."""
         if not self._waiting and self._has_room(len(data)):
             self._ask(run, key, data, then)
         else:
-            self._waiting.append(_Waiting(run, key, self._kept.put_value(data), len(data), then))
+            self._waiting.append(_Waiting(run, key, self._backlog.put_value(data), len(data), then))
 
-    def put_parts(self, run: RunId, key: str, parcel: MemoryFile, then: Then) -> None:
+    def put_parts(self, run: RunId, key: str, memory_file: MemoryFile, then: Callback) -> None:
         """Save a value in parts. `then` is that of `put`."""
-        steps = parts.write(workflow_of(run), key, parts.Head(key, len(parcel)), parcel.read)
-        value = Value(b"", key, len(parcel))
+        steps = parts.write(workflow_of(run), key, parts.Head(key, len(memory_file)), memory_file.read)
+        value = Value(b"", key, len(memory_file))
         self._perform(steps, lambda refused: then(refused or value))
 
     def get_parts(
@@ -89,33 +89,33 @@ class LargeValues:
                 return partial(then, end.value)
             except (OSError, MeshflowError) as problem:
                 return partial(then, Refused(f"its file on the node cannot be used: {problem}"))
-            return partial(self._storage.ask, requests, go_on)
+            return partial(self._storage.ask, requests, advance)
 
-        def go_on(answers: list[Answer] | None) -> None:
+        def advance(answers: list[Answer] | None) -> None:
             self._loop.run_in_executor(None, step, answers).add_done_callback(lambda done: done.result()())
 
-        go_on(None)
+        advance(None)
 
     def _has_room(self, size_bytes: int) -> bool:
-        return not self._asked_bytes or self._asked_bytes + size_bytes <= _AT_ONCE_BYTES
+        return not self._pending_bytes or self._pending_bytes + size_bytes <= _AT_ONCE_BYTES
 
-    def _ask(self, run: RunId, key: str, data: bytes, then: Then) -> None:
+    def _ask(self, run: RunId, key: str, data: bytes, then: Callback) -> None:
         size_bytes = len(data)
-        self._asked_bytes += size_bytes
+        self._pending_bytes += size_bytes
 
         def reply(answers: list[Answer]) -> None:
             (answer,) = answers
-            self._asked_bytes -= size_bytes
+            self._pending_bytes -= size_bytes
             # This does not happen at once, because the storage keeps the answered values until this call returns.
-            self._loop.call_soon(self._go_on)
+            self._loop.call_soon(self._save_waiting)
             then(answer if isinstance(answer, Refused) else Value(b"", key, size_bytes))
 
         self._storage.ask([PutBlob(workflow_of(run), key, data)], reply)
 
-    def _go_on(self) -> None:
+    def _save_waiting(self) -> None:
         while self._waiting and self._has_room(self._waiting[0].size_bytes):
             waiting = self._waiting.popleft()
-            data = self._kept.take_value(waiting.item)
+            data = self._backlog.take_value(waiting.item)
             if data is None:
                 waiting.then(Refused("it was on the disk of its node, and cannot be read back"))
             else:
@@ -128,7 +128,7 @@ def is_in_parts(run: RunId, size_bytes: int) -> bool:
     return size_bytes > parts.MAX_WHOLE_BYTES or is_calls(run)
 
 
-def why_too_large(size_bytes: int, max_bytes: int, max_sent_bytes: int = 0) -> str:
+def size_error(size_bytes: int, max_bytes: int, max_sent_bytes: int = 0) -> str:
     """The error message if the result of a task is too large. `max_sent_bytes`: the limit for a value that must be sent
     in a message. For both limits, 0 means that there is none."""
     if max_sent_bytes and size_bytes > max_sent_bytes:

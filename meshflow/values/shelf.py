@@ -40,17 +40,17 @@ _PIECE_BYTES = 1024 * 1024
 
 class _Blob(Struct, frozen=False, eq=False):
     run: RunId
-    parcel: MemoryFile
+    memory_file: MemoryFile
     is_copy: bool
     """Whether the value also exists elsewhere."""
     is_in_memory: bool
-    is_moving: bool = False
-    lent: WeakSet[MemoryFile] = field(default_factory=WeakSet)
-    """The parcels of this value that are still in use. While there are any, moving the value would release no
+    is_spilling: bool = False
+    views: WeakSet[MemoryFile] = field(default_factory=WeakSet)
+    """The memory files of this value that are still in use. While there are any, moving the value would release no
     memory."""
 
 
-def affordable_bytes() -> int:
+def default_limit_bytes() -> int:
     """A quarter of the memory that is available to this process."""
     return limit_bytes() // 4
 
@@ -63,24 +63,24 @@ class Shelf:
         self.memory_bytes = 0
         self._max_memory_bytes = max_memory_bytes
         self._folder = folder
-        self._mover = ThreadPoolExecutor(1, "meshflow-shelf")
+        self._spiller = ThreadPoolExecutor(1, "meshflow-shelf")
         self._loop = loop
         self._blobs: dict[str, _Blob] = {}
         self._own_files: dict[str, _Blob] = {}
         """The values with their own files: all values in memory, and all copies. The last used one is at the end."""
-        self._moving_bytes = self._moving_count = 0
+        self._spilling_bytes = self._spilling_count = 0
         self._open: MemoryFile | None = None
         """The file for further values. Only the thread that moves values uses it."""
         self._disk_problem = ""
         self._is_closed = False
         self._waiting: list[Callable[[], None]] = []
 
-    def put(self, run: RunId, key: str, parcel: MemoryFile, *, is_copy: bool = False) -> None:
+    def put(self, run: RunId, key: str, memory_file: MemoryFile, *, is_copy: bool = False) -> None:
         """Keep a value of this dag run."""
         self._remove(key)
-        blob = self._blobs[key] = self._own_files[key] = _Blob(run, parcel, is_copy, parcel.is_in_memory)
+        blob = self._blobs[key] = self._own_files[key] = _Blob(run, memory_file, is_copy, memory_file.is_in_memory)
         if blob.is_in_memory:
-            self.memory_bytes += len(parcel)
+            self.memory_bytes += len(memory_file)
         if not is_copy:  # There was room for a copy when it was fetched, and it is needed now.
             self.make_room(0)
 
@@ -91,19 +91,19 @@ class Shelf:
             return None
         if self._own_files.pop(key, None):
             self._own_files[key] = blob
-        lent = blob.parcel.part(blob.parcel.offset, len(blob.parcel))
-        blob.lent.add(lent)
-        return lent
+        view = blob.memory_file.part(blob.memory_file.offset, len(blob.memory_file))
+        blob.views.add(view)
+        return view
 
     def drop(self, run: RunId, keys: tuple[str, ...]) -> None:
         """Remove these blobs; empty: all blobs of the run."""
         for key in keys or [key for key, blob in self._blobs.items() if blob.run == run]:
             self._remove(key)
 
-    def call_when_roomy(self, then: Callable[[], None]) -> None:
+    def call_after_spill(self, then: Callable[[], None]) -> None:
         """Call `then` after the values that exceed the memory limit have been moved to disk, as far as possible. So a
         task that creates values waits for the disk."""
-        if self._moving_count and self.memory_bytes > self._max_memory_bytes:
+        if self._spilling_count and self.memory_bytes > self._max_memory_bytes:
             self._waiting.append(then)
         else:
             then()
@@ -120,7 +120,7 @@ class Shelf:
     def close(self) -> None:
         """Stop moving values."""
         self._is_closed = True
-        self._mover.shutdown(wait=False, cancel_futures=True)
+        self._spiller.shutdown(wait=False, cancel_futures=True)
 
     def _remove(self, key: str) -> None:
         blob = self._blobs.pop(key, None)
@@ -131,50 +131,50 @@ class Shelf:
     def _left_memory(self, blob: _Blob) -> None:
         if blob.is_in_memory:
             blob.is_in_memory = False
-            self.memory_bytes -= len(blob.parcel)
+            self.memory_bytes -= len(blob.memory_file)
 
     def make_room(self, size_bytes: int) -> None:
         """Move the values that were not used for the longest time to disk. Copies are dropped instead."""
         for key, blob in list(self._own_files.items()) if self._is_too_much(size_bytes) else ():
             if not self._is_too_much(size_bytes):
                 break
-            if blob.is_moving or blob.lent:
+            if blob.is_spilling or blob.views:
                 continue
             if blob.is_copy:
                 self._remove(key)
                 continue
-            blob.is_moving = True
-            self._moving_bytes += len(blob.parcel)
-            self._moving_count += 1
-            moving = self._loop.run_in_executor(self._mover, self._move, blob.parcel)
-            moving.add_done_callback(lambda done, key=key, blob=blob: self._moved(key, blob, done))  # type: ignore[misc]
+            blob.is_spilling = True
+            self._spilling_bytes += len(blob.memory_file)
+            self._spilling_count += 1
+            moving = self._loop.run_in_executor(self._spiller, self._spill, blob.memory_file)
+            moving.add_done_callback(lambda done, key=key, blob=blob: self._spilled(key, blob, done))  # type: ignore[misc]
 
     def _is_too_much(self, size_bytes: int) -> bool:
-        staying_bytes = self.memory_bytes - self._moving_bytes + size_bytes
-        return staying_bytes > self._max_memory_bytes or len(self._own_files) - self._moving_count > _MAX_FILES
+        staying_bytes = self.memory_bytes - self._spilling_bytes + size_bytes
+        return staying_bytes > self._max_memory_bytes or len(self._own_files) - self._spilling_count > _MAX_FILES
 
-    def _moved(self, key: str, blob: _Blob, done: "asyncio.Future[MemoryFile | str]") -> None:
-        self._moving_bytes -= len(blob.parcel)
-        self._moving_count -= 1
-        blob.is_moving = False
+    def _spilled(self, key: str, blob: _Blob, done: "asyncio.Future[MemoryFile | str]") -> None:
+        self._spilling_bytes -= len(blob.memory_file)
+        self._spilling_count -= 1
+        blob.is_spilling = False
         moved = done.result()
         if isinstance(moved, MemoryFile):
             self._disk_problem = ""
             if self._blobs.get(key) is blob:
                 del self._own_files[key]
                 self._left_memory(blob)
-                blob.parcel = moved
+                blob.memory_file = moved
         elif moved != self._disk_problem:
             self._disk_problem = moved
             log_problem(f"large values stay in memory, because they cannot be written to the disk: {moved}")
-        if not self._moving_count or self.memory_bytes <= self._max_memory_bytes:
+        if not self._spilling_count or self.memory_bytes <= self._max_memory_bytes:
             waiting, self._waiting = self._waiting, []
             for then in waiting:
                 then()
 
     # --- in a thread ---
 
-    def _move(self, parcel: MemoryFile) -> MemoryFile | str:
+    def _spill(self, memory_file: MemoryFile) -> MemoryFile | str:
         """Move a value to disk. Returns its new place, or the reason why this is not possible."""
         try:
             file = self._open = self._open or self.open_file()
@@ -182,12 +182,12 @@ class Shelf:
             at = -(-end // mmap.ALLOCATIONGRANULARITY) * mmap.ALLOCATIONGRANULARITY
             try:
                 file.resize(at)
-                piece = memoryview(bytearray(min(_PIECE_BYTES, len(parcel))))
-                for start in range(0, len(parcel), _PIECE_BYTES):
+                piece = memoryview(bytearray(min(_PIECE_BYTES, len(memory_file))))
+                for start in range(0, len(memory_file), _PIECE_BYTES):
                     if self._is_closed:
                         return ""
-                    piece = piece[: len(parcel) - start]
-                    parcel.read_into(piece, start)
+                    piece = piece[: len(memory_file) - start]
+                    memory_file.read_into(piece, start)
                     file.append(piece)
             except OSError:
                 file.resize(end)  # An incomplete value must not fill the disk.
@@ -196,7 +196,7 @@ class Shelf:
             return str(problem)
         if len(file) >= _FILE_BYTES:
             self._open = None
-        return file.part(at, len(parcel))
+        return file.part(at, len(memory_file))
 
     def open_file(self) -> MemoryFile:
         """An empty file on disk.

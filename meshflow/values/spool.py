@@ -47,25 +47,25 @@ class FileSpool:
         self._last_number = 0
         self._open: _File | None = None
         """The current file for new items."""
-        self._is_in_trouble = False
+        self._has_write_error = False
 
     def put(self, report: Report) -> int | None:
         """Store a report. Returns its number; None if it cannot be written to the disk."""
-        return self._keep(wire.encode(report, is_sound=True), _stub_of(report))
+        return self._add(wire.encode(report, is_sound=True), _stub_of(report))
 
     def put_value(self, data: bytes) -> int | None:
         """Store a value. Returns its number; None if it cannot be written to the disk."""
-        return self._keep(data, None)
+        return self._add(data, None)
 
-    def _keep(self, data: bytes, stub: Report | None) -> int | None:
+    def _add(self, data: bytes, stub: Report | None) -> int | None:
         try:
             place = self._write(data, stub)
         except (OSError, MeshflowError) as problem:
-            if not self._is_in_trouble:
+            if not self._has_write_error:
                 log_problem(f"waiting results stay in memory, because they cannot be written to the disk: {problem}")
-            self._is_in_trouble = True
+            self._has_write_error = True
             return None
-        self._is_in_trouble = False
+        self._has_write_error = False
         self._last_number += 1
         self._places[self._last_number] = place
         return self._last_number

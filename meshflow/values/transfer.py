@@ -2,7 +2,7 @@
 
 Both sides have a key for this transfer only. The holder creates it and sends it over the encrypted connection between
 the two nodes. So nobody else can read, change, exchange or replay a piece. Sending and receiving block, and run in
-threads; `Way.cut` ends them from outside.
+threads; `Connection.abort` ends them from outside.
 
 Source: AES-256-GCM (NIST SP 800-38D), with the number of the piece as nonce.
 """
@@ -32,25 +32,25 @@ sender may be silent for longer, because it may have many other transfers before
 _TIMEVAL = struct.Struct("ll")
 
 
-class Damaged(OSError):
+class CorruptData(OSError):
     """The received data differs from the sent data."""
 
 
-class Way:
+class Connection:
     """The connection of one transfer. With `peer`, it already exists. Otherwise, `_connect` creates it."""
 
     def __init__(self, peer: socket.socket | None = None) -> None:
         self._peer = peer
-        self._is_cut = False
+        self._is_aborted = False
 
-    def cut(self) -> None:
+    def abort(self) -> None:
         """End the transfer with an error, if it is still running. May be called in any thread, at any time."""
-        self._is_cut = True
+        self._is_aborted = True
         if self._peer is not None:
             with suppress(OSError):  # The socket is closed, or is not connected yet.
                 self._peer.shutdown(socket.SHUT_RDWR)
 
-    def send(self, parcel: MemoryFile, key: bytes) -> None:
+    def send(self, memory_file: MemoryFile, key: bytes) -> None:
         """Send a value to a connection that has sent its ticket, and close the connection.
 
         Raises:
@@ -61,15 +61,15 @@ class Way:
         assert self._peer is not None
         cipher = AESGCM(key)
         with self._peer as peer:
-            _give_up_on_stalls(peer)
-            piece, sealed = _rooms()
-            for start, size, nonce in _pieces(len(parcel)):
-                parcel.read_into(piece[:size], start)
+            _set_timeouts(peer)
+            piece, sealed = _buffers()
+            for start, size, nonce in _pieces(len(memory_file)):
+                memory_file.read_into(piece[:size], start)
                 count = cipher.encrypt_into(nonce, piece[:size], None, sealed[: size + _TAG_BYTES])
                 peer.sendall(sealed[:count])
 
     def receive(self, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile) -> None:
-        """Fetch a value of that size into an empty parcel.
+        """Fetch a value of that size into an empty memory file.
 
         Raises:
             OSError: no connection is possible, the connection broke, there is no space, or the data is damaged.
@@ -82,9 +82,9 @@ class Way:
         family, kind, _, _, place = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
         with socket.socket(family, kind) as peer:
             self._connect(peer, place)
-            _give_up_on_stalls(peer)
+            _set_timeouts(peer)
             peer.sendall(ticket)
-            piece, sealed = _rooms()
+            piece, sealed = _buffers()
             for _, size, nonce in _pieces(size_bytes):
                 end = size + _TAG_BYTES
                 if peer.recv_into(sealed[:end], end, socket.MSG_WAITALL) < end:
@@ -92,7 +92,7 @@ class Way:
                 try:
                     into.append(piece[: cipher.decrypt_into(nonce, sealed[:end], None, piece[:size])])
                 except InvalidTag as problem:
-                    raise Damaged("a piece is damaged") from problem
+                    raise CorruptData("a piece is damaged") from problem
 
     def _connect(self, peer: socket.socket, place: tuple[Any, ...]) -> None:
         """Begin to connect, without waiting. The first write waits until the connection exists, and can be
@@ -101,11 +101,11 @@ class Way:
         peer.setblocking(False)
         with suppress(BlockingIOError):
             peer.connect(place)
-        if self._is_cut:
+        if self._is_aborted:
             raise ConnectionAbortedError("the transfer was cut before it began")
 
 
-def _give_up_on_stalls(peer: socket.socket) -> None:
+def _set_timeouts(peer: socket.socket) -> None:
     """Let the kernel measure the timeouts. Otherwise, Python would ask it before each piece whether the socket is
     ready."""
     peer.setblocking(True)
@@ -119,7 +119,7 @@ def _give_up_on_stalls(peer: socket.socket) -> None:
         peer.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
-def _rooms() -> tuple[memoryview, memoryview]:
+def _buffers() -> tuple[memoryview, memoryview]:
     """Buffers for a piece and for its encrypted form. They are reused, because allocating new memory takes as long as
     everything else."""
     return memoryview(bytearray(_PIECE_BYTES)), memoryview(bytearray(_PIECE_BYTES + _TAG_BYTES))

@@ -21,8 +21,8 @@ from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
-from meshflow.core.run.outcome import noted
-from meshflow.core.run.packs import singly
+from meshflow.core.run.outcome import with_note
+from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.retries import retry_wait_s
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
 from meshflow.labels import without_colors
@@ -299,9 +299,9 @@ class RunView:
     def apply(self, batch: Batch) -> list[JobEvent]:
         """Apply the next batch of the workflow run's log, or of the log of a dag run that was already named there."""
         if batch.run == self.run:
-            return [event for entry in singly(batch.entries) for event in self._apply_to_run(entry, batch.at)]
+            return [event for entry in expand_packs(batch.entries) for event in self._apply_to_run(entry, batch.at)]
         dag, events = self.dags[dag_run_name(batch.run)], list[JobEvent]()
-        for entry in singly(batch.entries):
+        for entry in expand_packs(batch.entries):
             new_events = self._apply_to_dag(dag, entry, batch.at)
             events += new_events if dag.started_at is not None else []
         return events
@@ -531,7 +531,7 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
     if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None:
         dag.stopping = Stopping(
-            noted(f"task {task.name!r} {task.state.value}: {task.reason}", task.label), task.ended_at
+            with_note(f"task {task.name!r} {task.state.value}: {task.reason}", task.label), task.ended_at
         )
     if entry.rows is not None:
         first, count = len(dag.tasks), len(entry.rows)

@@ -17,7 +17,7 @@ from meshflow.node.notifier import Notices
 from meshflow.protocol.records import Claimed, RunRecord, State, TasksQueued
 from meshflow.protocol.requests import Append, RemoveRun, UpdateRun
 from meshflow.protocol.structs import replace
-from meshflow.services.monitor import Waits
+from meshflow.services.monitor import WaitMonitor
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RECORD, RUN, WORKER, batch, creation, dag_log, whole_run, workflow_log
 
@@ -68,8 +68,8 @@ def test_a_wait_is_the_same_when_another_owner_queues_its_task_again(mesh: FakeM
 
 def test_of_the_nodes_with_the_same_recipients_one_tells_of_a_wait(mesh: FakeMesh) -> None:
     mesh.store.perform([creation(UNSERVED)])
-    aides = [Waits(mesh.connect(), 600.0, recipients) for recipients in ("lab", "lab", "office")]
-    assert [len(aide.do([RUN]).notices) for aide in aides * 2] == [1, 0, 1, 0, 0, 0]
+    aides = [WaitMonitor(mesh.connect(), 600.0, recipients) for recipients in ("lab", "lab", "office")]
+    assert [len(aide.handle([RUN]).notices) for aide in aides * 2] == [1, 0, 1, 0, 0, 0]
 
 
 def test_closing_the_client_tells_of_an_end_that_is_only_in_the_log_yet(mesh: FakeMesh, client: Client) -> None:
@@ -127,7 +127,7 @@ def test_without_traces_and_alerts_nothing_is_loaded_for_them() -> None:
 import sys, meshflow.client.client, meshflow.session.runs.creation
 assert not meshflow.session.runs.creation.current_traceparent()
 assert "meshflow.node.notifier" not in sys.modules
-import meshflow.node.serve, meshflow.processes.runner.template
+import meshflow.node.serve, meshflow.processes.runner.fork_server
 assert not [name for name in sys.modules if name.startswith(("opentelemetry", "smtplib", "urllib.request"))]
 """
     subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})

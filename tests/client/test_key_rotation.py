@@ -13,7 +13,7 @@ from meshflow.network.folder import runtime_folder
 from meshflow.network.key_files import keep_keys, read_keys
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey, make_key
-from meshflow.node.key_keeper import answer
+from meshflow.node.key_manager import answer
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 from meshflow.protocol.member import Member, Status

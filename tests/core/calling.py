@@ -6,8 +6,8 @@ from typing import Any, cast
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import CallerSettings
-from meshflow.core.caller.leases import Reach
-from meshflow.core.caller.outcomes import Ended
+from meshflow.core.caller.leases import LeaseControl
+from meshflow.core.caller.outcomes import CallResults
 from meshflow.ids import NodeId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Send
@@ -28,7 +28,7 @@ class Calling:
     """A client, and what it sends. No node is on its host, so it has no leases."""
 
     def __init__(self, *nodes: NodeId, **settings: Any) -> None:
-        self.caller = Caller(CLIENT, CallerSettings(**settings), "", cast(Reach, None))
+        self.caller = Caller(CLIENT, CallerSettings(**settings), "", cast(LeaseControl, None))
         self.sent: list[Send] = []
         self._numbers: dict[NodeId, int] = {}
         self.meet(*nodes)
@@ -74,7 +74,7 @@ class Calling:
         """The jobs that were sent to a node."""
         return [job for work in self.pop(to, Work) for job in work.jobs]
 
-    def pop_ended(self) -> list[Ended]:
+    def pop_ended(self) -> list[CallResults]:
         ended, self.caller.ended = self.caller.ended, []
         return ended
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from meshflow.core.caller.call_batches import Arguments, Call, Function
 from meshflow.core.caller.caller import Caller
-from meshflow.core.caller.lease_supply import Feed
+from meshflow.core.caller.lease_supply import SendCalls
 from meshflow.core.node import Node
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
@@ -21,9 +21,9 @@ class Process:
     """A task process that serves a client, and what goes through the sockets between the two."""
 
     attempt: Attempt
-    fed: list[Feed] = field(default_factory=list)
+    fed: list[SendCalls] = field(default_factory=list)
     """Not begun."""
-    running: Feed | None = None
+    running: SendCalls | None = None
     answers: list[tuple[int, float, list[bytes]]] = field(default_factory=list)
     """Not read by the client."""
     made: list[bytes] = field(default_factory=list)

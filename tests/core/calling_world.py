@@ -13,7 +13,7 @@ from itertools import count
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import CallerSettings
-from meshflow.core.caller.lease_supply import Feed, HangUp
+from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.core.membership.membership_settings import MembershipSettings
 from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
@@ -111,7 +111,7 @@ class World:
         self._settle(client)
 
     def _meet(self, client: Client, members: list[Member]) -> None:
-        client.caller.leasing.set_near([each.id for each in members if each.id.startswith(client.near)])
+        client.caller.lease_supply.set_local([each.id for each in members if each.id.startswith(client.near)])
         client.caller.set_members(members)
 
     def leave(self, client: Client) -> None:
@@ -168,10 +168,10 @@ class World:
                     caller.cut_short(each.calls, len(outcomes))
         for effect in caller.flush(self.now):
             match effect:
-                case Feed(lease=lease):
+                case SendCalls(lease=lease):
                     assert not client.lines[lease].is_hung_up
                     client.lines[lease].fed.append(effect)
-                case HangUp(lease=lease):
+                case EndLease(lease=lease):
                     if lease in client.lines:
                         client.lines[lease].is_hung_up = True
                 case _:
@@ -326,7 +326,7 @@ class World:
         process.ends_after = self.rng.randint(1, len(feed.calls)) if self.rng.random() < 0.2 else len(feed.calls)
         self._begin_call(host, process, feed, self.now)
 
-    def _begin_call(self, host: Host, process: Process, feed: Feed, since: float) -> None:
+    def _begin_call(self, host: Host, process: Process, feed: SendCalls, since: float) -> None:
         if process.is_gone or process.running is not feed:
             return
         process.begun_count = len(process.made) + 1
@@ -338,7 +338,7 @@ class World:
         seconds = self.rng.choice((1e-4, 1e-4, 1e-3, 0.05))
         self._at(self.now + seconds, lambda: self._call_made(host, process, feed, data, since))
 
-    def _call_made(self, host: Host, process: Process, feed: Feed, data: bytes, since: float) -> None:
+    def _call_made(self, host: Host, process: Process, feed: SendCalls, data: bytes, since: float) -> None:
         if process.is_gone or process.running is not feed:
             return
         if data.startswith(DEADLY):
@@ -350,7 +350,7 @@ class World:
         else:
             self._begin_call(host, process, feed, since)
 
-    def _answer(self, host: Host, process: Process, feed: Feed, since: float) -> None:
+    def _answer(self, host: Host, process: Process, feed: SendCalls, since: float) -> None:
         process.running = None
         process.answers.append((feed.packet, self.now - since, list(process.made)))
         self._serve(host, process)
@@ -367,7 +367,7 @@ class World:
             for packet, seconds, results in answers:
                 client.caller.lease_answered(lease, packet, seconds, results, self.now)
             if process.is_gone:
-                client.caller.leasing.broke(lease)
+                client.caller.lease_supply.disconnected(lease)
                 del client.lines[lease]
 
     def _close_sockets(self, process: Process) -> None:

@@ -10,7 +10,7 @@ from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NodeId
-from meshflow.protocol.asks import Asks
+from meshflow.protocol.asks import PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued
@@ -73,7 +73,7 @@ class DrivenDag:
         initial: Value | None = None,
         **settings: Any,
     ) -> None:
-        self.asks = Asks()
+        self.asks = PendingAsks()
         self.fold = DagRun(spec)
         for entry in log:
             self.fold.apply(entry)
@@ -108,7 +108,7 @@ class DrivenDag:
     def queued(self) -> list[int]:
         """The tasks that wait to be handed out, which they do no longer."""
         self.dispatcher.demand(BOB, 1_000_000, 0, 0.0)
-        tasks = [job.task for handout in self.dispatcher.pump(0.0) for job in handout.jobs]
+        tasks = [job.task for handout in self.dispatcher.assign(0.0) for job in handout.jobs]
         self.dispatcher.demand(BOB, 0, len(tasks), 1e9)
         return tasks
 
@@ -121,7 +121,7 @@ class DrivenDag:
 
     def job(self, task: int, to: NodeId = ANN, now: float = 0.0) -> Job | None:
         """Hand out this task alone."""
-        jobs = self.owner.hand_out([task], to, now)
+        jobs = self.owner.make_jobs([task], to, now)
         return jobs[0] if jobs else None
 
     def report(self, *reports: Report, by: NodeId = ANN, first: int = 1, **fields: Any) -> list[Effect]:

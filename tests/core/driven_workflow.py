@@ -5,7 +5,7 @@ from typing import Any
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.workflowowner import WorkflowOwner
 from meshflow.core.run.workflowrun import WorkflowRun
-from meshflow.protocol.asks import Asks
+from meshflow.protocol.asks import PendingAsks
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import DagStarted, Entry, RunRecord, Value
@@ -27,7 +27,7 @@ class Driven:
         autostart: str = "d",
         keeps_data: bool = False,
     ) -> None:
-        self.asks = Asks()
+        self.asks = PendingAsks()
         self.fold = WorkflowRun(workflow(autostart, "sub", clear_data_store=not keeps_data))
         for entry in log:
             self.fold.apply(entry)

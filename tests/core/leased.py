@@ -6,7 +6,7 @@ from typing import Any
 from meshflow.core.caller.call_batches import Arguments
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
-from meshflow.core.caller.lease_supply import Feed, HangUp
+from meshflow.core.caller.lease_supply import EndLease, SendCalls
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import BatchJob, LeaseJob
@@ -19,7 +19,7 @@ class Leased(Calling):
 
     def __init__(self, *nodes: NodeId, near: tuple[NodeId, ...] = (ANN,), **settings: Any) -> None:
         super().__init__()
-        self.fed: dict[int, list[Feed]] = {}
+        self.fed: dict[int, list[SendCalls]] = {}
         self.running: dict[int, int] = {}
         """The packet that a process has begun."""
         self.hung_up: list[int] = []
@@ -30,7 +30,7 @@ class Leased(Calling):
         """Results of packets that run."""
         limit = {"max_message_bytes": 2 * MARGIN_BYTES, **settings}
         self.caller = Caller(CLIENT, CallerSettings(**limit), "door", self)
-        self.caller.leasing.set_near(near)
+        self.caller.lease_supply.set_local(near)
         self.meet(*(nodes or (ANN,)))
 
     def take_back(self, lease: int) -> list[int]:
@@ -49,9 +49,9 @@ class Leased(Calling):
 
     def _do(self, effects: Sequence[object]) -> None:
         for effect in effects:
-            if isinstance(effect, Feed):
+            if isinstance(effect, SendCalls):
                 self.fed.setdefault(effect.lease, []).append(effect)
-            elif isinstance(effect, HangUp):
+            elif isinstance(effect, EndLease):
                 self.hung_up.append(effect.lease)
             else:
                 super()._do([effect])
@@ -80,7 +80,7 @@ class Leased(Calling):
         self.flush(now)
 
 
-def data_of(feeds: list[Feed]) -> list[list[Arguments]]:
+def data_of(feeds: list[SendCalls]) -> list[list[Arguments]]:
     return [[call.data for call in feed.calls] for feed in feeds]
 
 

@@ -92,7 +92,7 @@ def live(of: Membership, seconds: range, *talking: NodeId) -> list[tuple[int, li
     lived = []
     for at in seconds:
         for peer in talking:
-            of.heard_from(peer, at - 0.01)
+            of.note_contact(peer, at - 0.01)
         lived.append((at, of.flush(float(at))))
     return lived
 

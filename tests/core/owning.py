@@ -9,7 +9,7 @@ from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.wall_clock import WallClock
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Asks
+from meshflow.protocol.asks import PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import Event
@@ -63,7 +63,7 @@ class Owning:
         self.me = me
         self.blueprints = blueprints or Blueprints(dag("a b", "a>b"))
         self.store = store or MemoryStore()
-        self.asks = Asks()
+        self.asks = PendingAsks()
         owner_settings = OwnerSettings(**{"gather_s": 0.0, **settings})
         self.runs = Owner(
             me,

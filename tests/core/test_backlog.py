@@ -5,7 +5,7 @@ from dataclasses import replace
 from meshflow.core.worker.backlog import Backlog, Spooled, size_of
 from meshflow.core.worker.worker import Worker
 from meshflow.core.worker.worker_settings import WorkerSettings
-from meshflow.protocol.asks import Asks
+from meshflow.protocol.asks import PendingAsks
 from meshflow.protocol.messages import Finished, Output, Report, Reports, Returned
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import WriteOutput
@@ -107,7 +107,7 @@ def test_a_worker_whose_owner_is_silent_delivers_everything_in_order_in_the_end(
     """Results and output of a hundred tasks; all that is beyond two of them waits in the spool."""
     spool = DictSpool()
     working = Working(slots=100)
-    working.worker = Worker(replace(WorkerSettings(slots=100), max_kept_bytes=20 * KIB), Asks(), spool)
+    working.worker = Worker(replace(WorkerSettings(slots=100), max_backlog_bytes=20 * KIB), PendingAsks(), spool)
     working.run(*range(100))
     output = [Output(attempt(n), WriteOutput(RUN, f"task {n}", 1, "stdout", 0, bytes(2 * KIB))) for n in range(100)]
     for number in range(100):
@@ -126,7 +126,7 @@ def test_a_worker_whose_owner_is_silent_delivers_everything_in_order_in_the_end(
 def test_a_run_that_has_ended_leaves_nothing_in_the_spool() -> None:
     spool = DictSpool()
     working = Working()
-    working.worker = Worker(replace(WorkerSettings(slots=2), max_kept_bytes=0), Asks(), spool)
+    working.worker = Worker(replace(WorkerSettings(slots=2), max_backlog_bytes=0), PendingAsks(), spool)
     working.run(0)
     working.worker.finished(result(0), 0.1)
     assert len(spool.reports) == 1

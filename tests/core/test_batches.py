@@ -2,7 +2,7 @@
 
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.agenda import Agenda
-from meshflow.core.owner.batches import hand_out
+from meshflow.core.owner.batches import dispatch_jobs
 from meshflow.ids import RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.graph import DagSpec
@@ -23,7 +23,7 @@ class Handing(DrivenDag):
 
     def hand(self, granted: int = 100) -> list[Effect]:
         self.dispatcher.demand(ANN, granted, 0, 0.0)
-        return hand_out(self.dispatcher, {RUN: self.owner}, self.agenda, 0.0)
+        return dispatch_jobs(self.dispatcher, {RUN: self.owner}, self.agenda, 0.0)
 
 
 def works(effects: list[Effect]) -> list[tuple[list[str], list[str], int]]:
@@ -73,7 +73,7 @@ def test_a_job_that_is_not_wanted_any_more_costs_no_credit() -> None:
     assert works(handing.hand(granted=3)) == [(["b"], ["code of b"], 0)]
     handing.dispatcher.push([Waiting(RUN, 1)], "task", 0)
     handing.dispatcher.push([Waiting(RunId("gone/d:1"), 1)], "task", 0)
-    assert handing.dispatcher.pump(0.0)[0].jobs == (Waiting(RUN, 1), Waiting(RunId("gone/d:1"), 1))
+    assert handing.dispatcher.assign(0.0)[0].jobs == (Waiting(RUN, 1), Waiting(RunId("gone/d:1"), 1))
 
 
 def test_a_job_that_waits_for_the_log_is_not_sent_here() -> None:
@@ -84,4 +84,4 @@ def test_a_job_that_waits_for_the_log_is_not_sent_here() -> None:
 def test_who_has_no_credit_is_offered_what_waits() -> None:
     handing = Handing(dag("a b"))
     assert handing.hand(granted=0) == [Send(ANN, Offer({"task": 2}))]
-    assert ME not in handing.owner.handouts.nodes
+    assert ME not in handing.owner.active.nodes

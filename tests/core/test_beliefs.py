@@ -239,7 +239,7 @@ def test_a_verdict_of_death_is_believed_and_spread() -> None:
 
 def test_a_verdict_on_a_member_that_talks_to_us_is_only_an_accusation_and_it_is_told() -> None:
     me = machine(ANN, BOB)
-    me.heard_from(BOB, 0.5)
+    me.note_contact(BOB, 0.5)
     effects = me.handle(ANN, gossip(dead(BOB)), 1.0)
     assert events(effects) == [MemberSuspected(member(BOB, status=Status.SUSPECT))]
     assert sent(effects, Gossip) == [(BOB, gossip(suspect(BOB, ANN)))]
@@ -250,7 +250,7 @@ def test_a_verdict_on_a_member_that_talks_to_us_is_only_an_accusation_and_it_is_
 
 def test_a_verdict_on_a_member_whose_connection_broke_is_believed_though_it_has_just_talked() -> None:
     me = machine(ANN, BOB)
-    me.heard_from(BOB, 0.9)
+    me.note_contact(BOB, 0.9)
     me.disconnected(BOB, 0.95)
     assert events(me.handle(ANN, gossip(dead(BOB)), 1.0)) == [MemberDied(member(BOB, status=Status.DEAD))]
 
@@ -277,7 +277,7 @@ def test_a_verdict_of_one_that_was_dead_of_late_is_only_an_accusation() -> None:
 def test_a_suspect_that_still_talks_gets_its_time_again_and_is_told() -> None:
     me = machine(ANN, BOB, CAT)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
-    me.heard_from(BOB, 12.0)
+    me.note_contact(BOB, 12.0)
     effects = me.flush(13.0)
     assert events(effects) == []
     assert (BOB, gossip(suspect(BOB, ANN))) in sent(effects, Gossip)
@@ -315,7 +315,7 @@ def test_a_suspect_in_the_view_of_another_is_a_living_member_to_us() -> None:
 
 def test_a_goodbye_ends_membership_in_gossip_and_in_views() -> None:
     me = machine(ANN, BOB, CAT)
-    me.heard_from(BOB, 1.0)
+    me.note_contact(BOB, 1.0)
     effects = me.handle(ANN, gossip(left(BOB)), 1.0)
     assert effects == [Emit(MemberLeft(member(BOB, status=Status.LEFT))), Forget(BOB)]
     effects = me.handle(ANN, Sync(3, (member(CAT, status=Status.LEFT),)), 1.0)
@@ -345,7 +345,7 @@ def test_a_member_that_is_dead_to_us_is_told_so_when_it_asks() -> None:
 def test_without_lifeguard_a_suspect_is_not_told() -> None:
     me = machine(ANN, BOB, has_lifeguard=False)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
-    me.heard_from(BOB, 2.0)
+    me.note_contact(BOB, 2.0)
     assert me.handle(ANN, gossip(dead(BOB)), 2.5) == []
     assert sent(me.handle(BOB, Probe(7), 2.5), ProbeAck)[0][1].news == News(verdicts=(suspect(BOB, ANN),)), (
         "as news only"

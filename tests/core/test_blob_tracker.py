@@ -85,7 +85,7 @@ def test_a_job_goes_to_the_node_that_has_its_large_inputs() -> None:
     run = driven("a b c", "a>b a>c")
     run.dispatcher.demand(ME, 9, 0, 0.0)
     run.dispatcher.demand(ANN, 1, 0, 0.0)
-    given = {handout.to: [job.task for job in handout.jobs] for handout in run.dispatcher.pump(0.0)}
+    given = {handout.to: [job.task for job in handout.jobs] for handout in run.dispatcher.assign(0.0)}
     assert given == {ANN: [1], ME: [2]}
 
 
@@ -114,7 +114,7 @@ def test_a_run_that_fails_ends_when_the_store_has_what_a_retry_needs() -> None:
     run.report(finished(attempt(1), State.FAILED, reason="no"), first=2)
     assert told(run.write().released, BlobsWanted) == [Send(ANN, BlobsWanted(RUN, ("k",)))]
     assert run.fold.ended is None
-    run.owner.blobs.kept(ANN, ("k",))
+    run.owner.blobs.note_saved(ANN, ("k",))
     assert run.write().entries == [RunEnded(State.FAILED, "task 'b' failed: no")]
 
 

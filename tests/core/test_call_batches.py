@@ -2,22 +2,22 @@
 
 import pytest
 
-from meshflow.core.caller.call_batches import MAX_BYTES, MAX_CALLS, Call, Function, Line
+from meshflow.core.caller.call_batches import MAX_BYTES, MAX_CALLS, Call, CallQueue, Function
 
 SHORT = Function("digest", "short")
 
 
-def line_of(count: int, function: Function = SHORT, data: bytes = b"x") -> Line:
-    line = Line(function)
+def line_of(count: int, function: Function = SHORT, data: bytes = b"x") -> CallQueue:
+    line = CallQueue(function)
     line.waiting.extend(Call(function, data) for _ in range(count))
     return line
 
 
-def grown(count: int, call_s: float = 1e-5) -> Line:
+def grown(count: int, call_s: float = 1e-5) -> CallQueue:
     """A line whose calls have come back often, and took so long."""
     line = line_of(count)
     for call_count in (1, 4, 16, 64, 256, 1024):
-        line.took(call_count * call_s, call_count)
+        line.note_duration(call_count * call_s, call_count)
     return line
 
 
@@ -43,9 +43,9 @@ def test_a_batch_is_about_so_much_work_as_is_aimed_at() -> None:
 
 def test_a_batch_is_at_most_four_times_as_large_as_one_that_came_back() -> None:
     line = line_of(100_000)
-    line.took(1e-6, 1)
+    line.note_duration(1e-6, 1)
     assert len(line.take(1)) == 4
-    line.took(4e-6, 4)
+    line.note_duration(4e-6, 4)
     assert len(line.take(1)) == 16
 
 
@@ -56,25 +56,25 @@ def test_a_batch_has_no_more_calls_than_the_limit_even_if_they_take_no_time() ->
 
 def test_one_long_call_makes_batches_small_at_once() -> None:
     line = grown(100_000)
-    line.took(1.0, 1)
+    line.note_duration(1.0, 1)
     assert len(line.take(1)) == 1
 
 
 def test_after_a_long_call_batches_grow_again_only_with_those_that_come_back() -> None:
     line = grown(100_000)
-    line.took(0.002, 1)
+    line.note_duration(0.002, 1)
     for _ in range(30):
-        line.took(1e-6, 1)
+        line.note_duration(1e-6, 1)
     assert len(line.take(1)) == 4
 
 
 def test_short_calls_make_batches_large_by_and_by() -> None:
     line = line_of(100_000)
-    line.took(0.0045, 1)
-    line.took(1e-5, 1)
+    line.note_duration(0.0045, 1)
+    line.note_duration(1e-5, 1)
     assert len(line.take(1)) == 1
     for _ in range(20):
-        line.took(1e-5, 1)
+        line.note_duration(1e-5, 1)
     assert len(line.take(1)) == 4
 
 
@@ -96,9 +96,9 @@ def test_a_batch_takes_no_more_arguments_than_the_limit_but_a_single_call_may() 
 
 def test_where_results_are_large_batches_are_as_large_as_was_made_of_one() -> None:
     line = grown(100_000)
-    line.was_cut(10)
+    line.note_truncation(10)
     assert len(line.take(1)) == 10
-    line.took(1e-4, 10)
+    line.note_duration(1e-4, 10)
     assert len(line.take(1)) == 40
 
 
@@ -117,7 +117,7 @@ def test_a_call_that_is_to_go_by_itself_does() -> None:
 )
 def test_calls_with_a_timeout_or_that_are_made_once_go_by_themselves(function: Function) -> None:
     line = line_of(100, function)
-    line.took(1e-6, 1)
+    line.note_duration(1e-6, 1)
     assert (len(line.take(1)), line.batch_count(1)) == (1, 99)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
-from meshflow.core.caller.outcomes import Ended
+from meshflow.core.caller.outcomes import CallResults
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.client_messages import AskStatus, OpenCalls
 from meshflow.protocol.jobs import BatchJob
@@ -144,7 +144,7 @@ def test_a_node_that_drains_is_handed_nothing() -> None:
 def test_a_result_ends_its_call_once_and_is_acknowledged() -> None:
     calling, (call,), attempt = out(b"7")
     calling.report(ANN, done(attempt, b"49"))
-    assert calling.pop_ended() == [Ended((call,), b"49")]
+    assert calling.pop_ended() == [CallResults((call,), b"49")]
     assert calling.pop(ANN) == [ReportsAck(CALLS, 2)]
     calling.report(ANN, done(attempt, b"49"), first=1)
     assert calling.pop_ended() == []
@@ -198,7 +198,7 @@ def test_what_a_call_prints_is_handed_on() -> None:
 def test_a_call_whose_process_dies_fails(reason: str, told: str) -> None:
     calling, (call,), attempt = out(b"7")
     calling.report(ANN, failed(attempt, reason, State.CANCELLED))
-    assert calling.pop_ended() == [Ended((call,), reason=told)]
+    assert calling.pop_ended() == [CallResults((call,), reason=told)]
 
 
 def test_a_batch_whose_process_dies_is_taken_apart() -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
-from meshflow.core.caller.outcomes import Ended, Held
+from meshflow.core.caller.outcomes import CallResults, LargeResult
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
@@ -29,7 +29,7 @@ def test_a_call_whose_node_is_gone_is_made_elsewhere() -> None:
 def test_a_call_that_may_be_made_once_only_fails_with_its_node() -> None:
     calling, (call,), _ = out(b"7", function=ONCE)
     calling.meet(BOB)
-    assert calling.pop_ended() == [Ended((call,), reason="its node is gone, and it may be made at most once")]
+    assert calling.pop_ended() == [CallResults((call,), reason="its node is gone, and it may be made at most once")]
     assert calling.caller.is_idle
 
 
@@ -49,13 +49,13 @@ def test_a_call_that_outlives_too_many_nodes_fails() -> None:
         calling.grant(node, 1)
         assert len(calling.jobs(node)) == 1
     calling.meet(ANN)
-    assert calling.pop_ended() == [Ended((call,), reason="its node is gone, which has happened to it 3 times")]
+    assert calling.pop_ended() == [CallResults((call,), reason="its node is gone, which has happened to it 3 times")]
 
 
 def test_a_node_whose_connection_broke_is_spoken_to_if_there_are_dealings_with_it() -> None:
     calling, _, _ = out(b"7")
-    assert calling.caller.broke(ANN) == [Send(ANN, Owned(CALLS, 1))]
-    assert calling.caller.broke(NodeId("stranger")) == []
+    assert calling.caller.disconnected(ANN) == [Send(ANN, Owned(CALLS, 1))]
+    assert calling.caller.disconnected(NodeId("stranger")) == []
 
 
 def test_a_node_that_comes_back_is_told_to_end_what_was_given_to_another() -> None:
@@ -145,7 +145,7 @@ def test_a_call_that_shares_its_batch_goes_on_for_nobody() -> None:
     calling, calls, attempt = batch()
     assert calling.caller.cancel(calls[:1]) == []
     calling.report(ANN, done(attempt, b"results"))
-    assert calling.pop_ended() == [Ended(tuple(calls[:2]), b"results")]
+    assert calling.pop_ended() == [CallResults(tuple(calls[:2]), b"results")]
 
 
 @pytest.mark.parametrize("is_death", [True, False])
@@ -176,7 +176,7 @@ def test_when_the_client_leaves_all_calls_end_and_nodes_are_told_goodbye() -> No
     calling.caller.cancel(calls[1:2])
     assert calling.caller.close() == [Send(ANN, Offer({}, is_caller=True))]
     (ended,) = calling.pop_ended()
-    assert ended == Ended((calls[0], calls[2], calls[3]), reason="its client was closed")
+    assert ended == CallResults((calls[0], calls[2], calls[3]), reason="its client was closed")
     calling.flush()
     assert calling.caller.is_idle
     assert (calling.caller.close(), calling.pop_ended()) == ([], [])
@@ -212,7 +212,7 @@ def test_of_nodes_that_are_gone_nothing_is_kept() -> None:
     calling.report(ANN, done(attempt))
     calling.meet(BOB)
     assert calling.caller._seen == {}
-    assert len(calling.caller._handouts) == 0
+    assert len(calling.caller._active) == 0
 
 
 def test_what_is_with_living_nodes_stays_there_when_another_dies() -> None:
@@ -245,7 +245,7 @@ def test_the_code_of_functions_without_calls_does_not_pile_up() -> None:
 # --- results that stay on their node ---
 
 
-def held(function: Function = SQUARE) -> tuple[Calling, Held]:
+def held(function: Function = SQUARE) -> tuple[Calling, LargeResult]:
     """A call whose result the shell must fetch from ANN."""
     calling, _, attempt = out(b"7", function)
     calling.report(ANN, replace(done(attempt), value=Value(b"", "key", 10**9, ANN)))
@@ -256,7 +256,7 @@ def held(function: Function = SQUARE) -> tuple[Calling, Held]:
 def test_a_result_that_was_fetched_ends_its_call_and_is_dropped_by_its_node() -> None:
     calling, large = held()
     assert calling.caller.fetched(large, ["file"]) == [Send(ANN, BlobsDone(CALLS, ("key",)))]
-    assert (calling.pop_ended(), calling.caller.is_idle) == ([Ended(large.calls, results=("file",))], True)
+    assert (calling.pop_ended(), calling.caller.is_idle) == ([CallResults(large.calls, results=("file",))], True)
 
 
 def test_a_call_whose_result_is_lost_is_made_again_unless_it_may_be_made_once() -> None:
@@ -272,4 +272,4 @@ def test_a_call_whose_result_is_on_its_way_ends_once_when_the_client_is_closed()
     calling, large = held()
     assert Send(ANN, BlobsDone(CALLS, ())) in calling.caller.close()
     assert calling.caller.fetched(large, ["file"]) == []
-    assert calling.pop_ended() == [Ended(large.calls, reason="its client was closed")]
+    assert calling.pop_ended() == [CallResults(large.calls, reason="its client was closed")]

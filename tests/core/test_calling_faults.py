@@ -61,7 +61,7 @@ def check_ended(client: Client, cancelled: list[bytes]) -> None:
 
 def check_nothing_is_left(client: Client) -> None:
     caller, waiting = client.caller, client.caller._waiting
-    assert (caller._batches, len(caller._handouts), len(caller._leases)) == ({}, 0, 0)
+    assert (caller._batches, len(caller._active), len(caller._leases)) == ({}, 0, 0)
     assert waiting._places == {}
     assert [line for line in waiting._lines.values() if line.out_count or line.places or line.waiting] == []
 
@@ -73,11 +73,11 @@ def kept_of_clients(world: World) -> dict[str, object]:
         worker = host.node._worker
         owners = [owner for owner in worker._credit._owners if owner not in world.hosts]
         found = (
-            list(worker.callers._heard_at),
+            list(worker.callers._contact_at),
             owners,
             list(worker._outboxes),
             list(worker._held),
-            list(worker._searches._due_at),
+            list(worker._lookups._due_at),
         )
         if any(found):
             kept[host.node.id] = found

@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.core.run.chains import SINCE_BUILD, ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Emit
 from meshflow.protocol.events import ResultDiscarded
@@ -37,7 +37,7 @@ def told(driven: DrivenDag) -> list[tuple[str, int]]:
     """Starts and ends in what is written now."""
     return [
         ("start" if isinstance(entry, TaskStarted) else entry.state.value, entry.task)
-        for entry in singly(driven.write().entries)
+        for entry in expand_packs(driven.write().entries)
         if isinstance(entry, TaskStarted | TaskEnded)
     ]
 
@@ -73,16 +73,16 @@ def test_a_task_that_has_run_before_follows_none_that_has_not() -> None:
 
 def test_how_many_follows_from_what_tasks_take() -> None:
     length = ChainLength()
-    assert length.most > 0
-    length.took(3600.0)
-    assert length.most == 0
+    assert length.limit > 0
+    length.note_duration(3600.0)
+    assert length.limit == 0
     lengths = []
     for _ in range(9):
-        length.took(0.0001)
-        lengths.append(length.most)
+        length.note_duration(0.0001)
+        lengths.append(length.limit)
     assert lengths == [1, 3, 7, 15, 31, 63, 127, 127, 127]
-    length.took(-5.0)  # the clock was set
-    assert length.most == 127
+    length.note_duration(-5.0)  # the clock was set
+    assert length.limit == 127
 
 
 # --- at the owner ---
@@ -90,7 +90,7 @@ def test_how_many_follows_from_what_tasks_take() -> None:
 
 def test_until_the_end_of_the_one_before_it_is_known_a_task_has_not_begun() -> None:
     driven = in_a_row()
-    (job,) = driven.owner.hand_out([0], ANN, 0.0)
+    (job,) = driven.owner.make_jobs([0], ANN, 0.0)
     assert job.attempts == (attempt(0), attempt(1), attempt(2))
     assert told(driven) == [("start", 0)]
     assert driven.fold.states == [State.RUNNING, State.WAITING, State.WAITING]
@@ -103,36 +103,36 @@ def test_until_the_end_of_the_one_before_it_is_known_a_task_has_not_begun() -> N
 
 
 def test_a_node_of_an_earlier_build_gets_one_at_a_time() -> None:
-    (job,) = in_a_row(build=SINCE_BUILD - 1).owner.hand_out([0], ANN, 0.0)
+    (job,) = in_a_row(build=SINCE_BUILD - 1).owner.make_jobs([0], ANN, 0.0)
     assert job.attempts == (attempt(0),)
 
 
 def test_one_that_is_given_back_before_it_could_begin_leaves_no_trace() -> None:
     driven = in_a_row()
-    driven.owner.hand_out([0], ANN, 0.0)
+    driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.report(Returned(attempt(1)), Returned(attempt(2)), finished(attempt(0)))
     assert told(driven) == [("completed", 0)]
     assert driven.queued() == [1]
-    (job,) = driven.owner.hand_out([1], ANN, 0.0)
+    (job,) = driven.owner.make_jobs([1], ANN, 0.0)
     assert job.attempt == Attempt(*attempt(1))  # The same number: the first of this task.
 
 
 def test_one_that_is_sent_again_while_the_store_is_away_is_not_ended_for_its_first_time() -> None:
     driven = in_a_row()
-    driven.owner.hand_out([0], ANN, 0.0)
+    driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.report(Returned(attempt(1)), Returned(attempt(2)), finished(attempt(0)))
-    driven.owner.held(ANN, [attempt(0), attempt(1), attempt(2)], 0.0)  # Their reports are not acknowledged.
+    driven.owner.on_holding(ANN, [attempt(0), attempt(1), attempt(2)], 0.0)  # Their reports are not acknowledged.
     assert driven.queued() == [1]
-    driven.owner.hand_out([1], ANN, 0.0)
+    driven.owner.make_jobs([1], ANN, 0.0)
     cancels = [each.message for each in driven.write().released if isinstance(each.message, Cancel)]
     assert cancels == [Cancel((attempt(0), attempt(2)))]
 
 
 def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:
     driven = in_a_row()
-    driven.owner.hand_out([0], ANN, 0.0)
+    driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.owner.node_gone(ANN)
     assert told(driven) == [("lost", 0)]
@@ -142,9 +142,9 @@ def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:
 
 def test_what_follows_from_a_result_that_does_not_count_does_not_count_either() -> None:
     driven = in_a_row()
-    driven.owner.hand_out([0], ANN, 0.0)
+    driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
-    driven.owner.handouts.take(0)  # as if it was given up
+    driven.owner.active.take(0)  # as if it was given up
     discarded = [Emit(ResultDiscarded(*attempt(each), ANN)) for each in (0, 1, 2)]
     assert driven.report(done(0, 1, 2)) == discarded
     assert told(driven) == []
@@ -152,10 +152,10 @@ def test_what_follows_from_a_result_that_does_not_count_does_not_count_either() 
 
 def test_after_a_stop_nothing_that_follows_counts() -> None:
     driven = in_a_row()
-    driven.owner.hand_out([0], ANN, 0.0)
+    driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.owner.ask_stop(Stop.STOP, "enough")
     assert told(driven) == [("stopped", 1), ("stopped", 2)]
     driven.report(done(0, 1, 2))
     assert told(driven) == [("completed", 0)]
-    assert not driven.owner.handouts
+    assert not driven.owner.active

@@ -6,13 +6,13 @@ from types import MappingProxyType
 
 import pytest
 
-from meshflow.core.retry.changes import Mended
+from meshflow.core.retry.changes import Revision
 from meshflow.core.retry.ledger import STORE_GONE
 from meshflow.core.retry.retry import Plan, Retry
 from meshflow.errors import NotRetryable
 from meshflow.ids import NodeId, RunId, dag_run_id
 from meshflow.protocol import dependencies, wire
-from meshflow.protocol.dependencies import Dependency, Kind, Record, getting, pushing, setting
+from meshflow.protocol.dependencies import Dependency, Kind, Record, get_dependency, push_dependency, set_dependency
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 from meshflow.protocol.keys import reuse_key
 from meshflow.protocol.records import (
@@ -49,7 +49,7 @@ FAILED = State.FAILED
 
 def task(name: str, **fields: object) -> TaskSpec:
     """A task that is made of what it is called, unless `fields` say more."""
-    return bare_task(name, **{"made_of": f"made of {name}", **fields})
+    return bare_task(name, **{"fingerprint": f"made of {name}", **fields})
 
 
 def made(names: str, edges: str = "", *special: TaskSpec, name: str = "d") -> DagSpec:
@@ -126,7 +126,7 @@ class Story:
         blobs = {"workflow": wire.encode(spec)} | {f"dag/{each.name}": wire.encode(definition(each)) for each in dags}
         requests = [PutBlob(NEW, key, data) for key, data in blobs.items()]
         record = workflow_record(run=NEW, arguments={"n": 6})
-        mended = Mended(spec, {each.name: definition(each) for each in dags}, record, requests, {"n": 6})
+        mended = Revision(spec, {each.name: definition(each) for each in dags}, record, requests, {"n": 6})
         old = workflow_record(state=self.state)
         steps = Retry(
             old,
@@ -134,7 +134,7 @@ class Story:
             wire.StoredDefinitions(),
             2.0,
             rerun_at_most_once=once,
-            mended=replace(mended, **fields),
+            revision=replace(mended, **fields),
             inspector=World(world),
             forced=forced,
         )
@@ -164,7 +164,7 @@ BROKEN = (started(0), ended(0), started(1), ended(1), started(2), ended(2, FAILE
 
 def test_the_new_definition_runs_and_what_still_holds_is_kept() -> None:
     story = Story({"d:1": BROKEN}, LINE)
-    mended = made("a b c", "a>b b>c", task("c", made_of="better"))
+    mended = made("a b c", "a>b b>c", task("c", fingerprint="better"))
     plan, record = story.retry(mended)
     assert (again(plan), plan.kept_count) == ({"c": "changed"}, 2)
     assert story.entries("d:1") == [ended(0), ended(1)]
@@ -177,9 +177,9 @@ def test_the_new_definition_runs_and_what_still_holds_is_kept() -> None:
     ("now", "expected"),
     [
         (made("a b c", "a>b b>c"), {"c": "did not complete"}),
-        (made("a b c", "a>b b>c", task("b", made_of="other")), {"b": "changed", "c": "depends on these"}),
+        (made("a b c", "a>b b>c", task("b", fingerprint="other")), {"b": "changed", "c": "depends on these"}),
         (
-            made("a b c", "a>b b>c", task("a", made_of="")),
+            made("a b c", "a>b b>c", task("a", fingerprint="")),
             {"a": "changed", "b": "depends on these", "c": "depends on these"},
         ),
         (made("a x b c", "a>x x>b b>c"), {"x": "new", "b": "has other parents", "c": "depends on these"}),
@@ -211,9 +211,12 @@ def numbered(contents: str, total: str = "") -> DagSpec:
     for number, letter in enumerate(contents):
         suffix = f"_{number + 1}" if number else ""
         names = f"one{suffix}", f"two{suffix}"
-        tasks += [task(names[0], made_of=letter, has_free_name=True), task(names[1], made_of="2", has_free_name=True)]
+        tasks += [
+            task(names[0], fingerprint=letter, has_free_name=True),
+            task(names[1], fingerprint="2", has_free_name=True),
+        ]
         edges += [f"{names[0]}>{names[1]}", f"{names[1]}>all"]
-    last = task("all", made_of=total or f"{len(contents)} {total}")
+    last = task("all", fingerprint=total or f"{len(contents)} {total}")
     return made(" ".join([*(each.name for each in tasks), "all"]), " ".join(edges), *tasks, last)
 
 
@@ -249,7 +252,7 @@ def test_a_run_that_completed_is_retried_only_if_something_has_changed() -> None
     story = Story({"d:1": (ended(0), ended(1), ended(2))}, LINE, state=State.COMPLETED)
     with pytest.raises(NotRetryable, match="nothing to retry"):
         story.retry(LINE)
-    plan, _ = story.retry(made("a b c", "a>b b>c", task("c", made_of="other")))
+    plan, _ = story.retry(made("a b c", "a>b b>c", task("c", fingerprint="other")))
     assert again(plan) == {"c": "changed"}
 
 
@@ -264,7 +267,10 @@ def test_what_a_task_chose_counts_only_among_the_successors_that_it_had() -> Non
 
 
 def test_a_changed_argument_is_put_into_the_document_and_its_readers_run_again() -> None:
-    story = Story({"d:1": (using(0, getting("m", (False, None))), using(1, getting("n.x", (True, 5))), ended(2))}, LINE)
+    story = Story(
+        {"d:1": (using(0, get_dependency("m", (False, None))), using(1, get_dependency("n.x", (True, 5))), ended(2))},
+        LINE,
+    )
     plan, _ = story.retry(LINE, changed={"n": 6})
     assert again(plan) == {"b": "uses n", "c": "depends on these"}
     assert story.data() == (True, {"n": 6, "put": 1})
@@ -272,7 +278,7 @@ def test_a_changed_argument_is_put_into_the_document_and_its_readers_run_again()
 
 def test_the_reason_names_the_ingredients_that_differ() -> None:
     def version(fingerprint, **ingredients):
-        return replace(made("a", "", task("a", made_of=fingerprint)), ingredients={fingerprint: ingredients})
+        return replace(made("a", "", task("a", fingerprint=fingerprint)), ingredients={fingerprint: ingredients})
 
     def why(now):
         story = Story({"d:1": (ended(0, FAILED),)}, version("1", GAIN="2", OFFSET="0", **{"": "f"}))
@@ -283,7 +289,7 @@ def test_the_reason_names_the_ingredients_that_differ() -> None:
 
 
 @pytest.mark.parametrize(
-    ("spec", "log"), [(replace(LINE, ingredients=None), BROKEN), (LINE, (Noted(dependencies.EARLIER_NODE), *BROKEN))]
+    ("spec", "log"), [(replace(LINE, ingredients=None), BROKEN), (LINE, (Noted(dependencies.UNOBSERVED_NODE), *BROKEN))]
 )
 def test_results_of_a_build_that_has_not_observed_them_run_again(spec, log) -> None:
     plan, _ = Story({"d:1": log}, spec).retry(LINE)
@@ -338,43 +344,51 @@ def with_data(story: Story, **data: object) -> Story:
 @pytest.mark.parametrize("value", [1, LARGE])
 def test_what_tasks_that_run_again_have_written_is_gone(value) -> None:
     log = (
-        using(0, setting("peaks", []), pushing("peaks", [value]), setting("fit.a", value)),
-        using(1, pushing("peaks", [2]), setting("put", 1), setting("fit.b", 2)),
-        using(2, pushing("peaks", [3]), state=FAILED),
+        using(0, set_dependency("peaks", []), push_dependency("peaks", [value]), set_dependency("fit.a", value)),
+        using(1, push_dependency("peaks", [2]), set_dependency("put", 1), set_dependency("fit.b", 2)),
+        using(2, push_dependency("peaks", [3]), state=FAILED),
     )
     story = with_data(Story({"d:1": log}, APART), peaks=[value, 2, 3], fit={"a": value, "b": 2}, own="by hand")
-    plan, _ = story.retry(made("a b c", "", task("b", made_of="other")))
+    plan, _ = story.retry(made("a b c", "", task("b", fingerprint="other")))
     assert list(again(plan)) == ["b", "c"]
     assert story.data() == (True, {"n": 5, "peaks": [value], "fit": {"a": value}, "own": "by hand"})
 
 
 def test_what_a_killed_task_has_written_is_gone() -> None:
-    log = (using(0, pushing("peaks", [1])), started(1), ended(1, State.CANCELLED), started(2))
+    log = (using(0, push_dependency("peaks", [1])), started(1), ended(1, State.CANCELLED), started(2))
     story = with_data(Story({"d:1": log}, APART), peaks=[1, 2, 3])
     story.retry(APART)
     assert story.data() == (True, {"n": 6, "peaks": [1]})
 
 
 def test_a_task_runs_again_if_another_has_replaced_its_large_value_or_has_written_what_it_has_read() -> None:
-    log = (using(0, setting("put", LARGE)), using(1, setting("put", 1)), using(2, getting("put", (True, 1))))
-    plan, _ = Story({"d:1": log}, APART).retry(made("a b c", "", task("b", made_of="other")))
+    log = (
+        using(0, set_dependency("put", LARGE)),
+        using(1, set_dependency("put", 1)),
+        using(2, get_dependency("put", (True, 1))),
+    )
+    plan, _ = Story({"d:1": log}, APART).retry(made("a b c", "", task("b", fingerprint="other")))
     assert again(plan) == {"a": STORE_GONE, "b": "changed", "c": "uses put of b"}
     assert [each.partition(",")[0] for each in plan.doubts] == ["c uses what b writes"]
 
 
 def test_a_data_store_that_is_gone_is_made_from_the_records() -> None:
-    log = (ended(0), using(1, setting("large", LARGE)), using(2, getting("n", (True, 6)), pushing("small", [1])))
+    log = (
+        ended(0),
+        using(1, set_dependency("large", LARGE)),
+        using(2, get_dependency("n", (True, 6)), push_dependency("small", [1])),
+    )
     story = Story({"d:1": log}, APART, state=State.COMPLETED)
     with pytest.raises(NotRetryable, match="nothing to retry"):
         story.retry(APART, is_document_gone=True)
-    plan, _ = story.retry(made("a b c", "", task("a", made_of="other")), is_document_gone=True)
+    plan, _ = story.retry(made("a b c", "", task("a", fingerprint="other")), is_document_gone=True)
     assert again(plan) == {"a": "changed", "b": STORE_GONE}
     assert story.data() == (True, {"n": 6, "small": [1]})
 
 
 def test_a_task_that_another_has_stopped_is_not_kept_when_that_one_has_changed() -> None:
     story = Story({"d:1": (ended(0, FAILED), ended(1, State.STOPPED), ended(2))}, APART)
-    assert list(again(story.retry(made("a b c", "", task("a", made_of="other")))[0])) == ["a", "b"]
+    assert list(again(story.retry(made("a b c", "", task("a", fingerprint="other")))[0])) == ["a", "b"]
 
 
 def test_a_task_can_be_asked_for_by_its_name() -> None:
@@ -387,7 +401,7 @@ def test_a_task_can_be_asked_for_by_its_name() -> None:
 
 def test_where_nothing_is_kept_the_document_is_new() -> None:
     story = Story({"d:1": BROKEN}, LINE)
-    plan, _ = story.retry(made("a b c", "a>b b>c", task("a", made_of="other")))
+    plan, _ = story.retry(made("a b c", "a>b b>c", task("a", fingerprint="other")))
     assert plan.kept_count == 0
     assert story.data() == (True, {"n": 6})
 
@@ -395,7 +409,7 @@ def test_where_nothing_is_kept_the_document_is_new() -> None:
 def test_what_may_run_at_most_once_is_not_run_again_for_a_change_unless_that_is_asked_for() -> None:
     once = made("a b c", "a>b b>c", task("a", at_most_once=True))
     story = Story({"d:1": BROKEN}, once)
-    changed = made("a b c", "a>b b>c", task("a", at_most_once=True, made_of="other"))
+    changed = made("a b c", "a>b b>c", task("a", at_most_once=True, fingerprint="other"))
     with pytest.raises(NotRetryable, match=r"'a' of d:1; .*--rerun-at-most-once"):
         story.retry(changed)
     assert len(again(story.retry(changed, once=True)[0])) == 3
@@ -408,7 +422,7 @@ SPLIT = (ended(0), ended(1, rows=ROWS), ended(2, rows=ROWS), *(ended(task) for t
 
 def test_instances_keep_their_results_behind_those_of_a_task_that_has_changed() -> None:
     story = Story({"d:1": SPLIT}, MAPPED)
-    changed = made("new a m n z", "a>m n>z", task("m", splits=("a",), made_of="other"), task("n", splits=()))
+    changed = made("new a m n z", "a>m n>z", task("m", splits=("a",), fingerprint="other"), task("n", splits=()))
     plan, _ = story.retry(changed)
     assert again(plan) == {"new": "new", "m": "changed", "z": "did not complete", "n[1]": "did not complete"}
     kept = [(entry.task, entry.value.inline) for entry in story.entries("d:1") if isinstance(entry, TaskEnded)]
@@ -417,12 +431,14 @@ def test_instances_keep_their_results_behind_those_of_a_task_that_has_changed() 
 
 def test_instances_that_may_run_at_most_once_count_too() -> None:
     story = Story({"d:1": SPLIT}, MAPPED)
-    changed = made("a m n z", "a>m n>z", task("m", splits=("a",), made_of="x", at_most_once=True), task("n", splits=()))
+    changed = made(
+        "a m n z", "a>m n>z", task("m", splits=("a",), fingerprint="x", at_most_once=True), task("n", splits=())
+    )
     with pytest.raises(NotRetryable, match=r"'m\[0\]' of d:1, task 'm\[1\]' of d:1"):
         story.retry(changed)
 
 
-FOLLOWING = made("m n z", "m>n n>z", task("m", splits=(), made_of="m/1"), task("n", splits=("m",), follows=("m",)))
+FOLLOWING = made("m n z", "m>n n>z", task("m", splits=(), fingerprint="m/1"), task("n", splits=("m",), follows=("m",)))
 
 
 def following(*found):
@@ -438,8 +454,10 @@ def test_an_instance_runs_again_alone_with_the_one_that_follows_it() -> None:
 
 
 def test_the_instances_of_a_map_with_another_list_are_offered_by_their_rows() -> None:
-    story = following(pushing("peaks", [1]))
-    plan, _ = story.retry(replace(FOLLOWING, tasks=(FOLLOWING.tasks[0]._replace(made_of="m/2"), *FOLLOWING.tasks[1:])))
+    story = following(push_dependency("peaks", [1]))
+    plan, _ = story.retry(
+        replace(FOLLOWING, tasks=(FOLLOWING.tasks[0]._replace(fingerprint="m/2"), *FOLLOWING.tasks[1:]))
+    )
     assert (again(plan)["m"], plan.reusing) == ("its list has changed", ("m", "n"))
     keys = [("m", "0"), ("m", "1"), ("n", "3"), ("n", "4")]
     offered = story.store.perform([GetBlob(NEW, reuse_key("d:1", *each)) for each in keys])
@@ -457,14 +475,14 @@ def started_dags(story: Story) -> list[str]:
 
 def test_a_dag_run_of_a_task_that_has_changed_is_not_taken_over() -> None:
     story = Story(NESTED, LINE, SUB)
-    plan, _ = story.retry(made("a b c", "a>b b>c", task("a", made_of="other")), SUB)
+    plan, _ = story.retry(made("a b c", "a>b b>c", task("a", fingerprint="other")), SUB)
     assert (list(again(plan)), plan.sub_dags) == (["a", "b", "c"], ("sub",))
     assert started_dags(story) == ["d:1 d"]
 
 
 def test_a_task_whose_dag_run_has_changed_runs_again_and_finds_that() -> None:
     story = Story(NESTED, LINE, SUB)
-    plan, _ = story.retry(LINE, made("x y", "x>y", task("y", made_of="other"), name="sub"))
+    plan, _ = story.retry(LINE, made("x y", "x>y", task("y", fingerprint="other"), name="sub"))
     assert again(plan) == {
         "a": "started a dag that has changed",
         "b": "depends on these",
@@ -475,15 +493,15 @@ def test_a_task_whose_dag_run_has_changed_runs_again_and_finds_that() -> None:
     assert story.entries("sub:1") == story.entries("sub:2") == [ended(0)]
 
 
-PLACE = setting("place", "lab")
+PLACE = set_dependency("place", "lab")
 
 
 @pytest.mark.parametrize(
     ("requested", "within", "world", "why"),
     [
-        ([TABLE, PLACE], [getting("place", (True, "lab"))], {}, "did not complete"),
+        ([TABLE, PLACE], [get_dependency("place", (True, "lab"))], {}, "did not complete"),
         ([TABLE], [], {TABLE: "2"}, "/lab/table has changed"),
-        ([setting("peaks", [])], [pushing("peaks", [1])], {}, "writes peaks before it starts sub:1"),
+        ([set_dependency("peaks", [])], [push_dependency("peaks", [1])], {}, "writes peaks before it starts sub:1"),
     ],
 )
 def test_a_task_that_was_cut_off_finds_its_dag_runs_only_if_it_would_start_them_again(requested, within, world, why):
@@ -498,7 +516,7 @@ def test_a_task_that_was_cut_off_finds_its_dag_runs_only_if_it_would_start_them_
 def test_dag_runs_keep_their_names_behind_one_that_is_not_taken_over() -> None:
     apart = made("a b c", "b>c")
     story = Story({"d:1": BROKEN, "sub:1": WELL, "sub:2": WELL}, apart, SUB, asking={"sub:2": 1})
-    plan, _ = story.retry(made("a b c", "b>c", task("a", made_of="other")), SUB)
+    plan, _ = story.retry(made("a b c", "b>c", task("a", fingerprint="other")), SUB)
     assert again(plan) == {"a": "changed", "c": "did not complete"}
     assert started_dags(story) == ["d:1 d", "sub:1 sub:1", "sub:2 d:1/1/start/2"]
     ends = [(entry.name, entry.state) for entry in story.entries() if isinstance(entry, DagEnded)]

@@ -10,7 +10,7 @@ from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.owner.claims import Claims, ClaimSettings, Load
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Asks, Claiming, Loading, Mending
+from meshflow.protocol.asks import PendingAsks, RecordRepair, RunClaim, RunLoad
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
@@ -41,7 +41,7 @@ class Stored:
 
 
 def claims(*members: Member) -> Claims:
-    made = Claims(ME, ClaimSettings(settle_s=1.0), Asks(), Stored(), started_at=0.0)
+    made = Claims(ME, ClaimSettings(settle_s=1.0), PendingAsks(), Stored(), started_at=0.0)
     made.set_members(members or (member(ME),))
     return made
 
@@ -171,7 +171,7 @@ def test_a_run_that_nobody_serves_is_ended_by_any_member_once_it_was_stopped() -
 
 def test_a_run_is_anothers_if_its_owner_is_another_that_is_alive() -> None:
     made = claims(*ALL)
-    assert [made.is_others(owner) for owner in (ANN, ME, DEAD, None)] == [True, False, False, False]
+    assert [made.is_owned_elsewhere(owner) for owner in (ANN, ME, DEAD, None)] == [True, False, False, False]
 
 
 def test_nothing_is_claimed_whose_owner_is_alive() -> None:
@@ -257,7 +257,7 @@ def test_a_run_that_was_not_claimed_may_be_read_again() -> None:
 
 
 def test_what_is_asked_of_the_store_is_known_by_its_purpose() -> None:
-    asks = Asks()
+    asks = PendingAsks()
     made = Claims(ME, ClaimSettings(), asks, Stored(), 0.0)
     made.set_members([member(ME)])
     made.consider(workflow_record(), None, 0.0)
@@ -265,7 +265,7 @@ def test_what_is_asked_of_the_store_is_known_by_its_purpose() -> None:
     made.take(WF)
     made.consider(workflow_record(), None, 0.0)
     made.loaded(WF, [RECORD, (), None], WALL)
-    assert [asks.take(token) for token in (1, 2, 3, 4)] == [Loading(WF), Claiming(WF), Loading(WF), Mending(WF)]
+    assert [asks.take(token) for token in (1, 2, 3, 4)] == [RunLoad(WF), RunClaim(WF), RunLoad(WF), RecordRepair(WF)]
 
 
 # --- runs that start later ---

@@ -3,7 +3,7 @@
 import pytest
 
 from meshflow.core.upkeep.cleaner import PAGE, Cleaner
-from meshflow.core.upkeep.code import DIGESTS, FILES, SNAPSHOTS, UNUSED_S, keep, note
+from meshflow.core.upkeep.code import DIGESTS, FILES, SNAPSHOTS, UNUSED_S, mark_used, save_requests
 from meshflow.core.upkeep.schedules import as_schedule
 from meshflow.ids import RunId
 from meshflow.protocol.records import RunRecord, Schedule, State
@@ -36,8 +36,8 @@ def store() -> MemoryStore:
     """With two snapshots that were noted long ago."""
     store = MemoryStore()
     for name in (OLD, USED):
-        assert store.perform([note(name, 0.0)]) == [False]
-        store.perform(keep(name, b"files", b"digests", NOW - 2 * UNUSED_S))
+        assert store.perform([mark_used(name, 0.0)]) == [False]
+        store.perform(save_requests(name, b"files", b"digests", NOW - 2 * UNUSED_S))
     return store
 
 
@@ -59,6 +59,6 @@ def test_one_that_a_schedule_names_stays(store: MemoryStore) -> None:
 
 
 def test_one_that_was_noted_lately_stays_for_a_run_that_is_being_submitted(store: MemoryStore) -> None:
-    assert store.perform([note(USED, NOW - 1.0)]) == [True]
+    assert store.perform([mark_used(USED, NOW - 1.0)]) == [True]
     assert left(store) == [USED]
     assert left(store, NOW + UNUSED_S) == []

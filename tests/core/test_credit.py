@@ -18,11 +18,11 @@ def credit(*hungry: str) -> Credit:
 def test_an_owner_that_offered_is_granted_all_there_is_room_for_and_told_so_once() -> None:
     made = credit("ann")
     made.grant(3, 0, 0.0)
-    assert list(made.untold()) == [ANN]
+    assert list(made.unsent()) == [ANN]
     assert made.totals(ANN) == (3, 0)
-    assert list(made.untold()) == []
+    assert list(made.unsent()) == []
     made.grant(3, 0, 0.1)
-    assert list(made.untold()) == []
+    assert list(made.unsent()) == []
 
 
 def test_nobody_is_granted_anything_without_an_offer() -> None:
@@ -30,7 +30,7 @@ def test_nobody_is_granted_anything_without_an_offer() -> None:
     made.grant(3, 0, 0.0)
     made.arrived(ANN, 2, share=1)
     made.grant(3, 0, 0.0)
-    assert (list(made.untold()), made.totals(ANN)) == ([], (0, 0))
+    assert (list(made.unsent()), made.totals(ANN)) == ([], (0, 0))
 
 
 def test_credit_is_shared_and_what_is_odd_goes_round() -> None:
@@ -46,10 +46,10 @@ def test_credit_is_shared_and_what_is_odd_goes_round() -> None:
 def test_who_got_nothing_stays_in_line() -> None:
     made = credit("ann", "bob", "me")
     made.grant(1, 0, 0.0)
-    assert list(made.untold()) == [ANN]
+    assert list(made.unsent()) == [ANN]
     made.arrived(ANN, 1, share=0)
     made.grant(2, 0, 0.1)
-    assert sorted(made.untold()) == [ANN, BOB, ME]
+    assert sorted(made.unsent()) == [ANN, BOB, ME]
     assert (made.totals(BOB), made.totals(ME)) == ((1, 0), (1, 0))
 
 
@@ -62,7 +62,7 @@ def test_spare_credit_rests_with_the_owner_that_gave_work_last() -> None:
     assert (made.totals(ANN), made.totals(BOB)) == ((1, 1), (3, 1))
     made.gone(BOB)
     made.grant(2, 0, 0.2)
-    assert list(made.untold()) == []
+    assert list(made.unsent()) == []
 
 
 def test_another_owners_offer_takes_unused_credit_back_after_a_while() -> None:
@@ -71,7 +71,7 @@ def test_another_owners_offer_takes_unused_credit_back_after_a_while() -> None:
     made.totals(ANN)
     made.offered(BOB, 2)
     made.grant(2, 0, 0.001)
-    assert (list(made.untold()), made.deadline()) == ([], 0.005)
+    assert (list(made.unsent()), made.deadline()) == ([], 0.005)
     made.grant(2, 0, 0.005)
     assert made.deadline() == math.inf
     assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (2, 0))
@@ -173,7 +173,7 @@ def test_an_offer_of_nothing_is_none(share: int) -> None:
     made = Credit(linger_s=0.005)
     made.offered(ANN, share)
     made.grant(2, 2, 0.0)
-    assert list(made.untold()) == []
+    assert list(made.unsent()) == []
 
 
 def test_credit_is_not_taken_from_owners_that_want_it_too() -> None:
@@ -190,7 +190,7 @@ def test_an_owner_that_offers_although_it_has_credit_is_told_again() -> None:
     made.grant(2, 0, 0.0)
     made.totals(ANN)
     made.offered(ANN, 1)
-    assert list(made.untold()) == [ANN]
+    assert list(made.unsent()) == [ANN]
     assert made.totals(ANN) == (2, 0)
 
 
@@ -198,7 +198,7 @@ def test_an_owner_that_offers_and_has_no_credit_is_not_told_so() -> None:
     made = credit("ann")
     made.grant(0, 0, 0.0)
     made.offered(ANN, 1)
-    assert list(made.untold()) == []
+    assert list(made.unsent()) == []
 
 
 def test_more_jobs_than_were_granted_are_counted_and_credit_goes_on_from_there() -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from meshflow.core.run.provenance import instant
 from meshflow.ids import NodeId
-from meshflow.protocol.asks import Closing
+from meshflow.protocol.asks import RunClosure
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
@@ -257,9 +257,9 @@ def test_attempts_of_a_node_that_is_gone_are_queued_again() -> None:
 def test_an_attempt_that_its_node_does_not_know_of_is_queued_again() -> None:
     driven = DrivenDag(dag("a b"), lost_s=2.0)
     driven.hand_out(0, 1, now=0.0)
-    assert driven.owner.held(ANN, [attempt(1)], 2.0) == []
+    assert driven.owner.on_holding(ANN, [attempt(1)], 2.0) == []
     why = "its node does not know of it"
-    assert driven.owner.held(ANN, [attempt(1)], 2.1) == [requeued("a", 1, why)]
+    assert driven.owner.on_holding(ANN, [attempt(1)], 2.1) == [requeued("a", 1, why)]
     assert lost(0, 1, why) in driven.write().entries
     assert driven.queued() == [0]
 
@@ -289,12 +289,12 @@ def test_a_job_that_waits_for_the_log_is_not_lost_however_long_that_takes() -> N
     driven.begin()
     driven.job(0)
     driven.owner.flush(0.0, 0.0)
-    assert driven.owner.held(ANN, [], 60.0) == []
+    assert driven.owner.on_holding(ANN, [], 60.0) == []
     _, released = driven.log.answered([True])
     assert any(isinstance(effect, Send) and isinstance(effect.message, Work) for effect in released)
     driven.owner.logged(None, [*released, Send(ANN, ReportsAck(RUN, 1)), requeued("a", 1, "")], 60.0)
-    assert driven.owner.held(ANN, [], 62.0) == []
-    assert driven.owner.held(ANN, [], 62.1) != []
+    assert driven.owner.on_holding(ANN, [], 62.0) == []
+    assert driven.owner.on_holding(ANN, [], 62.1) != []
 
 
 def test_a_node_that_is_silent_about_its_attempts_is_asked_until_it_speaks() -> None:
@@ -308,7 +308,7 @@ def test_a_node_that_is_silent_about_its_attempts_is_asked_until_it_speaks() -> 
     assert (driven.owner.wake(13.0), driven.owner.deadline()) == ([question], 14.0)
     assert driven.owner.wake(13.5) == []
     assert driven.owner.wake(14.0) == [question]
-    driven.owner.held(ANN, [attempt(0)], 14.5)
+    driven.owner.on_holding(ANN, [attempt(0)], 14.5)
     assert driven.owner.wake(15.0) == [Send(BOB, Owned(RUN, 1))]
 
 
@@ -354,7 +354,7 @@ def test_after_a_takeover_nothing_is_handed_out_until_all_have_told_what_they_ho
         assert driven.owner.wake(0.1) == []
         assert driven.queued() == []
         assert driven.owner.awaits(node)
-        driven.owner.held(node, [], 0.1)
+        driven.owner.on_holding(node, [], 0.1)
         assert not driven.owner.awaits(node)
     driven.owner.wake(0.1)
     assert driven.queued() == [1]
@@ -364,7 +364,7 @@ def test_after_a_takeover_nothing_is_handed_out_until_all_have_told_what_they_ho
 
 def test_attempts_whose_start_did_not_reach_the_log_are_adopted() -> None:
     driven = takeover()
-    assert driven.owner.held(ANN, [attempt(0), attempt(1, 3)], 0.1) == []
+    assert driven.owner.on_holding(ANN, [attempt(0), attempt(1, 3)], 0.1) == []
     assert driven.write().entries == [started(0), started(1, 3)]
     driven.owner.wake(0.3)
     assert driven.queued() == []
@@ -374,7 +374,7 @@ def test_attempts_whose_start_did_not_reach_the_log_are_adopted() -> None:
 
 def test_a_chain_goes_on_where_it_is() -> None:
     driven = takeover(started(0), names="a b c", edges="a>b b>c")
-    assert driven.owner.held(ANN, [attempt(0), attempt(1), attempt(2)], 0.1) == []
+    assert driven.owner.on_holding(ANN, [attempt(0), attempt(1), attempt(2)], 0.1) == []
     assert driven.write().released == []
     driven.report(finished(attempt(0)), finished(attempt(1)))
     assert driven.fold.states == [State.COMPLETED, State.COMPLETED, State.RUNNING]
@@ -399,33 +399,33 @@ def test_attempts_that_cannot_go_on_are_cancelled_when_the_log_has_why(stale: At
     driven = takeover(
         started(1, 1), ended(1, State.LOST, retry=True), started(3, 1, 1, BOB), names="a b c d", edges="a>c"
     )
-    assert driven.owner.held(ANN, [stale], 0.1) == []
+    assert driven.owner.on_holding(ANN, [stale], 0.1) == []
     assert driven.write().released[-1] == Send(ANN, Cancel((stale,)))
 
 
 def test_an_attempt_that_was_told_to_end_is_not_adopted_when_it_could_be() -> None:
     driven = takeover(edges="a>b")
     doom = Send(ANN, Cancel((attempt(1),)))
-    driven.owner.held(ANN, [attempt(1)], 0.1)
+    driven.owner.on_holding(ANN, [attempt(1)], 0.1)
     assert driven.write().released == [doom]
     driven.fold.apply(ended(0))
-    driven.owner.held(ANN, [attempt(1)], 0.2)
+    driven.owner.on_holding(ANN, [attempt(1)], 0.2)
     assert driven.write().released == [doom]
-    assert 1 not in driven.owner.handouts
+    assert 1 not in driven.owner.active
 
 
 def test_a_list_that_answers_another_run_loses_nothing_that_the_owner_before_had_handed_out() -> None:
     """A node that has not heard of this take-over yet lists its attempts for the owner before."""
     driven = takeover(started(0))
-    assert driven.owner.held(ANN, [], 0.1, is_answer=False) == []
+    assert driven.owner.on_holding(ANN, [], 0.1, is_answer=False) == []
     assert driven.owner.awaits(ANN)
-    assert driven.owner.held(ANN, [attempt(0)], 0.2, is_answer=True) == []
-    assert driven.owner.held(ANN, [], 0.3, is_answer=False) != []
+    assert driven.owner.on_holding(ANN, [attempt(0)], 0.2, is_answer=True) == []
+    assert driven.owner.on_holding(ANN, [], 0.3, is_answer=False) != []
 
 
 def test_an_answer_that_never_comes_is_not_waited_for_for_ever() -> None:
     driven = takeover(started(0))
-    assert driven.owner.held(ANN, [], 60.0, is_answer=False) != []
+    assert driven.owner.on_holding(ANN, [], 60.0, is_answer=False) != []
 
 
 def test_who_does_not_tell_is_not_waited_for_for_ever() -> None:
@@ -436,8 +436,8 @@ def test_who_does_not_tell_is_not_waited_for_for_ever() -> None:
 
 def test_who_is_gone_is_not_waited_for() -> None:
     driven = takeover()
-    driven.owner.held(ME, [], 0.1)
-    driven.owner.held(ANN, [], 0.1)
+    driven.owner.on_holding(ME, [], 0.1)
+    driven.owner.on_holding(ANN, [], 0.1)
     driven.owner.node_gone(BOB)
     driven.owner.wake(0.1)
     assert driven.queued() == [0, 1]
@@ -446,20 +446,20 @@ def test_who_is_gone_is_not_waited_for() -> None:
 def test_attempts_that_are_told_of_late_are_adopted_if_the_task_still_waits() -> None:
     driven = takeover()
     driven.owner.wake(0.3)
-    driven.owner.held(ANN, [attempt(0)], 0.4)
+    driven.owner.on_holding(ANN, [attempt(0)], 0.4)
     assert driven.queued() == [1]
 
 
 def test_attempts_of_a_later_owner_are_left_to_it() -> None:
     driven = takeover()
     driven.write()
-    assert driven.owner.held(ANN, [attempt(0, epoch=9)], 0.1) == []
+    assert driven.owner.on_holding(ANN, [attempt(0, epoch=9)], 0.1) == []
     assert driven.write().released == []
 
 
 def test_attempts_that_the_log_knows_go_on_where_they_are() -> None:
     driven = takeover(started(0))
-    driven.owner.held(ANN, [attempt(0)], 0.1)
+    driven.owner.on_holding(ANN, [attempt(0)], 0.1)
     driven.owner.wake(0.3)
     assert driven.queued() == [1]
     driven.report(finished(attempt(0)))
@@ -520,7 +520,7 @@ def test_an_attempt_is_cancelled_only_when_the_log_has_what_makes_it_stale() -> 
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.owner.node_gone(ANN)
-    assert driven.owner.held(ANN, [attempt(0)], 9.0) == []
+    assert driven.owner.on_holding(ANN, [attempt(0)], 9.0) == []
     (ask,) = driven.owner.flush(9.0, 0.0)
     assert isinstance(ask, Ask)
     assert driven.log.answered([False]) == (None, [])
@@ -530,8 +530,8 @@ def test_nodes_are_told_again_whenever_they_list_what_they_hold() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.owner.ask_stop(Stop.CANCEL, "at once")
-    assert driven.owner.held(ANN, [attempt(0)], 0.5) == cancelled(attempt(0))
-    assert driven.owner.held(BOB, [], 0.5) == []
+    assert driven.owner.on_holding(ANN, [attempt(0)], 0.5) == cancelled(attempt(0))
+    assert driven.owner.on_holding(BOB, [], 0.5) == []
 
 
 def test_an_attempt_that_is_lost_while_the_run_stops_is_not_queued_again() -> None:
@@ -596,7 +596,7 @@ def test_the_end_is_logged_with_the_timings_and_then_the_record_becomes_final() 
     assert (timings.run, timings.section, list(timings.items)) == (WF, "meta", ["log.d:1"])
     assert asked(written.released) == [UpdateRun(RUN, 1, State.COMPLETED, "", ended_at=WALL, total=1, done=1)]
     closing = [effect for effect in written.released if isinstance(effect, Ask)]
-    assert driven.asks.take(closing[0].token) == Closing(RUN)
+    assert driven.asks.take(closing[0].token) == RunClosure(RUN)
     assert driven.write(now=9.0) == ([], [], [])
 
 

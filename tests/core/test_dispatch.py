@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings, Handout
+from meshflow.core.dispatch.dispatch import Allotment, Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.ids import NodeId
 from meshflow.protocol.member import Member
@@ -32,17 +32,17 @@ def dispatcher(*members: Member, waiting: int = 0) -> Dispatcher:
 
 def test_nothing_is_handed_out_without_credit() -> None:
     made = dispatcher(waiting=2)
-    assert made.pump(0.0) == []
+    assert made.assign(0.0) == []
     assert made.waiting == {"task": 2}
 
 
 def test_nobody_is_handed_more_than_it_granted() -> None:
     made = dispatcher(waiting=3)
     made.demand(ANN, granted=2, received=0, now=0.0)
-    assert made.pump(0.0) == [Handout(ANN, jobs(2), backlog=1)]
-    assert made.pump(0.0) == []
+    assert made.assign(0.0) == [Allotment(ANN, jobs(2), backlog=1)]
+    assert made.assign(0.0) == []
     made.demand(ANN, granted=3, received=2, now=0.1)
-    assert made.pump(0.1) == [Handout(ANN, jobs(1, first=2), backlog=0)]
+    assert made.assign(0.1) == [Allotment(ANN, jobs(1, first=2), backlog=0)]
     assert made.waiting == {}
 
 
@@ -51,14 +51,14 @@ def test_jobs_are_dealt_in_turns_and_who_has_most_credit_is_first() -> None:
     made.demand(ANN, 1, 0, 0.0)
     made.demand(BOB, 5, 0, 0.0)
     first, second, third, fourth = jobs(4)
-    assert made.pump(0.0) == [Handout(BOB, (first, third, fourth), 0), Handout(ANN, (second,), 0)]
+    assert made.assign(0.0) == [Allotment(BOB, (first, third, fourth), 0), Allotment(ANN, (second,), 0)]
 
 
 def test_nobody_is_handed_jobs_of_a_queue_that_it_does_not_serve() -> None:
     made = dispatcher(member(ANN, queues=("gpu",)), member(BOB, is_draining=True), waiting=1)
     made.demand(ANN, 5, 0, 0.0)
     made.demand(BOB, 5, 0, 0.0)
-    assert made.pump(0.0) == []
+    assert made.assign(0.0) == []
 
 
 def test_the_backlog_told_is_that_of_the_queues_the_node_serves() -> None:
@@ -66,7 +66,7 @@ def test_the_backlog_told_is_that_of_the_queues_the_node_serves() -> None:
     made.push([Waiting(RUN, 10)], "io", 0)
     made.push([Waiting(RUN, 11)], "gpu", 0)
     made.demand(ANN, 1, 0, 0.0)
-    assert made.pump(0.0) == [Handout(ANN, jobs(1), backlog=2)]
+    assert made.assign(0.0) == [Allotment(ANN, jobs(1), backlog=2)]
 
 
 def test_a_removed_job_is_not_handed_out() -> None:
@@ -74,7 +74,7 @@ def test_a_removed_job_is_not_handed_out() -> None:
     for job in (*jobs(1), *jobs(1), Waiting(RUN, 99)):
         made.remove(job)
     made.demand(ANN, 2, 0, 0.0)
-    assert made.pump(0.0) == [Handout(ANN, jobs(1, first=1), 0)]
+    assert made.assign(0.0) == [Allotment(ANN, jobs(1, first=1), 0)]
     made.remove(jobs(1, first=1)[0])
     made.push([Waiting(RUN, 7)], "io", 0)
     made.remove(Waiting(RUN, 7))
@@ -85,41 +85,41 @@ def test_credit_that_is_taken_back_is_gone() -> None:
     made = dispatcher(waiting=1)
     made.demand(ANN, 5, 0, 0.0)
     made.demand(ANN, 0, 0, 0.1)
-    assert made.pump(0.1) == []
+    assert made.assign(0.1) == []
 
 
 def test_a_refunded_job_may_be_replaced_by_another() -> None:
     made = dispatcher(waiting=2)
     made.demand(ANN, 1, 0, 0.0)
-    made.pump(0.0)
+    made.assign(0.0)
     made.refund(ANN)
     made.refund(NodeId("stranger"))
-    assert made.pump(0.0) == [Handout(ANN, jobs(1, first=1), 0)]
+    assert made.assign(0.0) == [Allotment(ANN, jobs(1, first=1), 0)]
 
 
 def test_a_refund_does_not_make_credit_of_what_was_taken_back() -> None:
     made = dispatcher(waiting=2)
     made.demand(ANN, 1, 0, 0.0)
-    made.pump(0.0)
+    made.assign(0.0)
     made.demand(ANN, 0, 0, 0.1)
     made.refund(ANN)
-    assert made.pump(0.1) == []
+    assert made.assign(0.1) == []
 
 
 def test_jobs_lost_on_their_way_do_not_use_up_credit_for_ever() -> None:
     made = dispatcher(waiting=2)
     made.demand(ANN, 1, 0, 0.0)
-    made.pump(0.0)
+    made.assign(0.0)
     made.demand(ANN, 1, 0, 2.0)
-    assert made.pump(2.0) == []
+    assert made.assign(2.0) == []
     made.demand(ANN, 1, 0, 2.1)
-    assert made.pump(2.1) == [Handout(ANN, jobs(1, first=1), 0)]
+    assert made.assign(2.1) == [Allotment(ANN, jobs(1, first=1), 0)]
 
 
 def test_strangers_have_no_credit() -> None:
     made = dispatcher(waiting=1)
     made.demand(NodeId("stranger"), 5, 0, 0.0)
-    assert made.pump(0.0) == []
+    assert made.assign(0.0) == []
 
 
 def test_who_is_gone_loses_its_credit() -> None:
@@ -127,15 +127,15 @@ def test_who_is_gone_loses_its_credit() -> None:
     made.demand(ANN, 5, 0, 0.0)
     made.offers(0.0)
     made.set_members([member(BOB)])
-    assert made.pump(0.0) == []
+    assert made.assign(0.0) == []
     made.set_members([member(ANN), member(BOB)])
-    assert made.pump(0.0) == []
+    assert made.assign(0.0) == []
 
 
 def test_who_was_taken_for_gone_and_is_back_has_the_credit_that_it_has_not_used() -> None:
     made = dispatcher(waiting=5)
     made.demand(ANN, 50, 48, 0.0)
-    assert [len(handout.jobs) for handout in made.pump(0.0)] == [2]
+    assert [len(handout.jobs) for handout in made.assign(0.0)] == [2]
 
 
 # --- offers ---
@@ -144,7 +144,7 @@ def test_who_was_taken_for_gone_and_is_back_has_the_credit_that_it_has_not_used(
 def test_an_offer_goes_to_who_serves_the_queue_and_has_no_credit_and_again_if_it_may_be_lost() -> None:
     made = dispatcher(member(ANN), member(BOB), member(ME, queues=("gpu",)), waiting=2)
     made.demand(BOB, 1, 0, 0.0)
-    made.pump(0.0)
+    made.assign(0.0)
     made.demand(BOB, 2, 1, 0.0)
     assert made.offers(0.0) == [(ANN, {"task": 1})]
     assert made.offers(0.5) == []
@@ -223,7 +223,7 @@ def test_who_hopes_for_jobs_is_told_when_others_have_had_them_all() -> None:
     made = dispatcher(waiting=2)
     assert sorted(told(made, 0.0)) == [ANN, BOB]
     made.demand(BOB, 3, 0, 0.001)
-    assert [handout.backlog for handout in made.pump(0.001)] == [0]
+    assert [handout.backlog for handout in made.assign(0.001)] == [0]
     assert made.offers(0.001) == [(ANN, {"task": 0})]
 
 
@@ -276,7 +276,7 @@ def test_who_takes_its_credit_back_while_jobs_wait_is_told() -> None:
 def test_who_has_used_its_credit_is_told_with_the_jobs_that_more_wait_and_offered_them_only_if_that_was_lost() -> None:
     made = dispatcher(member(ANN), waiting=4)
     made.demand(ANN, 1, 0, 0.0)
-    assert [handout.backlog for handout in made.pump(0.0)] == [3]
+    assert [handout.backlog for handout in made.assign(0.0)] == [3]
     assert [made.offers(now) for now in (0.0, 0.5)] == [[], []]
     assert made.offers(1.6) == [(ANN, {"task": 3})]
 
@@ -337,7 +337,7 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
                 present = [member(ANN, queues=("task", "gpu"), is_draining=number == 3), member(BOB)][: number % 3 + 1]
                 made.set_members(present)
                 granted |= {node: 0 for node in granted if node not in [each.id for each in present]}
-        for handout in made.pump(tick * 0.1):
+        for handout in made.assign(tick * 0.1):
             assert handout.jobs
             for each in handout.jobs:
                 queue = waiting.pop(each)
@@ -355,7 +355,7 @@ def test_who_takes_back_credit_although_jobs_wait_is_told_of_them_again_at_once(
     made.offers(0.0)
     made.demand(ANN, 1, 0, 0.1)
     made.demand(ANN, 0, 0, 0.11)
-    assert made.pump(0.11) == []
+    assert made.assign(0.11) == []
     assert made.offers(0.11) == [(ANN, {"task": 1})]
     made.demand(ANN, 0, 0, 0.12)
     assert made.offers(0.12) == []

@@ -1,6 +1,6 @@
 """A node that takes nothing new: what it waits for before it leaves."""
 
-from meshflow.core.worker.lent_slots import LEND_SLOT
+from meshflow.core.worker.signals import LEND_SLOT
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import Drain, Draining
 from meshflow.protocol.messages import ReportsAck, Returned, Work

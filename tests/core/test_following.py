@@ -5,8 +5,8 @@ from typing import Any
 
 from meshflow.core.dispatch.dispatch import STREAMING_BUILD
 from meshflow.core.run.dagrun import DagRun, Step
-from meshflow.core.run.lineage import made_again, worth_keeping
-from meshflow.core.run.retries import ended_as
+from meshflow.core.run.lineage import tasks_to_recompute, values_to_save
+from meshflow.core.run.retries import finished_entry
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.keys import Part, part_key, part_of
 from meshflow.protocol.records import State, Stop, StopAsked, TaskEnded, Value, ValuesLost
@@ -61,7 +61,7 @@ def test_an_element_is_dropped_when_its_successor_has_ended_and_made_again_with_
     assert run.take_unneeded() == [large(A0)]
     run.apply(ended(A1))
     run.apply(ended(B1))
-    assert made_again(run, SUM, [large(B0).blob]) == (A0, B0)
+    assert tasks_to_recompute(run, SUM, [large(B0).blob]) == (A0, B0)
     assert run.apply(ValuesLost((A0, B0))) == Step(ready=(A0,))
     assert run.apply(ended(A0, value=large(A0, 2))) == Step(ready=(B0,))
     assert run.apply(ended(B0)) == Step(ready=(SUM,))
@@ -86,10 +86,10 @@ def test_an_older_node_that_joins_gets_no_instance_that_follows() -> None:
     driven = DrivenDag(PIPE, split(A), ended(A1), split(B, follows=True))
     driven.dispatcher.set_members([member(ME), member(ANN, build=STREAMING_BUILD), member(BOB)])
     driven.begin()
-    assert driven.owner.suiting([A0, B1], BOB) == [A0]
+    assert driven.owner.runnable_on([A0, B1], BOB) == [A0]
     assert driven.queued() == [A0]
     driven.dispatcher.demand(ANN, 5, 0, 0.0)
-    assert [job.task for handout in driven.dispatcher.pump(0.0) for job in handout.jobs] == [B1]
+    assert [job.task for handout in driven.dispatcher.assign(0.0) for job in handout.jobs] == [B1]
 
 
 def test_an_instance_whose_element_is_there_still_waits_until_the_log_has_its_number() -> None:
@@ -122,18 +122,18 @@ def test_a_file_of_rows_replaces_the_list_and_is_saved_for_a_retry() -> None:
     run = fold(LISTED, ended(LIST, value=large(LIST)), split(FIT, parts(large(FIT))))
     assert run.take_unneeded() == [large(LIST)]
     run.apply(StopAsked(Stop.STOP, State.STOPPED, "enough"))
-    assert list(worth_keeping(run)) == [large(FIT)]
+    assert list(values_to_save(run)) == [large(FIT)]
 
 
 def test_lost_rows_are_made_again_for_the_same_instances() -> None:
     old, new = parts(large(FIT)), parts(large(FIT, 2))
     run = fold(LISTED, ended(LIST, value=large(LIST)), split(FIT, old), ended(FIRST))
-    assert made_again(run, SECOND, [old[1].blob]) == (LIST, FIT)
+    assert tasks_to_recompute(run, SECOND, [old[1].blob]) == (LIST, FIT)
     assert run.apply(ValuesLost((LIST, FIT))) == Step(ready=(LIST,))
     assert run.apply(ended(LIST, value=large(LIST, 2))) == Step(ready=(FIT,))
-    shorter = ended_as(finished(attempt(FIT, 2), rows=new[:1]), run, "ann")
+    shorter = finished_entry(finished(attempt(FIT, 2), rows=new[:1]), run, "ann")
     assert (shorter.state, "had 2 elements, and have 1 now" in shorter.reason) == (State.FAILED, True)
-    assert run.apply(ended_as(finished(attempt(FIT, 2), rows=new), run, "ann")) == Step(ready=(SECOND,))
+    assert run.apply(finished_entry(finished(attempt(FIT, 2), rows=new), run, "ann")) == Step(ready=(SECOND,))
     assert (run.total_count, run.inputs(SECOND)) == (4, (Input("fit", None, new[1]),))
 
 
@@ -162,8 +162,8 @@ def test_the_successor_of_a_large_value_goes_before_tasks_that_have_waited_longe
     driven = DrivenDag(dag("a1 a2 a3 b1 b2", "a1>b1 a2>b2", task("b1", timeout_s=9.0), task("b2", timeout_s=9.0)))
     driven.begin()
     driven.dispatcher.demand(ANN, 2, 0, 0.0)
-    assert [job.task for job in driven.dispatcher.pump(0.0)[0].jobs] == [0, 1]
-    driven.owner.hand_out([0, 1], ANN, 0.0)
+    assert [job.task for job in driven.dispatcher.assign(0.0)[0].jobs] == [0, 1]
+    driven.owner.make_jobs([0, 1], ANN, 0.0)
     driven.report(finished(attempt(1)), finished(attempt(0), value=large(0)))
     driven.dispatcher.demand(ANN, 5, 2, 0.0)
-    assert [job.task for job in driven.dispatcher.pump(0.0)[0].jobs] == [3, 4, 2]
+    assert [job.task for job in driven.dispatcher.assign(0.0)[0].jobs] == [3, 4, 2]

@@ -2,21 +2,21 @@
 
 import math
 
-from meshflow.core.owner.inquiry import Inquiry
+from meshflow.core.owner.inquiry import TakeoverInquiry
 from meshflow.ids import NodeId
 
 ANN, BOB = NodeId("a" * 16), NodeId("b" * 16)
 
 
-def begun() -> Inquiry:
+def begun() -> TakeoverInquiry:
     """One of two members, until 5."""
-    inquiry = Inquiry()
+    inquiry = TakeoverInquiry()
     inquiry.begin([ANN, BOB], 5.0)
     return inquiry
 
 
 def test_without_a_takeover_nothing_waits() -> None:
-    inquiry = Inquiry()
+    inquiry = TakeoverInquiry()
     assert not inquiry.hold_back([1])
     assert inquiry.release(9.0) == []
     assert inquiry.deadline() == math.inf
@@ -24,7 +24,7 @@ def test_without_a_takeover_nothing_waits() -> None:
 
 
 def test_a_takeover_without_members_waits_for_nobody() -> None:
-    inquiry = Inquiry()
+    inquiry = TakeoverInquiry()
     inquiry.begin([], 5.0)
     assert not inquiry.hold_back([1])
 

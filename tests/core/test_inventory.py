@@ -3,9 +3,9 @@
 import math
 
 from meshflow.core.worker.inventory import Inventory
-from meshflow.protocol.asks import Asks, Locating
+from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
-from meshflow.protocol.effects import Ask, DropBlobs, KeepBlobs, Send
+from meshflow.protocol.effects import Ask, DropBlobs, SaveBlobs, Send
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import LoadRun
 from tests.core.builders import ANN, RUN, dag_record
@@ -14,13 +14,13 @@ LOOK_S = 60.0
 
 
 def shelved() -> Inventory:
-    return Inventory(Asks(), LOOK_S)
+    return Inventory(PendingAsks(), LOOK_S)
 
 
 def test_what_was_made_here_stays_until_nobody_needs_it() -> None:
     shelf = shelved()
-    shelf.made(RUN, "a", 0.0)
-    shelf.made(RUN, "b", 0.0)
+    shelf.note_created(RUN, "a", 0.0)
+    shelf.note_created(RUN, "b", 0.0)
     assert shelf.handle(ANN, BlobsDone(RUN, ("a",))) == [DropBlobs(RUN, ("a",))]
     assert shelf.handle(ANN, BlobsDone(RUN, ())) == [DropBlobs(RUN, ())]
     assert shelf.is_safe
@@ -29,28 +29,28 @@ def test_what_was_made_here_stays_until_nobody_needs_it() -> None:
 
 def test_who_wants_blobs_in_the_store_is_told_when_they_are_there() -> None:
     shelf = shelved()
-    shelf.made(RUN, "a", 0.0)
-    assert shelf.handle(ANN, BlobsWanted(RUN, ("a", "b"))) == [KeepBlobs(RUN, ("a", "b"), 1)]
-    assert shelf.kept(1) == [Send(ANN, BlobsKept(RUN, ("a", "b")))]
+    shelf.note_created(RUN, "a", 0.0)
+    assert shelf.handle(ANN, BlobsWanted(RUN, ("a", "b"))) == [SaveBlobs(RUN, ("a", "b"), 1)]
+    assert shelf.note_saved(1) == [Send(ANN, BlobsKept(RUN, ("a", "b")))]
 
 
 def test_a_node_that_leaves_has_put_into_the_store_what_is_only_here() -> None:
     shelf = shelved()
-    shelf.made(RUN, "a", 0.0)
-    shelf.fetched(RUN, 0.0)
+    shelf.note_created(RUN, "a", 0.0)
+    shelf.note_fetched(RUN, 0.0)
     assert shelf.flush(0.0) == []
     assert [shelf.is_safe] == [False]
     shelf.is_leaving = True
     assert shelf.deadline() == -math.inf
-    assert shelf.flush(0.0) == [KeepBlobs(RUN, ("a",), 1)]
+    assert shelf.flush(0.0) == [SaveBlobs(RUN, ("a",), 1)]
     assert shelf.deadline() == LOOK_S
-    assert shelf.kept(1) == []
+    assert shelf.note_saved(1) == []
     assert shelf.is_safe
 
 
 def test_the_store_is_asked_about_a_run_of_which_nothing_is_heard() -> None:
     shelf = shelved()
-    shelf.fetched(RUN, 1.0)
+    shelf.note_fetched(RUN, 1.0)
     assert shelf.deadline() == 1.0 + LOOK_S
     [ask] = shelf.flush(61.0)
     assert isinstance(ask, Ask)
@@ -62,8 +62,8 @@ def test_the_store_is_asked_about_a_run_of_which_nothing_is_heard() -> None:
 
 
 def test_the_store_is_not_asked_again_before_it_has_answered() -> None:
-    asks = Asks()
+    asks = PendingAsks()
     shelf = Inventory(asks, LOOK_S)
-    shelf.fetched(RUN, 0.0)
-    asks.ask(Locating(RUN), LoadRun(RUN))
+    shelf.note_fetched(RUN, 0.0)
+    asks.ask(OwnerLookup(RUN), LoadRun(RUN))
     assert shelf.flush(LOOK_S) == []

@@ -2,7 +2,7 @@
 
 from meshflow.core.owner.large_inputs import LargeInputs
 from meshflow.core.owner.ownership import RunLog
-from meshflow.protocol.asks import Asks
+from meshflow.protocol.asks import PendingAsks
 from meshflow.protocol.effects import Ask, Send
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.messages import Work
@@ -35,7 +35,7 @@ class Fitting:
     """Inputs of up to 1000 bytes."""
 
     def __init__(self) -> None:
-        self.log = RunLog(RUN, ME, 1, 1, Asks())
+        self.log = RunLog(RUN, ME, 1, 1, PendingAsks())
         self.large = LargeInputs(self.log, 1000)
 
     def fit(self, *inputs: Input) -> tuple[tuple[Input, ...], list[Request]]:

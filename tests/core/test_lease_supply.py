@@ -5,7 +5,7 @@ import pytest
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.caller.leases import HALT_S, LEASE_S, LINGER_S, STALE_S
-from meshflow.core.caller.outcomes import Ended
+from meshflow.core.caller.outcomes import CallResults
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Cancel, Holding, Offer, Returned
 from meshflow.protocol.records import State
@@ -25,7 +25,7 @@ def test_a_node_of_the_own_host_is_handed_a_lease_and_its_process_is_fed() -> No
     (feed,) = calling.fed[attempt.task]
     assert (data_of([feed]), feed.code) == ([[b"7"]], CODE)
     calling.answer(attempt, b"49")
-    assert calling.pop_ended() == [Ended(feed.calls, results=(b"49",))]
+    assert calling.pop_ended() == [CallResults(feed.calls, results=(b"49",))]
     assert not calling.caller.is_idle, "the lease has not ended"
     calling.flush(LINGER_S)
     assert calling.hung_up == [attempt.task]
@@ -127,9 +127,9 @@ def test_results_do_not_wait_for_a_long_call_that_was_fed_in_one_packet_with_the
     calling.flush(STALE_S)
     calling.begun_counts[packet.packet], calling.shown[packet.packet] = 3, [b"0", b"1"]
     calling.flush(STALE_S + HALT_S)
-    assert calling.pop_ended() == [Ended(packet.calls[:2], results=(b"0", b"1"))]
+    assert calling.pop_ended() == [CallResults(packet.calls[:2], results=(b"0", b"1"))]
     calling.answer(attempt, b"0", b"1", *([b"2"] if is_made else []), seconds=5.0, now=5.0)
-    assert calling.pop_ended() == ([Ended(packet.calls[2:3], results=(b"2",))] if is_made else [])
+    assert calling.pop_ended() == ([CallResults(packet.calls[2:3], results=(b"2",))] if is_made else [])
     assert bool(calls[2].batch) is is_made, "one that was shown as begun and not made waits again"
 
 
@@ -172,10 +172,10 @@ def test_the_call_with_which_a_process_dies_fails_and_what_is_behind_it_is_made_
     attempt = calling.lease(b"deadly", b"behind")
     (deadly,) = calling.fed[attempt.task][0].calls
     if is_closed_first:
-        calling.caller.leasing.broke(attempt.task)
+        calling.caller.lease_supply.disconnected(attempt.task)
     calling.report(ANN, failed(attempt))
-    calling.caller.leasing.broke(attempt.task)
-    assert calling.pop_ended() == [Ended((deadly,), reason="killed by SIGKILL")]
+    calling.caller.lease_supply.disconnected(attempt.task)
+    assert calling.pop_ended() == [CallResults((deadly,), reason="killed by SIGKILL")]
     calling.grant(BOB, 1)
     assert made_by_mesh(calling, BOB) == [b"behind"]
 
@@ -215,13 +215,13 @@ def test_where_processes_find_no_door_calls_go_through_the_mesh_from_then_on() -
     calling.add(b"7")
     (job,) = calling.jobs(ANN)
     calling.report(ANN, failed(job.attempt, "NotThere: the client cannot be reached"))
-    calling.caller.leasing.set_near([ANN])
+    calling.caller.lease_supply.set_local([ANN])
     calling.meet(ANN)
     calling.grant(ANN, 2, 1)
     assert made_by_mesh(calling, ANN) == [b"7"]
-    calling.caller.leasing.set_near([])
-    calling.caller.leasing.set_near([ANN])
-    assert calling.caller.leasing.may_serve(ANN, SQUARE), "another node of that name may find it"
+    calling.caller.lease_supply.set_local([])
+    calling.caller.lease_supply.set_local([ANN])
+    assert calling.caller.lease_supply.may_serve(ANN, SQUARE), "another node of that name may find it"
 
 
 @pytest.mark.parametrize("end", ["returned", "died", "gone", "lost"])

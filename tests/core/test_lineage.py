@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.core.run.dagrun import DagRun, Step
-from meshflow.core.run.lineage import made_again, worth_keeping
+from meshflow.core.run.lineage import tasks_to_recompute, values_to_save
 from meshflow.ids import NodeId
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.jobs import Input
@@ -34,7 +34,7 @@ def fold(spec: DagSpec, *entries: Entry) -> DagRun:
 
 def test_a_lost_value_is_made_again_and_who_needs_it_waits() -> None:
     run = fold(dag("a b c", "a>b a>c"), made(0), ended(1))
-    assert made_again(run, 2, [large(0).blob]) == (0,)
+    assert tasks_to_recompute(run, 2, [large(0).blob]) == (0,)
     assert run.apply(ValuesLost((0,))) == Step(ready=(0,))
     assert [run.is_open(each) for each in range(3)] == [True, False, False]
     assert run.states[1] is State.COMPLETED
@@ -48,7 +48,7 @@ def test_a_lost_value_is_made_again_and_who_needs_it_waits() -> None:
 def test_what_the_lost_value_was_made_of_is_made_again_if_it_is_gone_too() -> None:
     run = fold(dag("small a b c", "small>a a>b b>c"), ended(0), made(1), made(2))
     assert run.take_unneeded() == [large(1)]
-    assert made_again(run, 3, [large(2).blob]) == (1, 2)
+    assert tasks_to_recompute(run, 3, [large(2).blob]) == (1, 2)
     assert run.apply(ValuesLost((1, 2))) == Step(ready=(1,))
     assert run.inputs(1) == (Input("small", None, Value(b"0")),)
     assert run.apply(made(1, 2)) == Step(ready=(2,))
@@ -58,9 +58,9 @@ def test_what_the_lost_value_was_made_of_is_made_again_if_it_is_gone_too() -> No
 def test_a_value_that_is_in_the_store_is_not_made_again() -> None:
     stored = Value(b"", "result/0", 100_000)
     run = fold(dag("a b c", "a>b b>c"), ended(0, value=stored), made(1))
-    assert made_again(run, 2, [large(1).blob]) == (1,)
+    assert tasks_to_recompute(run, 2, [large(1).blob]) == (1,)
     run.apply(ValuesLost((1,)))
-    assert made_again(run, 1, [stored.blob]) == ()
+    assert tasks_to_recompute(run, 1, [stored.blob]) == ()
 
 
 def test_a_task_that_runs_already_is_not_started_again_when_its_input_is() -> None:
@@ -71,7 +71,7 @@ def test_a_task_that_runs_already_is_not_started_again_when_its_input_is() -> No
 def test_an_instance_is_made_again_from_its_row() -> None:
     rows = (Value(b"x"), Value(b"y"))
     run = fold(dag("m c", "m>c", task("m", splits=())), ended(0, rows=rows), made(2), made(3))
-    assert made_again(run, 1, [large(3).blob]) == (3,)
+    assert tasks_to_recompute(run, 1, [large(3).blob]) == (3,)
     assert run.apply(ValuesLost((3,))) == Step(ready=(3,))
     assert run.inputs(3) == (Input("m", None, Value(b"y")),)
     assert run.apply(ended(3)) == Step(ready=(1,))
@@ -99,7 +99,7 @@ def test_what_was_needed_only_to_make_a_value_again_is_forgotten_with_it() -> No
 def test_a_run_that_fails_keeps_what_its_retry_needs_and_results() -> None:
     spec = dag("a b result used c d", "a>b a>c used>d")
     run = fold(spec, made(0), made(3), ended(5), ended(1), made(2), ended(4, State.FAILED))
-    assert list(worth_keeping(run)) == [large(0), large(2)]
+    assert list(values_to_save(run)) == [large(0), large(2)]
 
 
 class Losing:
@@ -137,7 +137,7 @@ class Losing:
         lacks = [value.blob for value in values if value.holder and value.blob not in self.there]
         if lacks:
             self.record(ended(each, State.QUEUED, attempt=number, retry=True))
-            again = made_again(self.run, each, lacks)
+            again = tasks_to_recompute(self.run, each, lacks)
             assert again, "what is lost can be made again"
             self.record(ValuesLost(again))
             assert not self.run.is_open(each)
@@ -158,7 +158,7 @@ def test_any_dag_ends_however_many_values_are_lost_and_leaves_only_results(spec:
     losing = Losing(spec, rng)
     losing.play()
     run = losing.run
-    assert all(not run.getters(each) for each in run.held)
+    assert all(not run.consumers(each) for each in run.held)
     assert not run.ends
     again = fold(spec, *losing.log)
     assert (again.states, again.attempts, again.held) == (run.states, run.attempts, run.held)

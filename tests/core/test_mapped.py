@@ -201,7 +201,7 @@ def test_who_takes_over_after_the_split_goes_on_with_the_same_instances() -> Non
     log: list[Entry] = [ended(MODEL), ended(LIST), split(), ended(FIRST), started(SECOND)]
     given = DrivenDag(mapped(), *log, epoch=2)
     given.begin(is_takeover=True)
-    given.owner.held(ANN, [attempt(SECOND)], 0.0)
+    given.owner.on_holding(ANN, [attempt(SECOND)], 0.0)
     given.report(finished(attempt(SECOND)))
     given.write()
     assert [given.fold.states[each] for each in (FIRST, SECOND)] == [State.COMPLETED] * 2
@@ -212,9 +212,9 @@ def test_who_takes_over_after_the_split_goes_on_with_the_same_instances() -> Non
 def test_who_takes_over_before_the_split_was_logged_cancels_what_it_does_not_know() -> None:
     given = DrivenDag(mapped(), ended(MODEL), ended(LIST), epoch=2)
     given.begin(is_takeover=True)
-    given.owner.held(ANN, [attempt(FIRST)], 0.0)
+    given.owner.on_holding(ANN, [attempt(FIRST)], 0.0)
     given.write()
-    assert FIRST not in given.owner.handouts
+    assert FIRST not in given.owner.active
 
 
 def test_a_run_that_is_stopped_after_the_split_ends_its_instances() -> None:

@@ -152,7 +152,7 @@ def test_a_stranger_that_probes_is_answered_and_asked_who_it_is() -> None:
 
 def test_what_a_client_sends_otherwise_leaves_no_trace() -> None:
     me = machine(ANN)
-    me.heard_from(BOB, 1.0)
+    me.note_contact(BOB, 1.0)
     assert list(me.members) == [ANN, ME]
 
 
@@ -170,7 +170,7 @@ def test_a_probe_for_another_brings_it_an_ack() -> None:
 def test_a_target_that_says_anything_at_all_is_as_good_as_an_ack() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, ProbeRequest(70, BOB, 1.0), 1.0)
-    me.heard_from(BOB, 1.5)
+    me.note_contact(BOB, 1.5)
     assert (ANN, ProbeAck(70)) in sent(me.flush(1.8), ProbeAck)
 
 
@@ -221,7 +221,7 @@ def test_a_peer_that_answers_a_probe_on_a_hint_is_not_suspected(answering: NodeI
 
 def test_what_was_under_way_when_the_connection_broke_is_no_answer() -> None:
     me = hinted(ANN, BOB)
-    me.heard_from(BOB, 0.05)
+    me.note_contact(BOB, 0.05)
     assert events(me.flush(0.17)) == [MemberSuspected(member(BOB, status=Status.SUSPECT))]
 
 
@@ -231,7 +231,7 @@ def test_an_earlier_probe_says_nothing_about_a_connection_that_broke_since(is_an
     me = machine(BOB)
     probed_at, _, probe = next_probe(me)
     me.disconnected(BOB, probed_at + 0.95)
-    me.heard_from(BOB, probed_at + 0.96)
+    me.note_contact(BOB, probed_at + 0.96)
     if is_answered:
         me.handle(BOB, ProbeAck(probe.seq), probed_at + 0.96)
     while me.deadline() < probed_at + 2.0:
@@ -312,7 +312,7 @@ def test_an_early_tick_does_nothing() -> None:
 
 def test_a_node_that_is_alone_has_nothing_to_do_until_somebody_comes() -> None:
     me = machine()
-    me.change_me(0.0, slots=5)
+    me.update_self(0.0, slots=5)
     assert me.deadline() == math.inf
     me.handle(ANN, gossip(member(ANN)), 100.0)
     me.flush(100.0)
@@ -363,7 +363,7 @@ def test_who_died_while_this_node_stood_still_is_found_as_quickly_as_ever(
     while me.members[BOB].status is not Status.DEAD:
         now = me.deadline()
         for peer in (ANN, CAT):
-            me.heard_from(peer, now)
+            me.note_contact(peer, now)
         me.flush(now)
     assert now < woke + 60.0
 
@@ -417,7 +417,7 @@ def test_a_node_that_names_another_mesh_is_refused_and_told_of_once() -> None:
 
 def test_a_change_is_spread_at_a_higher_incarnation() -> None:
     me = machine(ANN)
-    effects = me.change_me(1.0, queues=("gpu",), is_draining=True)
+    effects = me.update_self(1.0, queues=("gpu",), is_draining=True)
     changed = member(ME, incarnation=1, queues=("gpu",), is_draining=True)
     assert me.me == changed
     assert sent(effects, Gossip) == [(ANN, gossip(changed))]
@@ -428,7 +428,7 @@ def test_a_record_that_peers_would_not_accept_is_refused_here() -> None:
         Membership(member(ME, name="x" * 5000), SETTINGS, random.Random(1))
     me = machine()
     with pytest.raises(UsageError, match="expected at most 4096"):
-        me.change_me(1.0, queues=("x" * MAX_RECORD_LENGTH,))
+        me.update_self(1.0, queues=("x" * MAX_RECORD_LENGTH,))
     assert me.me == member(ME)
 
 

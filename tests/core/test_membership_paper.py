@@ -87,7 +87,7 @@ def test_a_member_that_has_just_spoken_is_not_pinged() -> None:
     """Ours: it would say no more than what it has said."""
     me = machine(ANN)
     at, _, _ = next_probe(me)
-    me.heard_from(ANN, at + 0.1)
+    me.note_contact(ANN, at + 0.1)
     assert next_probe(me)[0] == pytest.approx(at + 3), "after two periods of silence, when its turn comes"
 
 
@@ -167,7 +167,7 @@ def test_swim_4_2_a_member_that_does_not_answer_is_suspected_before_it_is_declar
     assert target in [each.id for each in me.alive()]
     for later in range(1, 14):
         for peer in {ANN, BOB, CAT} - {target}:
-            me.heard_from(peer, at + later)
+            me.note_contact(peer, at + later)
         effects = me.flush(at + later + 0.001)
     assert [event.member.id for event in events(effects) if isinstance(event, MemberDied)] == [target]
     assert gossip(dead(target)) in [message for _, message in sent(effects, Gossip)]

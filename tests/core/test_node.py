@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import AskStatus, Draining, NodeStatus, StoreAnswers, StoreAsk, Watch, Watched
-from meshflow.protocol.effects import Ask, Kill, SendTo, TellStopping
+from meshflow.protocol.effects import Ask, Kill, NotifyStopping, SendTo
 from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, MemberUpdated, RunFinished
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
@@ -256,7 +256,7 @@ def test_an_owner_may_cancel_and_stop_what_runs_here() -> None:
     of = attempt(0, run=RunId("other/d:1"))
     noding.handle(ANN, Work((job(of),), {"digest": b"code"}, 0))
     assert noding.node.handle(ANN, Cancel((of,)), 0.1) == [Kill(of, "cancelled", 3.0)]
-    assert noding.node.handle(ANN, Stopping(of.run), 0.1) == [TellStopping(of)]
+    assert noding.node.handle(ANN, Stopping(of.run), 0.1) == [NotifyStopping(of)]
     assert Holding((of,), 0, 0, of.run) in [effect.message for effect in noding.node.handle(BOB, Owned(of.run, 9), 0.1)]  # type: ignore[union-attr]
 
 

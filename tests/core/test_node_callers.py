@@ -28,11 +28,11 @@ def kills(noding: Noding) -> list[Kill]:
 
 def test_clients_are_told_what_is_held_of_them_when_somebody_left_and_one_that_answers_keeps_its_calls() -> None:
     noding = calling()
-    noding.node.somebody_left(0.1)
+    noding.node.connection_lost(0.1)
     noding.do(noding.node.flush(0.1))
     (told,) = [message for message in noding.pop_sent(CLIENT) if isinstance(message, Holding)]
     assert told.attempts == (ATTEMPT,)
-    noding.node.unreached(CLIENT)
+    noding.node.send_failed(CLIENT)
     noding.handle(CLIENT, ReportsAck(ATTEMPT.run, 1), 0.4)
     for tick in range(5, 30):
         noding.do(noding.node.flush(tick / 10))
@@ -41,12 +41,12 @@ def test_clients_are_told_what_is_held_of_them_when_somebody_left_and_one_that_a
 
 def test_the_calls_of_a_client_that_is_not_connected_any_more_are_ended() -> None:
     noding = calling()
-    noding.node.somebody_left(0.1)
+    noding.node.connection_lost(0.1)
     now = 0.1
     while not kills(noding):
         assert now < 2.0
         noding.do(noding.node.flush(now))
-        noding.node.unreached(CLIENT)
+        noding.node.send_failed(CLIENT)
         now = noding.node.deadline()
     assert [kill.attempt for kill in kills(noding)] == [ATTEMPT]
     assert noding.pop_sent(CLIENT)[-1] == Demand(0, 0)

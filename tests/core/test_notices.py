@@ -1,6 +1,6 @@
 """When a run has waited for too long, and what is said then."""
 
-from meshflow.core.notices import may_be_late, of_wait
+from meshflow.core.notices import may_be_late, wait_notice
 from meshflow.core.reasons import Node, of_run
 from meshflow.protocol.records import State
 from meshflow.protocol.structs import replace
@@ -29,8 +29,8 @@ RUNS = TaskView("long", "task", State.RUNNING, node="a", started_at=102.0)
 
 
 def test_a_run_that_no_node_takes_is_late_in_the_words_of_its_reason() -> None:
-    assert of_wait(run_of(), [], 700.0, 600.0) is None
-    late = of_wait(run_of(), [], 701.0, 600.0)
+    assert wait_notice(run_of(), [], 700.0, 600.0) is None
+    late = wait_notice(run_of(), [], 701.0, 600.0)
     assert late is not None
     assert late.notice.text == f"simple has waited for 10 min: {of_run(run_of(), [], 701.0)}"
     assert (late.notice.state, late.notice.code, late.notice.fix) == (
@@ -41,31 +41,33 @@ def test_a_run_that_no_node_takes_is_late_in_the_words_of_its_reason() -> None:
 
 
 def test_a_wait_begins_at_the_start_time() -> None:
-    assert of_wait(run_of(start_at=5000.0), [], 4000.0, 600.0) is None
-    assert of_wait(run_of(start_at=5000.0), [], 5600.0, 600.0) is None
-    assert of_wait(run_of(start_at=5000.0), [], 5601.0, 600.0) is not None
+    assert wait_notice(run_of(start_at=5000.0), [], 4000.0, 600.0) is None
+    assert wait_notice(run_of(start_at=5000.0), [], 5600.0, 600.0) is None
+    assert wait_notice(run_of(start_at=5000.0), [], 5601.0, 600.0) is not None
     assert [may_be_late(replace(RECORD, start_at=5000.0), now, 600.0) for now in (5600.0, 5601.0)] == [False, True]
 
 
 def test_a_run_that_gets_on_is_not_late_however_long_its_other_tasks_wait_for_slots() -> None:
-    assert of_wait(run_of(queued(), RUNS), [BUSY], 9000.0, 600.0) is None
+    assert wait_notice(run_of(queued(), RUNS), [BUSY], 9000.0, 600.0) is None
     done = TaskView("first", "task", State.COMPLETED, ended_at=8900.0)
-    assert of_wait(run_of(queued(), done), [BUSY], 9000.0, 600.0) is None
-    late = of_wait(run_of(queued(), done), [BUSY], 9501.0, 600.0)
+    assert wait_notice(run_of(queued(), done), [BUSY], 9000.0, 600.0) is None
+    late = wait_notice(run_of(queued(), done), [BUSY], 9501.0, 600.0)
     assert late is not None
     assert late.notice.reason == "task 'fit' waits for a slot: all 1 for queue 'task' are busy with other on a"
 
 
 def test_a_task_that_no_node_will_take_is_one_wait_while_others_run_and_after_their_end() -> None:
-    first = of_wait(run_of(queued("gpu"), RUNS), [BUSY], 703.0, 600.0)
-    later = of_wait(run_of(queued("gpu"), replace(RUNS, state=State.COMPLETED, ended_at=800.0)), [IDLE], 9000.0, 600.0)
+    first = wait_notice(run_of(queued("gpu"), RUNS), [BUSY], 703.0, 600.0)
+    later = wait_notice(
+        run_of(queued("gpu"), replace(RUNS, state=State.COMPLETED, ended_at=800.0)), [IDLE], 9000.0, 600.0
+    )
     assert first is not None
     assert later is not None
     assert (first.notice.reason, first.key) == ("task 'fit' waits: no node serves queue 'gpu'", later.key)
 
 
 def test_a_run_whose_owner_is_gone_waits_although_its_log_says_that_it_runs() -> None:
-    late = of_wait(run_of(RUNS), [IDLE._replace(queues=("task",))], 703.0, 600.0)
+    late = wait_notice(run_of(RUNS), [IDLE._replace(queues=("task",))], 703.0, 600.0)
     assert late is not None
     assert late.notice.reason == "run of 'simple' waits: no node serves queue 'workflow'"
 
@@ -73,9 +75,9 @@ def test_a_run_whose_owner_is_gone_waits_although_its_log_says_that_it_runs() ->
 def test_a_paused_run_waits_and_an_ended_one_does_not() -> None:
     run = run_of(queued("gpu"))
     run.paused_at = 200.0
-    assert of_wait(run, [IDLE], 800.0, 600.0) is None
-    late = of_wait(run, [IDLE], 801.0, 600.0)
+    assert wait_notice(run, [IDLE], 800.0, 600.0) is None
+    late = wait_notice(run, [IDLE], 801.0, 600.0)
     assert late is not None
     assert (late.notice.code, late.notice.fix) == ("paused_run", f"meshflow resume {RUN}")
     run.state = State.CANCELLED
-    assert of_wait(run, [IDLE], 801.0, 600.0) is None
+    assert wait_notice(run, [IDLE], 801.0, 600.0) is None

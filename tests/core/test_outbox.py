@@ -92,7 +92,7 @@ def test_no_more_is_sent_ahead_of_acknowledgements_than_an_owner_can_keep() -> N
 def test_another_owner_is_sent_as_much_as_the_first() -> None:
     made = large_outbox()
     made.due(0.0)
-    made.turn_to(BOB, 2)
+    made.redirect(BOB, 2)
     assert [(first, len(reports)) for first, reports in made.due(0.1)] == [(1, 2)]
 
 
@@ -133,7 +133,7 @@ def test_an_acknowledgement_that_overtakes_the_sending_of_the_rest_sends_only_th
 def test_another_owner_is_sent_everything() -> None:
     made = outbox(2)
     made.due(0.0)
-    made.turn_to(BOB, 2)
+    made.redirect(BOB, 2)
     assert (made.owner, made.epoch) == (BOB, 2)
     assert made.due(0.1) == [(1, returned(2))]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.core.run.outcome import is_graver, is_outcome
+from meshflow.core.run.outcome import is_more_severe, is_outcome
 from meshflow.protocol.records import State
 
 RISING = [State.COMPLETED, State.STOPPED, State.CANCELLED, State.ABORTED, State.FAILED]
@@ -10,7 +10,7 @@ RISING = [State.COMPLETED, State.STOPPED, State.CANCELLED, State.ABORTED, State.
 
 def test_an_outcome_is_graver_than_all_before_it_and_not_than_itself() -> None:
     for index, state in enumerate(RISING):
-        assert [is_graver(state, known) for known in RISING] == [known in RISING[:index] for known in RISING]
+        assert [is_more_severe(state, known) for known in RISING] == [known in RISING[:index] for known in RISING]
 
 
 @pytest.mark.parametrize("state", State)

@@ -6,7 +6,7 @@ The finer points are in `test_owned_details.py`.
 import math
 
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Appending, Closing, Creating, Mending
+from meshflow.protocol.asks import DagCreation, LogAppend, RecordRepair, RunClosure
 from meshflow.protocol.events import RunClaimed, RunFinished, RunLost, StoreProblem
 from meshflow.protocol.keys import call_key
 from meshflow.protocol.messages import Cancel, Offer, Owned, Reports, ReportsAck, RunOpen, Signal, SignalAnswer
@@ -207,7 +207,7 @@ def test_runs_that_were_removed_are_let_go() -> None:
 
 def test_answers_about_runs_that_are_not_ours_any_more_change_nothing() -> None:
     owning = Owning()
-    for purpose in (Appending(RUN), Creating(WF, "d:1"), Closing(WF), Closing(RUN), Mending(RUN)):
+    for purpose in (LogAppend(RUN), DagCreation(WF, "d:1"), RunClosure(WF), RunClosure(RUN), RecordRepair(RUN)):
         assert owning.runs.answered(purpose, [True], 0.0) == []
 
 
@@ -217,9 +217,9 @@ def test_a_new_owner_goes_on_where_the_log_ends() -> None:
     second = Owning(first.blueprints, me=BOB, store=first.store, members=(member(BOB), member(ANN, queues=("task",))))
     second.settle(now=9.0)
     assert [message for message in second.pop_sent() if isinstance(message, Owned)] == [Owned(RUN, 2), Owned(WF, 2)]
-    second.do(second.runs.held(ANN, [job.attempt], 9.1), now=9.1)
+    second.do(second.runs.on_holding(ANN, [job.attempt], 9.1), now=9.1)
     second.report(job.attempt, first=1, now=9.1)
-    second.do(second.runs.held(BOB, [], 9.1, RUN), now=9.1)
+    second.do(second.runs.on_holding(BOB, [], 9.1, RUN), now=9.1)
     (job,) = second.work(now=9.5)
     assert (job.name, job.attempt.epoch) == ("b", 2)
     second.report(job.attempt, first=2, now=9.5)
@@ -248,7 +248,7 @@ def test_reports_about_a_run_of_ours_are_acknowledged() -> None:
 def test_attempts_of_runs_that_are_not_ours_are_doubted_and_those_of_ours_are_judged() -> None:
     owning = driving()
     stale = attempt(0, 9)
-    owning.do(owning.runs.held(ANN, [stale, attempt(0, run=OTHER)], 0.0))
+    owning.do(owning.runs.on_holding(ANN, [stale, attempt(0, run=OTHER)], 0.0))
     owning.settle()
     assert owning.pop_sent() == [RunOpen(OTHER), Cancel((stale,))]
 
@@ -256,10 +256,10 @@ def test_attempts_of_runs_that_are_not_ours_are_doubted_and_those_of_ours_are_ju
 def test_a_node_that_lists_nothing_lost_what_it_was_handed_and_other_nodes_say_nothing_with_that() -> None:
     owning = driving(lost_s=2.0)
     owning.work()
-    owning.do(owning.runs.held(BOB, [], 3.0), now=3.0)
+    owning.do(owning.runs.on_holding(BOB, [], 3.0), now=3.0)
     owning.flush(3.0)
     assert owning.log()[-1] == TaskStarted(0, 1, 1, ANN)
-    owning.do(owning.runs.held(ANN, [], 3.0), now=3.0)
+    owning.do(owning.runs.on_holding(ANN, [], 3.0), now=3.0)
     owning.settle(3.0)
     assert [entry.state for entry in owning.log() if isinstance(entry, TaskEnded)] == [State.LOST]
 

@@ -1,7 +1,7 @@
 """The writer's end of a run log: one append at a time, nothing told before it is written, nothing after a refusal."""
 
 from meshflow.core.owner.ownership import RunLog
-from meshflow.protocol.asks import Appending, Asks, Closing
+from meshflow.protocol.asks import LogAppend, PendingAsks, RunClosure
 from meshflow.protocol.effects import Ask, Effect, Forget
 from meshflow.protocol.records import Batch, Entry, Noted, State
 from meshflow.protocol.requests import Append, Request, UpdateRun
@@ -13,7 +13,7 @@ UPDATE = UpdateRun(RUN, 3, state=State.RUNNING)
 
 
 def log() -> RunLog:
-    return RunLog(RUN, ME, epoch=3, next_seq=7, asks=Asks())
+    return RunLog(RUN, ME, epoch=3, next_seq=7, asks=PendingAsks())
 
 
 def batch(seq: int, *entries: Entry, at: float = 1000.0) -> Batch:
@@ -71,13 +71,13 @@ def test_after_a_refusal_nothing_is_released_or_written() -> None:
 
 
 def test_asks_that_a_refusal_keeps_from_being_made_await_no_answer() -> None:
-    asks = Asks()
+    asks = PendingAsks()
     made = RunLog(RUN, ME, 3, 7, asks)
-    made.add(Noted("a"), then=[TELL_ANN, made.last_words(UPDATE)])
+    made.add(Noted("a"), then=[TELL_ANN, made.final_ask(UPDATE)])
     made.flush(1000.0)
-    made.add(then=[made.last_words(UPDATE)])
+    made.add(then=[made.final_ask(UPDATE)])
     made.answered([False])
-    assert not asks.is_asking(Closing(RUN))
+    assert not asks.is_pending(RunClosure(RUN))
 
 
 def test_requests_alone_are_performed_without_an_append() -> None:
@@ -97,7 +97,7 @@ def test_effects_alone_are_released_at_once_if_nothing_is_on_its_way() -> None:
 
 def test_effects_that_only_the_true_owner_may_have_wait_for_an_append_even_if_it_is_empty() -> None:
     made = log()
-    made.add(then=[TELL_ANN], is_proof=True)
+    made.add(then=[TELL_ANN], checks_ownership=True)
     assert made.flush(1000.0) == append(1, batch(7))
     assert made.answered([True]) == (batch(7), [TELL_ANN])
     made.add(then=[TELL_BOB])
@@ -143,9 +143,9 @@ def test_an_answer_that_comes_twice_changes_nothing() -> None:
 
 
 def test_each_ask_is_known_as_an_append_of_the_run_and_last_words_as_its_closing() -> None:
-    asks = Asks()
+    asks = PendingAsks()
     made = RunLog(RUN, ME, 3, 7, asks)
     made.add(Noted("a"))
     made.flush(1000.0)
-    assert made.last_words(UPDATE) == Ask(2, (UPDATE,))
-    assert [asks.take(1), asks.take(2)] == [Appending(RUN), Closing(RUN)]
+    assert made.final_ask(UPDATE) == Ask(2, (UPDATE,))
+    assert [asks.take(1), asks.take(2)] == [LogAppend(RUN), RunClosure(RUN)]

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.core.run.packs import packs, singly, size_for
+from meshflow.core.run.packs import expand_packs, packs, size_for
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Emit, Recall
 from meshflow.protocol.events import ResultDiscarded
@@ -80,13 +80,13 @@ def test_only_tasks_of_one_kind_share_a_pack() -> None:
 @pytest.mark.parametrize("special", [{"timeout_s": 1.0}, {"at_most_once": True}, {"splits": ("t0",)}])
 def test_a_task_that_needs_a_process_to_itself_is_in_none(special: dict[str, object]) -> None:
     driven = side_by_side(3, **special)
-    assert all(isinstance(job, TaskJob) for job in driven.owner.hand_out([0, 1, 2], ANN, 0.0, 32))
+    assert all(isinstance(job, TaskJob) for job in driven.owner.make_jobs([0, 1, 2], ANN, 0.0, 32))
 
 
 def test_tasks_with_large_inputs_are_in_none() -> None:
     given = ended(0, value=Value(b"", "blob", 10**6))
     driven = DrivenDag(dag("a b c", "a>b a>c", task("b", **ALIKE), task("c", **ALIKE)), given)
-    assert [type(job) for job in driven.owner.hand_out([1, 2], ANN, 0.0, 32)] == [TaskJob, TaskJob]
+    assert [type(job) for job in driven.owner.make_jobs([1, 2], ANN, 0.0, 32)] == [TaskJob, TaskJob]
 
 
 # --- at the owner ---
@@ -94,10 +94,10 @@ def test_tasks_with_large_inputs_are_in_none() -> None:
 
 def test_a_pack_is_one_job_and_one_entry_and_counts_as_an_attempt_at_each_task() -> None:
     driven = side_by_side(3)
-    (made,) = driven.owner.hand_out([0, 1, 2], ANN, 0.0, 32)
+    (made,) = driven.owner.make_jobs([0, 1, 2], ANN, 0.0, 32)
     assert (made.name, made.more, made.more_names) == ("t0", (1, 2), ("t1", "t2"))
     assert driven.write().entries == [PackStarted((0, 1, 2), 1, 1, ANN)]
-    assert driven.owner.handouts.at(ANN) == tuple((each, attempt(each)) for each in range(3))
+    assert driven.owner.active.at(ANN) == tuple((each, attempt(each)) for each in range(3))
     assert driven.fold.states == [State.RUNNING] * 3
 
 
@@ -105,7 +105,7 @@ def test_what_completed_is_one_entry_and_lets_the_next_tasks_run() -> None:
     driven = DrivenDag(dag("a b c", "a>c b>c", task("a", **ALIKE), task("b", **ALIKE)))
     driven.begin()
     driven.queued()
-    driven.owner.hand_out([0, 1], ANN, 0.0, 32)
+    driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.write()
     assert driven.report(done(0, 1)) == []
     entry = driven.write().entries[0]
@@ -116,28 +116,28 @@ def test_what_completed_is_one_entry_and_lets_the_next_tasks_run() -> None:
 
 def test_of_a_report_only_the_attempts_that_count_are_taken_each_once() -> None:
     driven = side_by_side(3)
-    driven.owner.hand_out([0, 1], ANN, 0.0, 32)
-    driven.owner.hand_out([2], BOB, 0.0, 32)
+    driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
+    driven.owner.make_jobs([2], BOB, 0.0, 32)
     driven.write()
     late = ResultDiscarded(*attempt(2), ANN)
     assert driven.report(done(1, 2, 1)) == [Emit(late)]
     assert [entry for entry in driven.write().entries if isinstance(entry, PackEnded)] == [
         PackEnded((1,), 1, f"{ANN}'s", (b"1",), (1.0,), (1.5,))
     ]
-    assert driven.owner.handouts.attempts == (attempt(0), attempt(2))
+    assert driven.owner.active.attempts == (attempt(0), attempt(2))
 
 
 def test_columns_of_different_lengths_are_read_as_far_as_all_go() -> None:
     driven = side_by_side(2)
-    driven.owner.hand_out([0, 1], ANN, 0.0, 32)
+    driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.write()
     driven.report(replace(done(0, 1), values=(b"0",)))
-    assert driven.owner.handouts.attempts == (attempt(1),)
+    assert driven.owner.active.attempts == (attempt(1),)
 
 
 def test_the_tasks_of_a_dead_node_are_queued_again_each_by_itself() -> None:
     driven = side_by_side(2)
-    driven.owner.hand_out([0, 1], ANN, 0.0, 32)
+    driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.write()
     driven.owner.node_gone(ANN)
     assert driven.queued() == [0, 1]
@@ -150,7 +150,7 @@ def test_readers_of_logs_see_an_entry_for_each_task() -> None:
         PackEnded((3, 4), 2, "ann", (b"x", b""), (1.0, 2.0), (2.0, 3.0)),
         Noted("that is all"),
     ]
-    assert list(singly(entries)) == [
+    assert list(expand_packs(entries)) == [
         TaskStarted(3, 2, 1, ANN),
         TaskStarted(4, 2, 1, ANN),
         ValuesLost((1,)),
@@ -219,7 +219,7 @@ def test_jobs_stay_behind_a_long_task_while_nobody_else_is_idle() -> None:
 def test_what_was_not_started_goes_back_whole_and_what_was_one_by_one() -> None:
     working = quick(slots=1)
     taken(working, pack(0, 1), pack(2, 3))
-    assert working.worker.give_back_all() == [Recall((attempt(0), attempt(1)))]
+    assert working.worker.return_all() == [Recall((attempt(0), attempt(1)))]
     working.worker.returned(attempt(1))
     assert told(working) == [Returned(attempt(2)), Returned(attempt(3)), Returned(attempt(1))]
     held = working.worker.holding(ANN).message

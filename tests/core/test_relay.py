@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.core.owner.relay import Relay
 from meshflow.ids import NodeId
-from meshflow.protocol.asks import Locating
+from meshflow.protocol.asks import OwnerLookup
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Send
 from meshflow.protocol.graph import DagSpec
@@ -31,7 +31,7 @@ class Relayed(DrivenDag):
         self.begin()
         self.relay = Relay(self.owner, self.asks, resend_s=1.0)
         if is_parent_known:
-            self.relay.turn_to(BOSS)
+            self.relay.redirect(BOSS)
 
     def ask(self, action: str, of: Attempt | None = None, *, now: float = 0.0, **arguments: object) -> list[Effect]:
         """The first call of an attempt on ANN, and all that is due then."""
@@ -160,7 +160,7 @@ def test_the_store_is_asked_who_drives_the_workflow_run_if_nobody_said() -> None
     assert ask.requests == LOCATE
     assert relayed.relay.deadline() == 1.0
     assert relayed.relay.flush(False, 1.0) == []
-    assert relayed.asks.take(ask.token) == Locating(WF)
+    assert relayed.asks.take(ask.token) == OwnerLookup(WF)
     assert relayed.relay.located(workflow_record(owner=BOSS)) == []
     assert relayed.relay.flush(False, 1.1) == [up("stop_dag")]
 
@@ -198,7 +198,7 @@ def test_when_the_owner_is_gone_nothing_is_sent_until_there_is_another() -> None
     assert relayed.relay.parent_owner == BOSS
     relayed.relay.owner_gone(BOSS)
     assert not any(isinstance(effect, Send) for effect in relayed.relay.flush(False, 5.0))
-    relayed.relay.turn_to(NEXT_BOSS)
+    relayed.relay.redirect(NEXT_BOSS)
     assert relayed.relay.flush(False, 5.1) == [up("stop_dag", to=NEXT_BOSS)]
 
 

@@ -8,9 +8,9 @@ from meshflow.core.upkeep.result_generations import (
     PERIOD_S,
     generation,
     is_generation,
-    keep,
-    look_up,
+    lookup_requests,
     outdated,
+    save_requests,
 )
 from meshflow.ids import new_run_id
 from meshflow.protocol.requests import CreateRun, ListRuns, Request
@@ -20,11 +20,11 @@ NOW = 100 * PERIOD_S
 
 
 def kept(store: MemoryStore, key: str, at: float) -> None:
-    store.perform(keep(key, b"data", at))
+    store.perform(save_requests(key, b"data", at))
 
 
 def found(store: MemoryStore, key: str, at: float) -> list[object]:
-    return list(store.perform(look_up(key, at)))
+    return list(store.perform(lookup_requests(key, at)))
 
 
 def clean(store: MemoryStore, at: float, *, clears_cache: bool = False, is_dry: bool = False) -> Cleaner:
@@ -74,7 +74,7 @@ def test_no_run_is_taken_for_a_generation() -> None:
 
 
 def test_to_keep_a_result_is_to_make_its_generation_first() -> None:
-    first: Request = keep("k", b"", NOW)[0]
+    first: Request = save_requests("k", b"", NOW)[0]
     assert isinstance(first, CreateRun)
     assert first.record.state.is_final
     assert first.record.parent == GENERATIONS

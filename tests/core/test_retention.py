@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.core.upkeep.retention import Retention, RetentionSettings
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Asks, Removing
+from meshflow.protocol.asks import PendingAsks, StoreCleanup
 from meshflow.protocol.effects import Ask, Effect, Emit
 from meshflow.protocol.events import StoreCleaned
 from meshflow.protocol.member import Member
@@ -26,7 +26,7 @@ class Bench:
     """One machine and its store, which has one run that ended at 0 and printed something."""
 
     def __init__(self, settings: RetentionSettings) -> None:
-        self.asks = Asks()
+        self.asks = PendingAsks()
         self.store = MemoryStore()
         self.retention = Retention(self.asks, settings, 0.0)
         record = RunRecord(
@@ -45,7 +45,7 @@ class Bench:
             for effect in self.flush(now, *others):
                 match effect:
                     case Ask(token=token, requests=requests):
-                        assert self.asks.take(token) == Removing()
+                        assert self.asks.take(token) == StoreCleanup()
                         self.retention.answered(self.store.perform(requests), now)
                     case Emit(event=event):
                         self.events.append(event)

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from meshflow.core.retry.reuse import PastDag
+from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.run.dagrun import DagRun
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.records import Entry, State, Stop, StopAsked, TaskEnded, Value, ValuesLost
@@ -13,15 +13,15 @@ from tests.core.builders import dag, ended, started, task
 FAILED, STOPPED, SKIPPED = State.FAILED, State.STOPPED, State.SKIPPED
 
 
-def past(spec: DagSpec, *entries: Entry) -> PastDag:
+def past(spec: DagSpec, *entries: Entry) -> PreviousDag:
     """A dag run whose log was read."""
-    found = PastDag(spec)
+    found = PreviousDag(spec)
     for entry in entries:
         found.read(entry)
     return found
 
 
-def kept(found: PastDag) -> str:
+def kept(found: PreviousDag) -> str:
     """Names of the tasks that keep their end."""
     return " ".join(each.name for index, each in enumerate(found.spec.tasks) if index in found.kept)
 

@@ -9,7 +9,7 @@ from meshflow.core.dispatch.placement import ranked
 from meshflow.core.upkeep.schedules import Schedules, as_schedule, run_for
 from meshflow.errors import UsageError
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Asks, AwaitingLast, ListingSchedules, Repeating
+from meshflow.protocol.asks import OverlapCheck, PendingAsks, ScheduledCreation, ScheduleScan
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import RunOpen
@@ -45,7 +45,7 @@ class Bench:
         self, cron: str = "100", *, me: NodeId = FIRST, store: MemoryStore | None = None, **options: object
     ) -> None:
         self.me = next(each for each in NODES if each.id == me)
-        self.asks = Asks()
+        self.asks = PendingAsks()
         self.store = store or MemoryStore()
         self.schedules = Schedules(me, self.asks, Every(), 0.0)
         self.effects: list[Effect] = []
@@ -68,7 +68,7 @@ class Bench:
                 self.effects.append(effect)
                 continue
             purpose = self.asks.take(effect.token)
-            assert isinstance(purpose, ListingSchedules | AwaitingLast | Repeating)
+            assert isinstance(purpose, ScheduleScan | OverlapCheck | ScheduledCreation)
             waiting += self.schedules.answered(purpose, self.store.perform(effect.requests), now, now + WALL_S)
 
     def runs(self) -> list[float]:
@@ -116,7 +116,7 @@ def test_who_comes_too_late_makes_it_not_again_although_it_was_removed() -> None
     bench.run(106.0)
     run = run_for(PLAN, int(WALL_S) + 100)
     assert bench.store.perform([UpdateRun(run, 1, State.COMPLETED), RemoveRun(run)]) == [True, True]
-    (make,) = late.schedules.answered(ListingSchedules(), listed, 106.0, 106.0 + WALL_S)
+    (make,) = late.schedules.answered(ScheduleScan(), listed, 106.0, 106.0 + WALL_S)
     assert isinstance(make, Ask)
     assert late.store.perform(make.requests)[-1] is False
     assert bench.runs() == []
@@ -196,4 +196,4 @@ def test_who_is_about_to_leave_makes_no_runs() -> None:
 
 
 def test_a_node_without_a_calendar_looks_after_no_schedules() -> None:
-    assert Schedules(FIRST, Asks(), None, 0.0).deadline() == math.inf
+    assert Schedules(FIRST, PendingAsks(), None, 0.0).deadline() == math.inf

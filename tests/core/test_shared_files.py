@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.core.caller.shared_files import SINCE_BUILD, packed, parted
+from meshflow.core.caller.shared_files import SINCE_BUILD, serialize_batch, split_code
 from meshflow.protocol.messages import Returned, Work
 from tests.core.builders import ANN, member
 from tests.core.calling import CODE, SQUARE, Calling, done
@@ -53,7 +53,7 @@ def test_a_file_goes_along_with_the_first_call_only() -> None:
     calling, first = sharing()
     (job,) = first.jobs
     assert job.calls == (b"a",)
-    assert parted(job.payload, first.codes[job.payload]) == (SQUARE.digest, CODE, b"large")
+    assert split_code(job.payload, first.codes[job.payload]) == (SQUARE.digest, CODE, b"large")
 
     calling.report(ANN, done(job.attempt))
     calling.grant(ANN, 2, 1)
@@ -79,7 +79,7 @@ def test_a_file_goes_apart_only_if_all_fits_and_all_calls_have_it() -> None:
     one, other = File(b"large"), File(b"other")
     calls = [Call(SQUARE, Sharing(one, b"a")), Call(SQUARE, Sharing(one, b"b"))]
     room_bytes = len(CODE + b"large" + b"ab")
-    assert packed(CODE, calls, room_bytes).arguments == (b"a", b"b")
-    assert packed(CODE, calls, room_bytes - 1).arguments == (b"largea", b"largeb")
+    assert serialize_batch(CODE, calls, room_bytes).arguments == (b"a", b"b")
+    assert serialize_batch(CODE, calls, room_bytes - 1).arguments == (b"largea", b"largeb")
     for more in (Sharing(other, b"c"), b"otherc"):
-        assert packed(CODE, [*calls, Call(SQUARE, more)], 100).arguments == (b"largea", b"largeb", b"otherc")
+        assert serialize_batch(CODE, [*calls, Call(SQUARE, more)], 100).arguments == (b"largea", b"largeb", b"otherc")

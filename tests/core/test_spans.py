@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.core.spans import Parent, is_on, parent_of, parsed
+from meshflow.core.spans import Parent, is_on, parent_of, parse_traceparent
 from tests.client.run_stories import RUN
 
 GIVEN = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"
@@ -10,8 +10,8 @@ THERE = {"OTEL_EXPORTER_OTLP_ENDPOINT": "http://127.0.0.1:1"}
 
 
 def test_a_traceparent_is_read_and_written() -> None:
-    assert str(parsed(GIVEN)) == GIVEN
-    assert parsed(GIVEN[:-1] + "0") == Parent(0x0AF7651916CD43DD8448EB211C80319C, 0xB7AD6B7169203331, False)
+    assert str(parse_traceparent(GIVEN)) == GIVEN
+    assert parse_traceparent(GIVEN[:-1] + "0") == Parent(0x0AF7651916CD43DD8448EB211C80319C, 0xB7AD6B7169203331, False)
 
 
 @pytest.mark.parametrize(

@@ -36,10 +36,10 @@ def test_an_attempt_that_ended_because_its_run_is_cancelled_is_cancelled() -> No
 def test_an_attempt_that_is_told_to_end_is_not_adopted_afterwards() -> None:
     """When it was listed, its parent's end was on its way; when it is listed again, its own is."""
     driven = takeover(names="a b", edges="a>b")
-    assert driven.owner.held(ANN, [attempt(1)], 0.1) == []
+    assert driven.owner.on_holding(ANN, [attempt(1)], 0.1) == []
     driven.fold.apply(ended(0))
-    driven.owner.held(ANN, [attempt(1)], 0.2)
-    assert not driven.owner.handouts.is_current(attempt(1), ANN)
+    driven.owner.on_holding(ANN, [attempt(1)], 0.2)
+    assert not driven.owner.active.is_current(attempt(1), ANN)
 
 
 def test_a_job_that_ended_here_is_not_run_again_when_its_double_comes_late() -> None:

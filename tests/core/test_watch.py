@@ -14,15 +14,15 @@ OUTPUT = WriteOutput(RUN, "a", 1, "stdout", 0, b"hello")
 
 
 def test_nobody_is_told_if_nobody_watches() -> None:
-    assert Watchers().tell(RUN, BATCH, (), 0.0) == []
+    assert Watchers().notify(RUN, BATCH, (), 0.0) == []
 
 
 def test_who_watches_a_workflow_run_is_told_of_its_dag_runs_and_of_no_other() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(WF, 5.0), now=0.0)
-    assert watchers.tell(RUN, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH))]
-    assert watchers.tell(WF, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH))]
-    assert watchers.tell(RunId("other/d:1"), BATCH, (), 1.0) == []
+    assert watchers.notify(RUN, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH))]
+    assert watchers.notify(WF, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH))]
+    assert watchers.notify(RunId("other/d:1"), BATCH, (), 1.0) == []
 
 
 def test_who_watches_all_is_told_of_every_run_and_once() -> None:
@@ -30,16 +30,16 @@ def test_who_watches_all_is_told_of_every_run_and_once() -> None:
     watchers.watch(ANN, Watch(ALL, 5.0), now=0.0)
     watchers.watch(ANN, Watch(WF, 5.0), now=0.0)
     watchers.watch(BOB, Watch(ALL, 5.0), now=0.0)
-    sent = watchers.tell(RUN, None, [OUTPUT], 1.0)
+    sent = watchers.notify(RUN, None, [OUTPUT], 1.0)
     assert sent == [Send(peer, Watched(None, (OUTPUT,))) for peer in (ANN, BOB)]
 
 
 def test_a_watch_ends_unless_it_is_renewed() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(ALL, 5.0), now=0.0)
-    assert watchers.tell(RUN, BATCH, (), 5.0) == []
+    assert watchers.notify(RUN, BATCH, (), 5.0) == []
     watchers.watch(ANN, Watch(ALL, 5.0), now=5.0)
-    assert watchers.tell(RUN, BATCH, (), 9.9) != []
+    assert watchers.notify(RUN, BATCH, (), 9.9) != []
 
 
 def test_who_is_gone_is_told_no_more() -> None:
@@ -47,13 +47,13 @@ def test_who_is_gone_is_told_no_more() -> None:
     watchers.watch(ANN, Watch(ALL, 5.0), now=0.0)
     watchers.watch(BOB, Watch(ALL, 5.0), now=0.0)
     watchers.forget(ANN)
-    assert watchers.tell(RUN, BATCH, (), 1.0) == [Send(BOB, Watched(BATCH))]
+    assert watchers.notify(RUN, BATCH, (), 1.0) == [Send(BOB, Watched(BATCH))]
 
 
 def test_nobody_watches_for_ever() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(ALL, 1e300), now=0.0)
-    assert watchers.tell(RUN, BATCH, (), 3600.0) == []
+    assert watchers.notify(RUN, BATCH, (), 3600.0) == []
 
 
 def test_a_new_watch_replaces_the_one_that_was_not_renewed_for_longest() -> None:
@@ -61,7 +61,7 @@ def test_a_new_watch_replaces_the_one_that_was_not_renewed_for_longest() -> None
     watchers = Watchers()
     for number in (*range(10_000), 0, 10_000):
         watchers.watch(ANN, Watch(RunId(f"run {number}"), 5.0), now=0.0)
-    told = [number for number in range(10_001) if watchers.tell(RunId(f"run {number}"), BATCH, (), 1.0)]
+    told = [number for number in range(10_001) if watchers.notify(RunId(f"run {number}"), BATCH, (), 1.0)]
     assert told == [0, *range(2, 10_001)]
 
 
@@ -69,9 +69,9 @@ def test_who_does_not_want_the_tasks_is_told_of_the_workflow_run_alone() -> None
     watchers = Watchers()
     watchers.watch(ANN, Watch(WF, 5.0, with_tasks=False), now=0.0)
     watchers.watch(BOB, Watch(ALL, 5.0, with_tasks=False), now=0.0)
-    assert watchers.tell(WF, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH)), Send(BOB, Watched(BATCH))]
-    assert watchers.tell(RUN, BATCH, (), 1.0) == []
-    assert watchers.tell(RUN, None, [OUTPUT], 1.0) == []
+    assert watchers.notify(WF, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH)), Send(BOB, Watched(BATCH))]
+    assert watchers.notify(RUN, BATCH, (), 1.0) == []
+    assert watchers.notify(RUN, None, [OUTPUT], 1.0) == []
 
 
 def test_two_watches_of_a_peer_stand_beside_each_other_and_each_ends_by_itself() -> None:

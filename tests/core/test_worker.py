@@ -7,11 +7,11 @@ import math
 
 import pytest
 
-from meshflow.core.worker.lent_slots import LEND_SLOT, WANT_SLOT
+from meshflow.core.worker.signals import LEND_SLOT, WANT_SLOT
 from meshflow.ids import RunId
-from meshflow.protocol.asks import Locating
+from meshflow.protocol.asks import OwnerLookup
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.effects import AnswerTask, Kill, Recall, Resize, Send, Start, TellStopping
+from meshflow.protocol.effects import AnswerTask, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import LeaseJob
 from meshflow.protocol.keys import call_key, start_key
 from meshflow.protocol.messages import Demand, Holding, Output, Reports, Returned, Signal, SignalAnswer, Work
@@ -306,13 +306,13 @@ def test_what_a_cancelled_attempt_reports_is_no_failure_unless_it_came_to_its_en
 def test_only_the_running_tasks_of_a_run_that_stops_are_told() -> None:
     working = Working(slots=2)
     working.get(attempt(0), attempt(0, run=OTHER_RUN), attempt(1))
-    assert working.worker.stopping(RUN) == [TellStopping(attempt(0))]
+    assert working.worker.stopping(RUN) == [NotifyStopping(attempt(0))]
 
 
 def test_a_node_that_drains_gives_back_what_has_not_started_and_takes_nothing() -> None:
     working = Working(slots=1)
     working.get(attempt(0), attempt(1))
-    working.worker.give_back_all()
+    working.worker.return_all()
     assert sent(working.worker.flush(0.0), Reports) == [reports(Returned(attempt(1)))]
     assert sent(working.get(attempt(2)), Reports) == [Reports(RUN, 2, 1, (Returned(attempt(2)),), 0, 0)]
     assert working.offer() == []
@@ -388,27 +388,27 @@ def test_an_owner_that_does_not_acknowledge_makes_the_store_be_asked() -> None:
     assert asked(working.worker.flush(3.0)) == []
     assert asked(working.worker.flush(3.1)) == [(LoadRun(RUN),)]
     assert asked(working.worker.flush(9.0)) == [], "it is being asked"
-    assert isinstance(working.asks.take(1), Locating)
+    assert isinstance(working.asks.take(1), OwnerLookup)
     working.worker.located(RUN, dag_record(state=State.RUNNING))
     assert asked(working.worker.flush(12.0)) == [(LoadRun(RUN),)]
 
 
 def test_a_node_that_says_the_run_is_not_its_own_makes_the_store_be_asked() -> None:
     working = busy()
-    working.worker.doubt(OTHER_RUN, 0.02)
-    working.worker.doubt(RUN, 0.02)
-    working.worker.doubt(RUN, 0.02)
+    working.worker.check_owner(OTHER_RUN, 0.02)
+    working.worker.check_owner(RUN, 0.02)
+    working.worker.check_owner(RUN, 0.02)
     assert asked(working.worker.flush(0.02)) == [(LoadRun(RUN),)]
 
 
 def test_nobody_is_looked_for_once_nothing_is_left_to_tell() -> None:
     working = Working()
     working.run(0)
-    working.worker.doubt(RUN, 0.02)
+    working.worker.check_owner(RUN, 0.02)
     working.worker.finished(finished(attempt(0)), 0.01)
     working.worker._outboxes.drop(RUN)
     assert asked(working.worker.flush(0.02)) == []
-    assert not working.worker._searches
+    assert not working.worker._lookups
 
 
 @pytest.mark.parametrize("fields", [{"owner": BOB, "epoch": 0}, {"owner": None, "epoch": 9}])
@@ -479,7 +479,7 @@ def test_other_owners_runs_are_none_of_its_business() -> None:
 
 def test_an_acknowledgement_does_not_end_a_doubt_for_it_may_be_that_of_a_stale_owner() -> None:
     working = busy()
-    working.worker.doubt(RUN, 0.02)
+    working.worker.check_owner(RUN, 0.02)
     working.worker.acknowledged(ANN, RUN, 2)
     assert asked(working.worker.flush(0.03)) == [(LoadRun(RUN),)]
 
@@ -608,7 +608,7 @@ def test_a_cancelled_job_that_is_ahead_is_killed_by_who_knows_whether_it_has_beg
 def test_a_drain_recalls_what_has_not_begun() -> None:
     working = short()
     working.get(*many(8), now=0.001)
-    assert working.worker.give_back_all() == [Recall(tuple(many(4)))]
+    assert working.worker.return_all() == [Recall(tuple(many(4)))]
 
 
 def test_a_task_that_waits_for_dags_lends_its_slot_to_the_task_processes() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from meshflow.core.run.provenance import instant
 from meshflow.ids import dag_run_id
-from meshflow.protocol.asks import Closing, Creating
+from meshflow.protocol.asks import DagCreation, RunClosure
 from meshflow.protocol.effects import Ask, Send
 from meshflow.protocol.messages import Owned, RunOpen, SignalAnswer
 from meshflow.protocol.records import (
@@ -78,7 +78,7 @@ def test_who_takes_over_tells_all_and_creates_what_the_log_calls_for() -> None:
     effects = driven.begin(is_takeover=True)
     assert effects[:2] == [Send(ME, Owned(WF, 2)), Send(ANN, Owned(WF, 2))]
     assert asked(effects) == [creation(MAIN)]
-    assert driven.asks.is_asking(Creating(WF, "d:1"))
+    assert driven.asks.is_pending(DagCreation(WF, "d:1"))
     assert driven.flush()[0] == []
 
 
@@ -342,7 +342,7 @@ def test_when_no_dag_run_is_open_the_end_is_logged_and_then_the_record_becomes_f
     (closing,) = released[1:]
     assert isinstance(closing, Ask)
     assert closing.requests == (RemoveDocument(WF), final)
-    assert driven.asks.take(closing.token) == Closing(WF)
+    assert driven.asks.take(closing.token) == RunClosure(WF)
 
 
 @pytest.mark.parametrize("state", [State.FAILED, State.STOPPED])

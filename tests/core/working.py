@@ -5,7 +5,7 @@ from typing import Any
 from meshflow.core.worker.worker import Worker
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import NodeId
-from meshflow.protocol.asks import Asks
+from meshflow.protocol.asks import PendingAsks
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Ask, Effect, Send, Start
 from meshflow.protocol.jobs import TaskJob
@@ -35,7 +35,7 @@ class Working:
     """A worker of two slots that ANN gives work."""
 
     def __init__(self, **settings: Any) -> None:
-        self.asks = Asks()
+        self.asks = PendingAsks()
         given: dict[str, Any] = {"slots": 2, "ahead_s": 0.0, **settings}
         self.worker = Worker(WorkerSettings(**given), self.asks)
 

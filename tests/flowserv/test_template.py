@@ -350,7 +350,7 @@ def test_commands_get_values_as_written_and_functions_get_numbers(capfd: pytest.
 def test_another_spelling_is_another_fingerprint() -> None:
     def fingerprint(text: str) -> str:
         (dag,) = pack(Workflow.from_function(from_flowserv(text, executors=SPELLED_POOL)), {}).dags.values()
-        return dag.spec.tasks[0].made_of
+        return dag.spec.tasks[0].fingerprint
 
     assert fingerprint(SPELLED) == fingerprint(SPELLED) != fingerprint(SPELLED.replace("12e3", "12E3"))
 

@@ -22,7 +22,7 @@ from meshflow.config.settings import build
 from meshflow.errors import ConfigLoadError, PeerError
 from meshflow.network.key_files import keep_keys, read_keys
 from meshflow.network.mesh_key import BadKey, make_key
-from meshflow.processes.ipc.frames import Frame, FrameReader, RunTask, Signalled, StoreAsked, TaskEnded, pack
+from meshflow.processes.ipc.frames import Frame, FrameReader, RunTask, SignalRequest, StoreCall, TaskEnded, pack
 from meshflow.protocol import records, wire
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import TaskJob
@@ -127,8 +127,8 @@ def _frame_examples() -> list[bytes]:
     frames: list[Frame] = [
         RunTask(1, job, {"digest": b"code"}, False),
         TaskEnded(1, State.COMPLETED, b"value", ("a", "b"), "why", _WALL, _WALL, False),
-        Signalled(1, 1, "start_dag", wire.encode_value({"name": "d"}), b"data"),
-        StoreAsked(1, 1, b"request"),
+        SignalRequest(1, 1, "start_dag", wire.encode_value({"name": "d"}), b"data"),
+        StoreCall(1, 1, b"request"),
     ]
     return [pack(frame) for frame in frames] + [b"".join(map(pack, frames))]
 

@@ -15,10 +15,10 @@ from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol import wire
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover
 from meshflow.values.exchange import Exchange
-from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Way
+from meshflow.values.transfer import KEY_BYTES, TICKET_BYTES, Connection
 
 _RUN = RunId("65a1f0c2d3e4b5a697887766/d:1")
 _PEER = NodeId("peer")
@@ -36,7 +36,7 @@ class _Party:
         self.loop.set_exception_handler(self._note)
         self.exchange = Exchange(NodeId(f"fuzzed-{os.getpid()}"), "127.0.0.1", self.loop, self)
         self.told: list[AskBlob | BlobAt] = []
-        self._value = filed([_VALUE])
+        self._value = write_memory_file([_VALUE])
         self._problem: BaseException | None = None
         atexit.register(self.exchange.close)
 
@@ -57,9 +57,9 @@ class _Party:
         return self._value if key == "a" else None
 
     def new_file(self, size_bytes: int) -> MemoryFile:
-        return filed([])
+        return write_memory_file([])
 
-    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
+    def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         then(None)
 
     def put_into_store(self, run: RunId, key: str, then: Callable[[bool], None]) -> None:
@@ -68,7 +68,7 @@ class _Party:
     def host_of(self, node: NodeId) -> str:
         return "255.255.255.255"
 
-    def tell(self, node: NodeId, message: AskBlob | BlobAt) -> None:
+    def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         self.told.append(message)
 
 
@@ -92,10 +92,10 @@ def feed_messages(data: bytes) -> None:
         number = party.exchange._last_number
         party.exchange.handle(_PEER, message)
         party.exchange.handle(_PEER, replace(message, number=number))
-        asked = party.exchange._asked.get(number)
-        while asked is not None and asked.way is not None:
+        asked = party.exchange._requests.get(number)
+        while asked is not None and asked.connection is not None:
             await asyncio.sleep(0)
-        party.exchange._came(number, None)
+        party.exchange._complete(number, None)
 
     party.play(story())
 
@@ -120,14 +120,14 @@ def feed_port(data: bytes) -> None:
     party = _party()
 
     async def story() -> None:
-        number, *_ = party.exchange._port.offer(party.find("a") or filed([]))
+        number, *_ = party.exchange._port.offer(party.find("a") or write_memory_file([]))
         reader, writer = await asyncio.open_connection("127.0.0.1", number)
         with suppress(ConnectionError):
             writer.write(data)
             writer.write_eof()
             assert await reader.read() == b""
         writer.close()
-        while party.exchange._port._guests:
+        while party.exchange._port._pending:
             await asyncio.sleep(0)
 
     party.play(story())
@@ -139,9 +139,9 @@ def feed_door(data: bytes) -> None:
 
     async def story() -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as peer:
-            if party.exchange._door is None:
-                party.exchange._open_door()
-            peer.connect(handover._door_of(party.exchange._me))
+            if party.exchange._listener is None:
+                party.exchange._listen()
+            peer.connect(handover._address_of(party.exchange._me))
             peer.setblocking(False)
             with suppress(BlockingIOError):
                 peer.send(data)
@@ -161,8 +161,10 @@ def _holder() -> tuple[socket.socket, ThreadPoolExecutor]:
 def feed_pieces(data: bytes) -> None:
     """Fetch a value from a holder that sends this: it is right, or refused."""
     server, thread = _holder()
-    into = filed([])
-    fetching = thread.submit(Way().receive, "127.0.0.1", server.getsockname()[1], _TICKET, _KEY, len(_VALUE), into)
+    into = write_memory_file([])
+    fetching = thread.submit(
+        Connection().receive, "127.0.0.1", server.getsockname()[1], _TICKET, _KEY, len(_VALUE), into
+    )
     peer, _ = server.accept()
     with peer, suppress(ConnectionError):
         peer.sendall(data)
@@ -176,7 +178,7 @@ def piece_examples() -> tuple[bytes, ...]:
     server, thread = _holder()
     with socket.create_connection(server.getsockname()) as fetcher:
         peer, _ = server.accept()
-        sending = thread.submit(Way(peer).send, filed([_VALUE]), _KEY)
+        sending = thread.submit(Connection(peer).send, write_memory_file([_VALUE]), _KEY)
         sent = fetcher.makefile("rb").read()
     sending.result(_PATIENCE_S)
     return (sent,)

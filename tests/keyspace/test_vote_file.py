@@ -8,14 +8,14 @@ import pytest
 
 from meshflow.ids import NodeId
 from meshflow.keyspace.vote_file import VoteFile
-from meshflow.protocol.keyspace_messages import AskAccept, AskVote, Ballot, Decided, Holding, Keeper, Layout, Vote
+from meshflow.protocol.keyspace_messages import AskAccept, AskVote, Ballot, Decided, Keeper, Layout, ShardHolders, Vote
 
 ONE, TWO = Ballot(1, NodeId("one")), Ballot(2, NodeId("two"))
 
 
 def layout(number: int) -> Layout:
     keeper = Keeper(NodeId("node"), "host", "[::1]:6379\n")
-    return Layout(number, (keeper,), (Holding(number, (keeper.node,)),) * 3, is_gathering=True)
+    return Layout(number, (keeper,), (ShardHolders(number, (keeper.node,)),) * 3, is_gathering=True)
 
 
 def test_a_keeper_that_comes_back_says_what_it_said_before(tmp_path: Path) -> None:

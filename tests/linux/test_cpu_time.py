@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.system.usage import OwnTime
+from meshflow.system.usage import ProcessClock
 
 pytestmark = pytest.mark.skipif(not Path("/proc/self/schedstat").exists(), reason="the kernel does not count it")
 
@@ -34,7 +34,7 @@ def test_processes_that_share_a_cpu_have_no_more_time_together_than_there_is() -
     with ExitStack() as running:
         pids = [running.enter_context(busy(cpu)) for _ in range(4)]
         began_at = time.monotonic()
-        times = [OwnTime(pid, time.monotonic()) for pid in pids]
+        times = [ProcessClock(pid, time.monotonic()) for pid in pids]
         passed_s = 0.0
         while passed_s <= 0.05:
             time.sleep(0.05)
@@ -46,10 +46,10 @@ def test_sleep_counts() -> None:
     with subprocess.Popen(["sleep", "60"]) as process:
         while " (sleep) S " not in Path(f"/proc/{process.pid}/stat").read_text():
             time.sleep(0.001)
-        own_time = OwnTime(process.pid, 100.0)
+        own_time = ProcessClock(process.pid, 100.0)
         assert own_time.passed_s(107.0) == pytest.approx(7.0, abs=1.0)
         process.kill()
 
 
 def test_of_a_process_that_is_gone_all_time_counts() -> None:
-    assert OwnTime(0, 100.0).passed_s(107.0) == 7.0
+    assert ProcessClock(0, 100.0).passed_s(107.0) == 7.0

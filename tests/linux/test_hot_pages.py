@@ -1,4 +1,4 @@
-"""A process copies in advance the pages that earlier processes of its template have written to."""
+"""A process copies in advance the pages that earlier processes of its fork server have written to."""
 
 import subprocess
 import sys

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from meshflow.system.memory_file import filed
+from meshflow.system.memory_file import write_memory_file
 
 PIECES: list[bytes | memoryview] = [b"one", b"", b"second", memoryview(b"and the third")]
 WHOLE = b"onesecondand the third"
@@ -21,7 +21,7 @@ def test_what_is_written_in_parts_is_whole_and_copied_nowhere(monkeypatch: pytes
         return real(fileno, [b"".join(pieces)[:most]], offset)
 
     monkeypatch.setattr(os, "pwritev", write)
-    parcel = filed(PIECES)
+    parcel = write_memory_file(PIECES)
     assert parcel.flatten() == WHOLE
     originals = [getattr(piece, "obj", piece) for piece in PIECES]
     assert all(any(each is original for original in originals) for each in seen)
@@ -30,7 +30,7 @@ def test_what_is_written_in_parts_is_whole_and_copied_nowhere(monkeypatch: pytes
 def test_what_is_read_in_parts_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.pread
     monkeypatch.setattr(os, "pread", lambda fileno, size, offset: real(fileno, min(size, 5), offset))
-    parcel = filed(PIECES)
+    parcel = write_memory_file(PIECES)
     assert parcel.flatten() == WHOLE
     os.ftruncate(parcel.fileno, 7)
     with pytest.raises(OSError, match="7 of 22 bytes"):

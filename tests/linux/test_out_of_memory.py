@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.system.out_of_memory import Victims, describe, is_short
+from meshflow.system.out_of_memory import OomKills, describe, is_short
 
 
 def write(root: Path, name: str, text: str) -> None:
@@ -24,14 +24,14 @@ def write(root: Path, name: str, text: str) -> None:
 def test_each_new_victim_explains_one_death(tmp_path: Path, groups: str, counter: str) -> None:
     write(tmp_path, "proc/self/cgroup", groups)
     write(tmp_path, counter, "oom_kill_disable 0\noom_kill 3\n")
-    victims = Victims(str(tmp_path))
+    victims = OomKills(str(tmp_path))
     assert not victims.take()
     write(tmp_path, counter, "oom_kill_disable 0\noom_kill 5\n")
     assert [victims.take() for _ in range(3)] == [True, True, False]
 
 
 def test_without_the_files_no_death_is_explained(tmp_path: Path) -> None:
-    assert not Victims(str(tmp_path)).take()
+    assert not OomKills(str(tmp_path)).take()
     assert "its peak was 1,200 MiB, and the host has " in describe(1200, str(tmp_path))
 
 

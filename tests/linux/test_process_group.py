@@ -16,7 +16,7 @@ from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.system import linux, process_group
 from meshflow.system.credentials import Identity
 from meshflow.system.output_stream import Output
-from meshflow.system.process_group import ProcessGroup, StopWatch, running
+from meshflow.system.process_group import ProcessGroup, StopSignal, running
 from tests.patience import PATIENCE_S
 from tests.tasks.task_fakes import FakeRun, Watched
 
@@ -172,7 +172,7 @@ def test_a_stop_ends_the_command_and_its_children(owner: FakeRun, watch: Watch) 
 
     command = "sleep 600 & first=$!; (sleep 600; true) & echo $$ $first $!; wait"
     with pytest.raises(StopTask), start(command, stdout=Output(None, stop)) as group:
-        group.wait(StopWatch(owner.stop_fileno()))
+        group.wait(StopSignal(owner.stop_fileno()))
     assert [each.has_ended() for each in watched] == [True, True, True]
 
 
@@ -184,7 +184,7 @@ def test_a_stop_ends_children_whose_shell_has_gone(owner: FakeRun, watch: Watch)
         owner.stop()
 
     with pytest.raises(StopTask), start("sleep 600 & echo $!", stdout=Output(None, stop)) as group:
-        group.wait(StopWatch(owner.stop_fileno()))
+        group.wait(StopSignal(owner.stop_fileno()))
     assert watched[0].has_ended()
 
 
@@ -213,7 +213,7 @@ def test_who_ignores_sigterm_is_killed_after_the_grace(
         pytest.raises(StopTask),
         start("trap '' TERM; echo $$; sleep 600; sleep 600", stdout=Output(None, stop)) as group,
     ):
-        group.wait(StopWatch(owner.stop_fileno()))
+        group.wait(StopSignal(owner.stop_fileno()))
     assert watched[0].has_ended()
 
 
@@ -239,7 +239,7 @@ def test_the_grace_is_for_the_children_too_and_they_are_not_heard(tmp_path: Path
 
     command = f"{sys.executable} -S -E {script}; true"
     with pytest.raises(StopTask), start(command, stdin=b"x" * 1_000_000, stdout=Output(None, stop)) as group:
-        group.wait(StopWatch(owner.stop_fileno()))
+        group.wait(StopSignal(owner.stop_fileno()))
     assert goodbye.exists()
     assert lines == ["ready\n"]
 
@@ -275,7 +275,7 @@ def test_a_command_that_cannot_start_leaves_nothing_open(options: dict[str, Any]
 def test_a_command_that_ran_leaves_nothing_open(owner: FakeRun) -> None:
     before = len(os.listdir("/proc/self/fd"))
     with start("cat; echo x >&2", stdin=b"a", stdout=heard([]), stderr=heard([])) as group:
-        group.wait(StopWatch(owner.stop_fileno()))
+        group.wait(StopSignal(owner.stop_fileno()))
     with start("sleep 600", stdin=b"a", stdout=heard([]), stderr=heard([])):
         pass
     assert len(os.listdir("/proc/self/fd")) == before

@@ -3,7 +3,7 @@
 import multiprocessing
 from pathlib import Path
 
-from meshflow.system.reaper import afterwards
+from meshflow.system.reaper import run_at_exit
 from tests.patience import PATIENCE_S
 
 
@@ -13,7 +13,7 @@ def test_it_does_not_wait_for_a_process_that_was_forked_within_the_block(tmp_pat
     context = multiprocessing.get_context("fork")
     gate, held = context.Pipe()
     forked = context.Process(target=held.recv)
-    with afterwards(["touch", str(done)], PATIENCE_S):
+    with run_at_exit(["touch", str(done)], PATIENCE_S):
         forked.start()
     try:
         assert done.exists()

@@ -89,8 +89,8 @@ def test_the_spec_carries_what_the_mesh_must_know_of_a_task() -> None:
     )
     once = BaseTask("once", at_most_once=True)
     spec = defined({task: {once: "s"}}).spec(["digest-1", "digest-2"])
-    assert all(each.made_of for each in spec.tasks)
-    assert tuple(each._replace(made_of="") for each in spec.tasks) == (
+    assert all(each.fingerprint for each in spec.tasks)
+    assert tuple(each._replace(fingerprint="") for each in spec.tasks) == (
         TaskSpec(
             "t",
             "q",

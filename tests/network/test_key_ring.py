@@ -8,7 +8,7 @@ from meshflow.network.folder import RuntimeFolder, runtime_folder, share_key, st
 from meshflow.network.key_files import keep_keys, read_keys, replace_keys
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import BadKey, MeshKey, make_key
-from meshflow.node.key_keeper import answer
+from meshflow.node.key_manager import answer
 from meshflow.protocol.key_messages import AskKeys, UseKeys
 
 ONE, TWO, THREE = make_key(), make_key(), make_key()

@@ -13,7 +13,7 @@ from meshflow.network.key_files import keep_keys, replace_keys
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey, make_key
 from meshflow.network.transport import Transport
-from meshflow.node.key_keeper import KeyKeeper
+from meshflow.node.key_manager import KeyManager
 from meshflow.protocol.key_messages import KeysHeld, UseKeys
 from meshflow.protocol.messages import Message
 
@@ -31,7 +31,7 @@ class Stage:
         keep_keys(path, (OLD,))
         ring = KeyRing(runtime_folder("default", {}), path.parent, str(path))
         loop = cast(asyncio.AbstractEventLoop, self)
-        self.keeper = KeyKeeper(ring, cast(Transport, self), loop, lambda: self.said.append("wake"))
+        self.keeper = KeyManager(ring, cast(Transport, self), loop, lambda: self.said.append("wake"))
 
     def send(self, to: NodeId, message: Message) -> bool:
         assert to == CLIENT
@@ -106,10 +106,10 @@ def test_what_is_told_during_the_pause_is_done_too(stage: Stage) -> None:
 
 
 def test_a_file_that_was_changed_by_hand_is_followed(stage: Stage, path: Path) -> None:
-    stage.keeper.look()
+    stage.keeper.poll()
     assert stage.told() == []
     replace_keys(path, (NEW,))
-    stage.keeper.look()
+    stage.keeper.poll()
     stage.pass_time()
     stage.pass_time()
     assert stage.told() == ["hold", (NEW,), "release"]
@@ -119,8 +119,8 @@ def test_a_file_that_cannot_be_used_is_logged_and_changes_nothing(
     stage: Stage, path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path.write_text("nonsense")
-    stage.keeper.look()
-    stage.keeper.look()
+    stage.keeper.poll()
+    stage.keeper.poll()
     assert stage.told() == []
     assert caplog.text.count("did not change") == 1
 
@@ -132,7 +132,7 @@ def test_without_a_descriptor_the_old_key_stays_until_there_is_one(stage: Stage)
     stage.pass_time()
     assert "release" in stage.told()
     stage.is_out_of_descriptors = False
-    stage.keeper.look()
+    stage.keeper.poll()
     stage.pass_time()
     assert (NEW,) in stage.told()
 

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from meshflow.core.notices import of_end
+from meshflow.core.notices import end_notice
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
 from tests.patience import PATIENCE_S
@@ -72,7 +72,7 @@ def heard(scheme: str, password: str, tls: ssl.SSLContext | None) -> list[str]:
             smtp = f"{scheme}://me%40lab.example:{quote(password, '')}@127.0.0.1:{server.sockets[0].getsockname()[1]}"
             notices = Notices(email=("me@lab.example",), smtp=smtp, sender="mesh@lab.example")
             notifier = Notifier(notices, pauses_s=())
-            notifier.send(of_end(RunId("1" * 24), "scan", "failed", "cold"))
+            notifier.send(end_notice(RunId("1" * 24), "scan", "failed", "cold"))
             await asyncio.to_thread(notifier.close, PATIENCE_S)
 
     asyncio.run(serve())
@@ -121,7 +121,7 @@ def test_only_refused_recipients_are_tried_again_and_the_log_has_the_words(caplo
             smtp, to = f"127.0.0.1:{server.sockets[0].getsockname()[1]}", (*answers, "Gone <gone@lab.example>")
             notifier = Notifier(Notices(email=to, smtp=smtp, sender="mesh@lab.example"), pauses_s=[0.0])
             reason = "=?utf-8?q?a=0ABcc:_b?= 5 µm \udcff " + "x" * 3000
-            notifier.send(of_end(RunId("1" * 24), "scan", "failed", reason, {"sample": "S41"}))
+            notifier.send(end_notice(RunId("1" * 24), "scan", "failed", reason, {"sample": "S41"}))
             await asyncio.to_thread(notifier.close, PATIENCE_S)
 
     asyncio.run(serve())

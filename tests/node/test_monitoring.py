@@ -5,7 +5,7 @@ import time
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.node.monitor import Aide
+from meshflow.node.monitor import MonitorProcess
 from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.protocol.member import Member
@@ -21,12 +21,12 @@ def monitoring(notices: Notices) -> Monitoring:
 
 def test_only_old_workflow_runs_without_another_living_owner_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
     orders: list[list[RunId]] = []
-    monkeypatch.setattr(Aide, "order", lambda _, runs: orders.append(runs))
+    monkeypatch.setattr(MonitorProcess, "submit", lambda _, runs: orders.append(runs))
     node = monitoring(Notices(("waiting",), command="true", longer_than_s=600.0))
     young, later = replace(RECORD, created_at=time.time()), replace(RECORD, start_at=time.time() + 3600)
-    node.see([young, later, replace(RECORD, owner=WORKER), replace(RECORD, run=DAG, parent=RUN)])
+    node.check_open_runs([young, later, replace(RECORD, owner=WORKER), replace(RECORD, run=DAG, parent=RUN)])
     assert orders == []
-    node.see([RECORD, replace(RECORD, run=RunId("own"), owner=OWNER)])
+    node.check_open_runs([RECORD, replace(RECORD, run=RunId("own"), owner=OWNER)])
     node.close(0.0)
     assert orders == [[RUN, "own"]]
 

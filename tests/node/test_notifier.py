@@ -50,7 +50,7 @@ def posted() -> Iterator[tuple[str, "Queue[bytes]"]]:
 
 def test_a_webhook_gets_the_message_again_if_it_fails(posted: tuple[str, "Queue[bytes]"]) -> None:
     address, got = posted
-    Notifier(Notices(webhook=address), pauses_s=[0.0]).tell(FAILED)
+    Notifier(Notices(webhook=address), pauses_s=[0.0]).notify_end(FAILED)
     first = json.loads(got.get(timeout=PATIENCE_S))
     assert (first["text"], first["run"], first["state"]) == (
         "scan failed: task 'fit' failed: cold",
@@ -63,7 +63,7 @@ def test_a_webhook_gets_the_message_again_if_it_fails(posted: tuple[str, "Queue[
 def test_a_command_gets_it_on_its_input(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
-    Notifier(Notices(when=("ended",), command=f"cat > '{pipe}'")).tell(FAILED)
+    Notifier(Notices(when=("ended",), command=f"cat > '{pipe}'")).notify_end(FAILED)
     (line,) = pipe.read_text().splitlines(keepends=True)
     assert (json.loads(line)["workflow"], line[-1]) == ("scan", "\n")
 
@@ -84,7 +84,7 @@ def test_a_mail_has_a_subject_of_one_line_and_the_command_that_tells_more() -> N
     with socketserver.TCPServer(("127.0.0.1", 0), Server) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         smtp = f"127.0.0.1:{server.server_address[1]}"
-        Notifier(Notices(email=("me@lab.example",), smtp=smtp, sender="mesh@lab.example")).tell(FAILED)
+        Notifier(Notices(email=("me@lab.example",), smtp=smtp, sender="mesh@lab.example")).notify_end(FAILED)
         mail = got.get(timeout=PATIENCE_S)
         server.shutdown()
     assert "Subject: MeshFlow: scan failed: task 'fit' failed: cold\n" in mail
@@ -103,8 +103,8 @@ def test_only_what_was_asked_for_is_told_and_a_failure_is_logged(tmp_path: Path)
     mark = tmp_path / "mark"
     try:
         notifier = Notifier(Notices(when=("completed",), command=f"touch '{mark}'; echo no >&2; exit 3"), pauses_s=[])
-        notifier.tell(FAILED)
-        notifier.tell(RunFinished(FAILED.run, "completed", "", "scan"))
+        notifier.notify_end(FAILED)
+        notifier.notify_end(RunFinished(FAILED.run, "completed", "", "scan"))
         said = logged.get(timeout=PATIENCE_S)
     finally:
         log.removeHandler(keep)
@@ -116,7 +116,7 @@ def test_a_way_that_hangs_holds_up_no_other(tmp_path: Path) -> None:
     pipe, called = tmp_path / "pipe", Queue[Notice]()
     os.mkfifo(pipe)
     notifier = Notifier(Notices(command=f"cat > '{pipe}'"), call=called.put)
-    notifier.tell(FAILED)
+    notifier.notify_end(FAILED)
     assert called.get(timeout=PATIENCE_S).run == FAILED.run
     pipe.read_text()
     notifier.close(PATIENCE_S)
@@ -131,8 +131,8 @@ def test_a_notice_that_fails_holds_up_no_later_one_and_gets_a_last_try_at_the_en
             raise KeyError("any error")
 
     notifier = Notifier(Notices(), pauses_s=[3600.0, 3600.0], call=call)
-    notifier.tell(FAILED)
-    notifier.tell(RunFinished(FAILED.run, "failed", "", "later"))
+    notifier.notify_end(FAILED)
+    notifier.notify_end(RunFinished(FAILED.run, "failed", "", "later"))
     assert [tried.get(timeout=PATIENCE_S) for _ in range(2)] == ["scan", "later"]
     notifier.close(PATIENCE_S)
     assert list(tried.queue) == ["scan"]
@@ -141,10 +141,10 @@ def test_a_notice_that_fails_holds_up_no_later_one_and_gets_a_last_try_at_the_en
 def test_waiting_notices_are_bounded_and_the_log_names_those_that_are_lost(caplog: pytest.LogCaptureFixture) -> None:
     began, may_end = threading.Event(), threading.Event()
     notifier = Notifier(Notices(), call=lambda _: (began.set(), may_end.wait()))
-    notifier.tell(FAILED)
+    notifier.notify_end(FAILED)
     assert began.wait(PATIENCE_S)
     for _ in range(1002):
-        notifier.tell(FAILED)
+        notifier.notify_end(FAILED)
     notifier.close(0.0)
     may_end.set()
     assert caplog.messages == [
@@ -157,14 +157,14 @@ def test_a_webhook_that_has_moved_has_not_got_the_notice(
     posted: tuple[str, "Queue[bytes]"], caplog: pytest.LogCaptureFixture
 ) -> None:
     notifier = Notifier(Notices(webhook=f"{posted[0]}moved"), pauses_s=[])
-    notifier.tell(FAILED)
+    notifier.notify_end(FAILED)
     notifier.close(PATIENCE_S)
     assert caplog.messages == [f"the webhook that tells of run {FAILED.run} has failed: HTTP Error 302: Found"]
 
 
 def test_a_webhook_may_have_a_user_and_a_password(posted: tuple[str, "Queue[bytes]"]) -> None:
     address, got = posted
-    Notifier(Notices(webhook=address.replace("//", "//me:a%40b@")), pauses_s=[]).tell(FAILED)
+    Notifier(Notices(webhook=address.replace("//", "//me:a%40b@")), pauses_s=[]).notify_end(FAILED)
     assert got.get(timeout=PATIENCE_S) == b"Basic bWU6YUBi"
 
 
@@ -177,6 +177,6 @@ def test_a_notice_that_first_fails_at_the_end_is_tried_once_more() -> None:
         raise OSError("no")
 
     notifier = Notifier(Notices(), pauses_s=[0.0, 3600.0], call=call)
-    notifier.tell(FAILED)
+    notifier.notify_end(FAILED)
     notifier.close(PATIENCE_S)
     assert len(tried) == 2

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.node.loop import tell_ready
+from meshflow.node.loop import notify_ready
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])
@@ -17,8 +17,8 @@ def test_who_asked_is_told_once_that_the_node_is_ready(
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(name.replace("@", "\0"))
         monkeypatch.setenv("NOTIFY_SOCKET", name)
-        tell_ready()
-        tell_ready()
+        notify_ready()
+        notify_ready()
         assert manager.recv(99, socket.MSG_DONTWAIT) == b"READY=1"
         with pytest.raises(BlockingIOError):
             manager.recv(99, socket.MSG_DONTWAIT)
@@ -27,4 +27,4 @@ def test_who_asked_is_told_once_that_the_node_is_ready(
 
 def test_a_manager_that_is_gone_does_no_harm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
-    tell_ready()
+    notify_ready()

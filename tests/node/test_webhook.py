@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.notices import Notice, of_end
+from meshflow.core.notices import Notice, end_notice
 from meshflow.ids import RunId
 from meshflow.node.notifier import Notices, Notifier
 from meshflow.node.refusal import Refusal
-from meshflow.node.webhook import form_for, post
+from meshflow.node.webhook import formatter_for, post
 from tests.patience import PATIENCE_S
 
 PATH = "/hooks/a-long-secret-path"
@@ -25,7 +25,7 @@ Serve = Callable[[Answer], str]
 
 
 def failed(reason: str = "cold", **arguments: object) -> Notice:
-    return of_end(RunId("1" * 24), "scan", "failed", reason, arguments)
+    return end_notice(RunId("1" * 24), "scan", "failed", reason, arguments)
 
 
 @pytest.fixture
@@ -100,17 +100,19 @@ def test_the_time_may_be_a_date_and_is_limited(serve: Serve) -> None:
 
 @pytest.mark.parametrize("host", ["hooks.slack.com", "chat.googleapis.com", "chat.example"])
 def test_texts_of_users_are_no_mentions_or_links(host: str) -> None:
-    text = str(form_for(f"https://{host}/a")(failed("<!channel> <users/all> <https://a.example|b> me@lab"))["text"])
+    text = str(
+        formatter_for(f"https://{host}/a")(failed("<!channel> <users/all> <https://a.example|b> me@lab"))["text"]
+    )
     assert not any(each in text for each in ("<!", "<users", "<https"))
     assert text.endswith(" me@lab")
 
 
 def test_services_with_forms_of_their_own() -> None:
     notice = failed("@all [a](b) " + "*" * 5000)
-    assert not any(each in str(form_for("https://chat.example")(notice)["text"]) for each in ("@all", "]("))
-    discord: Any = form_for("https://discord.com/api/webhooks/1/a")(notice)
+    assert not any(each in str(formatter_for("https://chat.example")(notice)["text"]) for each in ("@all", "]("))
+    discord: Any = formatter_for("https://discord.com/api/webhooks/1/a")(notice)
     assert (len(discord["content"]) <= 2000, discord["allowed_mentions"]) == (True, {"parse": []})
-    teams: Any = form_for("https://a.westeurope.logic.azure.com/workflows/1")(notice)
+    teams: Any = formatter_for("https://a.westeurope.logic.azure.com/workflows/1")(notice)
     assert teams["attachments"][0]["content"]["body"][0]["inlines"] == [{"type": "TextRun", "text": notice.text}]
 
 
@@ -119,12 +121,12 @@ def test_teams_refuses_in_the_text_of_a_success(serve: Serve, status: int, is_la
     said = f"Webhook message delivery failed with error: Microsoft Teams endpoint returned HTTP error {status}"
     with pytest.raises(Refusal, match=said) as refused:
         post(serve(lambda _: (200, said, "")), PATIENCE_S, failed())
-    assert refused.value.is_lasting == is_lasting
+    assert refused.value.is_permanent == is_lasting
 
 
 def test_a_notice_for_teams_fits_its_limit() -> None:
     notice = failed("🧪" * 9000, notes="温" * 9000)
-    assert len(json.dumps(form_for("https://lab.webhook.office.com/a")(notice))) < 28_000
+    assert len(json.dumps(formatter_for("https://lab.webhook.office.com/a")(notice))) < 28_000
 
 
 def test_the_address_may_have_any_letters(serve: Serve) -> None:

@@ -31,7 +31,7 @@ from meshflow.packing.calls import (
     unpack_flat,
 )
 from meshflow.pickling.buffers import LARGE_BYTES
-from meshflow.system.shared_progress import BEGUN, BITS, HALT, Progress
+from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 
 
 @pytest.fixture(autouse=True)
@@ -383,13 +383,13 @@ def test_it_is_shown_which_call_of_which_packet_has_begun() -> None:
     cells = [0, 0]
     shown = []
     callee = Callee(dump_function(abs)[1])
-    callee._function = lambda: shown.append(divmod(cells[BEGUN], 1 << BITS))
+    callee._function = lambda: shown.append(divmod(cells[STARTED], 1 << BITS))
     callee.run([dump_arguments(())] * 2, 7, cells)
     assert shown == [(7, 1), (7, 2)]
 
 
 def test_results_are_shown_while_later_calls_of_the_packet_run() -> None:
-    progress = Progress(notes_bytes=4 * LARGE_BYTES)
+    progress = Progress(buffer_bytes=4 * LARGE_BYTES)
     callee = Callee(dump_function(abs)[1])
     seen: list[list[object]] = []
 
@@ -402,9 +402,11 @@ def test_results_are_shown_while_later_calls_of_the_packet_run() -> None:
     for _ in range(2):  # What was shown of an earlier packet does not matter.
         seen.clear()
         calls = [dump_arguments((kind,)) for kind in ("small", "none", "large", "small")]
-        assert len(callee.run(calls, 1, progress.cells, progress.notes)) == 4
+        assert len(callee.run(calls, 1, progress.cells, progress.buffer)) == 4
         assert seen == [[], [1], [1, KeyError], [1, KeyError, b"x" * LARGE_BYTES]]
-    assert len(callee.run([dump_arguments(("large",))] * 9, 1, progress.cells, progress.notes)) == 4, "no room for more"
+    assert len(callee.run([dump_arguments(("large",))] * 9, 1, progress.cells, progress.buffer)) == 4, (
+        "no room for more"
+    )
     progress.sent()
 
 

@@ -192,7 +192,7 @@ def test_only_tasks_that_have_changed_are_described_again(tmp_path: Path, monkey
 
     def fingerprints(n: int) -> list[str]:
         packed = pack(Workflow.from_name(str(script), arguments={"n": n}))
-        return [task.made_of for task in packed.dags["scan"].spec.tasks]
+        return [task.fingerprint for task in packed.dags["scan"].spec.tasks]
 
     first, same, other = fingerprints(1), fingerprints(1), fingerprints(2)
     (tmp_path / "optics.py").write_text("gain = 22")

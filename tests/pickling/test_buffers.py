@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from meshflow.errors import PickleFailed
 from meshflow.pickling import buffers
 from meshflow.pickling.buffers import LARGE_BYTES, Returned, dump, dump_result, load
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 numpy = pytest.importorskip("numpy")
 
@@ -145,7 +145,7 @@ def test_bytes_of_all_kinds_are_left_out_of_the_pickle_or_not() -> None:
 
 
 def test_a_pickle_may_be_in_a_file_too() -> None:
-    assert load(filed([pickle.dumps([1, 2])])) == [1, 2]
+    assert load(write_memory_file([pickle.dumps([1, 2])])) == [1, 2]
 
 
 def test_a_parcel_outlives_its_sender_in_what_was_mapped() -> None:

@@ -14,14 +14,14 @@ import pytest
 
 from meshflow.pickling import buffers, pickler
 from meshflow.pickling.buffers import HUGE_BYTES, Moving, Returned, Unwritten
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.move import Move
 
 MB = 1024 * 1024
 
 
 def begun(pieces: Sequence[bytes | memoryview], value: object = None) -> tuple[MemoryFile, Move]:
-    file = filed([])
+    file = write_memory_file([])
     return file.part(0, sum(map(len, pieces))), Move(file.fileno, pieces, value)
 
 

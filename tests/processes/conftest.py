@@ -27,5 +27,5 @@ def make_bench() -> Iterator[Callable[..., SupervisorBench]]:
 def single(make_bench: Callable[..., SupervisorBench]) -> SupervisorBench:
     """An executor that runs one task at a time."""
     bench = make_bench()
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     return bench

@@ -48,7 +48,7 @@ def held(bench: SupervisorBench) -> Signal:
 
 def let_go(bench: SupervisorBench, holder: Signal) -> None:
     """Let a task that is held come to its end."""
-    bench.executor.answer(holder.attempt, holder.call, None)
+    bench.supervisor.answer(holder.attempt, holder.call, None)
 
 
 def pids_of(bench: SupervisorBench, attempts: Sequence[Attempt]) -> list[int]:
@@ -63,7 +63,7 @@ def turn(bench: SupervisorBench) -> None:
 
 def stop(pid: int) -> None:
     """Have a process do nothing, not even take what it was waiting for, until SIGCONT. It is looked at again and again,
-    for only its parent, the template, is told that it has stopped."""
+    for only its parent, the fork server, is told that it has stopped."""
     os.kill(pid, signal.SIGSTOP)
     give_up_at = time.monotonic() + PATIENCE_S
     while time.monotonic() < give_up_at:

@@ -48,7 +48,7 @@ class SupervisorBench:
 
     def __init__(self, settings: SupervisorSettings | None = None) -> None:
         self.loop = asyncio.new_event_loop()
-        self.executor = Supervisor(settings or SupervisorSettings(), NODE_NAME, self.loop, self)
+        self.supervisor = Supervisor(settings or SupervisorSettings(), NODE_NAME, self.loop, self)
         self.chunks: list[tuple[Attempt, WriteOutput]] = []
         self.signals: list[Signal] = []
         self.requests: list[tuple[Attempt, int, Request]] = []
@@ -100,7 +100,7 @@ class SupervisorBench:
             value = Value(data, size_bytes=len(data))
             self.finished(Finished(attempt, State.COMPLETED, value, None, "", started_at, ended_at))
 
-    def parted(self, attempt: Attempt, begun_count: int) -> None:
+    def split_off(self, attempt: Attempt, begun_count: int) -> None:
         """Heard from the executor."""
         assert attempt not in self.ends, "parted after the end"
         self.parts.append((attempt, begun_count))
@@ -137,7 +137,7 @@ class SupervisorBench:
             timeout_s=timeout_s,
             profile=b"" if profile is None else profile.encoded(),
         )
-        self.executor.start(job, codes, files or {})
+        self.supervisor.start(job, codes, files or {})
         return attempt
 
     def start_pack(self, tasks: Sequence[BaseTask]) -> list[Attempt]:
@@ -156,7 +156,7 @@ class SupervisorBench:
             more=more,
             more_names=tuple(names[1:]),
         )
-        self.executor.start(job, codes)
+        self.supervisor.start(job, codes)
         return list(job.attempts)
 
     def start_chain(self, tasks: Sequence[BaseTask]) -> list[Attempt]:
@@ -175,7 +175,7 @@ class SupervisorBench:
             more_names=tuple(names[1:]),
             more_payloads=tuple(digests[1:]),
         )
-        self.executor.start(job, codes)
+        self.supervisor.start(job, codes)
         return list(job.attempts)
 
     def start_alike(self, tasks: Sequence[BaseTask]) -> list[Attempt]:
@@ -183,7 +183,7 @@ class SupervisorBench:
         digests, codes = bundles.pack_tasks(tasks)
         attempts = [Attempt(RUN, task, next(self._numbers), 1) for task in range(len(tasks))]
         for task, attempt, digest in zip(tasks, attempts, digests, strict=True):
-            self.executor.start(
+            self.supervisor.start(
                 TaskJob(attempt=attempt, name=task.name, workflow="flow", queue="task", payload=digest), codes
             )
         return attempts
@@ -265,7 +265,7 @@ class SupervisorBench:
         """End it all; a second time does nothing."""
         if self.loop.is_closed():
             return
-        self.loop.run_until_complete(self.executor.close(grace_s))
+        self.loop.run_until_complete(self.supervisor.close(grace_s))
         self.loop.close()
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.core.upkeep.result_generations import PERIOD_S, generation, keep, look_up
+from meshflow.core.upkeep.result_generations import PERIOD_S, generation, lookup_requests, save_requests
 from meshflow.pickling import buffers
 from meshflow.pickling.pickler import dumps
 from meshflow.protocol.requests import PutBlob
@@ -160,7 +160,7 @@ def test_what_cannot_be_named_is_called(scope: CallScope) -> None:
 
 def test_what_cannot_be_read_back_is_called(scope: CallScope, sender: FakeSender) -> None:
     key = key_of_magnitude(-1)
-    sender.store.perform(keep(key, b"nonsense", time.time()))
+    sender.store.perform(save_requests(key, b"nonsense", time.time()))
     assert scope.submit(MAGNITUDE, -1).result() == [1]
     assert len(sender.made) == 1
 
@@ -171,7 +171,7 @@ def test_what_was_used_is_kept_for_another_period(scope: CallScope, sender: Fake
     sender.store.perform([PutBlob(generation(now - PERIOD_S), key, dumps("before"))])
     assert scope.submit(MAGNITUDE, -1).result() == "before"
     scope.submit(MAGNITUDE, -2).result()
-    assert sender.store.perform(look_up(key, now))[0] == dumps("before")
+    assert sender.store.perform(lookup_requests(key, now))[0] == dumps("before")
 
 
 def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(

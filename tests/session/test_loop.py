@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from meshflow.core.caller.call_batches import Call, Function
-from meshflow.core.caller.lease_supply import Feed
-from meshflow.core.caller.outcomes import Ended
+from meshflow.core.caller.lease_supply import SendCalls
+from meshflow.core.caller.outcomes import CallResults
 from meshflow.ids import RunId, new_node_id
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import make_key
@@ -179,7 +179,7 @@ class Settled:
         thread.close()
         self.thread = thread
 
-    def deliver(self, ended: Ended) -> None:
+    def deliver(self, ended: CallResults) -> None:
         self.thread._caller.ended.append(ended)
         self.thread._deliver()
 
@@ -190,7 +190,7 @@ class Settled:
 def test_results_that_make_no_sense_fail_their_calls_only(start: Callable[..., ClientLoop], value: bytes) -> None:
     settled = Settled(start())
     made, future = call()
-    settled.deliver(Ended((made,), value))
+    settled.deliver(CallResults((made,), value))
     with pytest.raises(CallFailed, match="damaged"):
         future.result(0.0)
 
@@ -199,7 +199,7 @@ def test_a_future_that_was_settled_by_another_is_left_alone(start: Callable[...,
     settled = Settled(start())
     made, future = call(-3)
     future.set_result(7)
-    settled.deliver(Ended((made,), results=tuple(Callee(dump_function(abs)[1]).run([dump_arguments((-3,))]))))
+    settled.deliver(CallResults((made,), results=tuple(Callee(dump_function(abs)[1]).run([dump_arguments((-3,))]))))
     assert future.result() == 7
 
 
@@ -237,6 +237,6 @@ def test_what_a_lease_cannot_be_fed_does_not_end_the_thread(
 
     monkeypatch.setattr(thread._lease_socket, "feed", refuse)
     monkeypatch.setattr(thread._lease_socket, "hang_up", told.append)
-    monkeypatch.setattr(thread._caller.leasing, "broke", told.append)
-    thread._perform([Feed(5, 1, (made,), b"")])
+    monkeypatch.setattr(thread._caller.lease_supply, "disconnected", told.append)
+    thread._perform([SendCalls(5, 1, (made,), b"")])
     assert told == [5, 5]

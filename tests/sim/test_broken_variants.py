@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from meshflow.core.membership.beliefs import Beliefs
+from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.dagowner import DagOwner
-from meshflow.core.owner.handouts import Handouts
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect
@@ -74,7 +74,7 @@ def test_attempts_that_are_not_queued_again_when_their_node_is_lost_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def keep_still(self: DagOwner, task: int, why: str) -> list[Effect]:
-        self.handouts.take(task)
+        self.active.take(task)
         return []
 
     monkeypatch.setattr(DagOwner, "_lose", keep_still)
@@ -83,14 +83,14 @@ def test_attempts_that_are_not_queued_again_when_their_node_is_lost_are_caught(
 
 
 def test_completion_that_is_not_compared_with_the_attempt_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    def is_any(self: Handouts, attempt: Attempt, node: NodeId) -> bool:
+    def is_any(self: ActiveAttempts, attempt: Attempt, node: NodeId) -> bool:
         return attempt.task in self
 
-    def take_any(self: Handouts, node: NodeId, first: Attempt, tasks: Sequence[int]) -> list[bool]:
+    def take_any(self: ActiveAttempts, node: NodeId, first: Attempt, tasks: Sequence[int]) -> list[bool]:
         return [task in self and bool(self.take(task)) for task in tasks]
 
-    monkeypatch.setattr(Handouts, "is_current", is_any)
-    monkeypatch.setattr(Handouts, "take_pack", take_any)
+    monkeypatch.setattr(ActiveAttempts, "is_current", is_any)
+    monkeypatch.setattr(ActiveAttempts, "take_pack", take_any)
 
     assert caught(trouble="partitions")
 

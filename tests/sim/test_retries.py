@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.core.retry.reuse import PastDag
+from meshflow.core.retry.reuse import PreviousDag
 from meshflow.protocol.records import Batch, DagStarted, State
 from meshflow.protocol.requests import Append, Request
 from meshflow.store.memory import MemoryStore
@@ -125,7 +125,7 @@ def test_a_retry_that_forgets_who_had_started_a_dag_run_is_caught() -> None:
 
 
 def test_a_retry_that_keeps_tasks_that_were_refused_a_dag_run_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(PastDag, "refuse", lambda *_: None)
+    monkeypatch.setattr(PreviousDag, "refuse", lambda *_: None)
     cluster = Cluster(5)
     for _ in range(2):
         cluster.add_node()

@@ -35,7 +35,7 @@ def written(store: Store, value: bytes) -> Head:
 def test_a_value_comes_back_as_it_was(store: Store, size_bytes: int) -> None:
     value, found = random.Random(1).randbytes(size_bytes), list[bytes]()
     head = written(store, value)
-    assert parts.head_in(store.perform([GetBlob(RUN, KEY)])[0]) == head
+    assert parts.parse_head(store.perform([GetBlob(RUN, KEY)])[0]) == head
     assert perform_steps(store, parts.read(RUN, head, found.append))
     assert b"".join(found) == value
 
@@ -47,7 +47,7 @@ def test_a_value_that_lacks_a_part_does_not_exist(store: Store) -> None:
 
 
 def test_a_whole_value_is_no_head() -> None:
-    assert [parts.head_in(each) for each in (None, b"", b"\x80\x05.", b"\x00\x00", Refused("no"))] == [None] * 5
+    assert [parts.parse_head(each) for each in (None, b"", b"\x80\x05.", b"\x00\x00", Refused("no"))] == [None] * 5
 
 
 def test_a_value_that_is_larger_than_the_disk_is_refused_at_its_first_part(store: Store, tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 
 COUNT = 9
 VALUE_BYTES = 20_000_000
-MAX_KEPT_BYTES = WorkerSettings().max_kept_bytes
+MAX_KEPT_BYTES = WorkerSettings().max_backlog_bytes
 ON_DISK_BYTES = COUNT * VALUE_BYTES - MAX_KEPT_BYTES - VALUE_BYTES
 """One value is with the store, which does not answer."""
 PASSING_BYTES = 6 * VALUE_BYTES

@@ -152,13 +152,13 @@ def note(number: int, path: str) -> bool:
     return number != 2_000 or not is_short
 
 
-@pytest.mark.parametrize("is_near", [True, False])
+@pytest.mark.parametrize("is_local", [True, False])
 def test_a_long_call_among_short_ones_holds_up_none_that_was_fed_with_it(
-    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_near: bool
+    client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
     """Also those of its own packet, or of its batch on another host, and each is made once."""
-    if not is_near:
-        monkeypatch.setattr(LeaseSupply, "set_near", lambda *_: None)
+    if not is_local:
+        monkeypatch.setattr(LeaseSupply, "set_local", lambda *_: None)
     path = str(tmp_path / "made")
     client.gather(client.map(note, range(1000), [path] * 1000))
     assert all(client.gather(client.map(note, range(1000, 5000), [path] * 4000)))
@@ -292,7 +292,7 @@ def test_a_call_that_is_made_again_sees_its_arguments_as_they_were(mesh: RealMes
 def test_where_sockets_of_the_host_do_not_reach_calls_go_through_the_mesh(client: Client) -> None:
     """As from another network namespace: names of sockets are not seen there."""
     caller = caller_of(client)
-    caller.leasing.door = "\0meshflow-somewhere-else"
+    caller.lease_supply.address = "\0meshflow-somewhere-else"
     fed = fed_count(client)
     assert client.gather(client.map(squared, range(200))) == [number * number for number in range(200)]
     assert fed_count(client) == fed

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.system
 COUNT = 9
 PRINTED_BYTES = 10_000_000
 """By each task: less than is kept of one (limits.max_output_bytes), and of all together more than fits in memory."""
-ON_DISK_BYTES = COUNT * PRINTED_BYTES - WorkerSettings().max_kept_bytes
+ON_DISK_BYTES = COUNT * PRINTED_BYTES - WorkerSettings().max_backlog_bytes
 
 LOUD = f"""
 import os, time

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.ids import RunId
 from meshflow.protocol.records import Claimed, Entry, State, TaskEnded
 from meshflow.protocol.requests import ReadLog
@@ -82,7 +82,7 @@ def log_entries(mesh: RealMesh, run: str) -> list[Entry]:
     (batches,) = store.perform([ReadLog(RunId(run), max_bytes=2**40)])
     store.close()
     assert isinstance(batches, tuple)
-    return [entry for batch in batches for entry in singly(batch.entries)]
+    return [entry for batch in batches for entry in expand_packs(batch.entries)]
 
 
 def ends(run: RunHandle) -> list[str]:

@@ -16,7 +16,7 @@ from contextlib import AbstractContextManager, contextmanager
 
 import pytest
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.ids import RunId
 from meshflow.protocol.records import Batch, State, TaskEnded
 from meshflow.protocol.requests import ReadLog
@@ -175,7 +175,7 @@ def recorded(mesh: RealMesh, run: RunHandle) -> list[TaskEnded]:
         if not more:
             break
         batches += more
-    entries = [entry for batch in batches for entry in singly(batch.entries)]
+    entries = [entry for batch in batches for entry in expand_packs(batch.entries)]
     return [entry for entry in entries if isinstance(entry, TaskEnded) and not entry.retry]
 
 

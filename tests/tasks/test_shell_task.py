@@ -15,7 +15,7 @@ from meshflow.executors import Docker, Subprocess
 from meshflow.models.action import Action
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
-from meshflow.system.output_stream import MAX_KEPT_BYTES
+from meshflow.system.output_stream import MAX_RECORDED_BYTES
 from meshflow.tasks import ShellTask
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import UnresolvedName
@@ -74,12 +74,12 @@ def test_what_commands_write_is_in_the_log_of_the_task_too(run: Run, capfd: pyte
 
 
 def test_all_output_is_handed_on_and_of_what_is_not_the_end_is_kept(run: Run) -> None:
-    command = ["$python", "-c", f"print('x' * {3 * MAX_KEPT_BYTES} + 'end'); exit($code)"]
-    assert len(said(run, command, executor=Subprocess("lab", {"code": 0}))) == 3 * MAX_KEPT_BYTES + len("end")
+    command = ["$python", "-c", f"print('x' * {3 * MAX_RECORDED_BYTES} + 'end'); exit($code)"]
+    assert len(said(run, command, executor=Subprocess("lab", {"code": 0}))) == 3 * MAX_RECORDED_BYTES + len("end")
     with pytest.raises(StepFailed) as failure:
         run(ShellTask("task", [command], executor=Subprocess("lab", {"code": 1})))
     [text] = failure.value.result.stdout
-    assert (len(text), text[-5:]) == (MAX_KEPT_BYTES, "xend\n")
+    assert (len(text), text[-5:]) == (MAX_RECORDED_BYTES, "xend\n")
 
 
 def test_the_output_of_all_commands_is_one_text(run: Run, data: MultiTaskData) -> None:

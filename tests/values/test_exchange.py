@@ -11,7 +11,7 @@ import pytest
 
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.blob_messages import AskBlob, BlobAt
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import exchange as module
 from meshflow.values import handover, transfer
 from meshflow.values.exchange import Exchange
@@ -39,9 +39,9 @@ class Node:
 
     def new_file(self, size_bytes: int) -> MemoryFile:
         """In memory."""
-        return filed([])
+        return write_memory_file([])
 
-    def bring(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
+    def fetch_for_peer(self, run: RunId, key: str, holder: NodeId, then: Callable[[MemoryFile | None], None]) -> None:
         """From its holder only."""
         if holder:
             self.exchange.fetch(
@@ -59,7 +59,7 @@ class Node:
         """All are here."""
         return "127.0.0.1" if node in self.nodes else ""
 
-    def tell(self, node: NodeId, message: AskBlob | BlobAt) -> None:
+    def send(self, node: NodeId, message: AskBlob | BlobAt) -> None:
         """No message is lost."""
         self.told.append(message)
         asyncio.get_running_loop().call_soon(self.nodes[node].exchange.handle, self.id, message)
@@ -78,7 +78,7 @@ def play(story: Callable[[Node, Node], Awaitable[None]]) -> None:
     async def run() -> None:
         nodes: dict[NodeId, Node] = {}
         holder, other = Node("holder", nodes), Node("other", nodes)
-        holder.blobs["a"] = filed([b"before", DATA]).part(6, len(DATA))
+        holder.blobs["a"] = write_memory_file([b"before", DATA]).part(6, len(DATA))
         try:
             await story(holder, other)
         finally:
@@ -117,14 +117,14 @@ def test_from_another_host_it_is_fetched_with_a_ticket() -> None:
 def test_what_cannot_be_fetched_is_looked_for_in_the_store(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
     async def story(holder: Node, other: Node) -> None:
         def fail(
-            way: transfer.Way, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile
+            way: transfer.Connection, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile
         ) -> None:
             if trouble == "the holder dies":
                 del other.nodes[holder.id]
             real(way, host, 1 if trouble == "no way to the port" else port, ticket, bytes(32), size_bytes, into)
 
-        real = transfer.Way.receive
-        monkeypatch.setattr(transfer.Way, "receive", fail)
+        real = transfer.Connection.receive
+        monkeypatch.setattr(transfer.Connection, "receive", fail)
         assert await other.fetched_from(holder, "a") is None
         assert holder.stored == ([] if trouble == "the holder dies" else ["a"])
 
@@ -159,7 +159,7 @@ def test_a_node_that_ends_does_not_wait_for_transfers() -> None:
 
 @pytest.mark.usefixtures("_stuck")
 def test_a_transfer_from_a_holder_that_is_gone_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_AGAIN_S", 0.01)
+    monkeypatch.setattr(module, "_RETRY_S", 0.01)
 
     async def story(holder: Node, other: Node) -> None:
         fetching = asyncio.create_task(other.fetched_from(holder, "a"))
@@ -202,7 +202,7 @@ def test_a_node_with_the_store_fetches_what_another_cannot_put_there(
     async def story(holder: Node, other: Node) -> None:
         for key, is_there in (("a", True), ("b", False)):
             given: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-            holder.exchange.give(RUN, key, other.id, given.set_result)
+            holder.exchange.offer_to_store(RUN, key, other.id, given.set_result)
             assert await asyncio.wait_for(given, PATIENCE_S) is is_there
         assert other.stored == ["a"]
         assert not other.exchange._busy
@@ -217,15 +217,15 @@ def test_two_nodes_that_have_no_way_to_each_other_do_not_wait_for_each_other(mon
     def fail(*_: object) -> None:
         raise ConnectionRefusedError
 
-    monkeypatch.setattr(transfer.Way, "receive", fail)
+    monkeypatch.setattr(transfer.Connection, "receive", fail)
 
     async def story(holder: Node, other: Node) -> None:
         monkeypatch.setattr(
-            holder, "put_into_store", lambda run, key, then: holder.exchange.give(run, key, other.id, then)
+            holder, "put_into_store", lambda run, key, then: holder.exchange.offer_to_store(run, key, other.id, then)
         )
         assert await other.fetched_from(holder, "a") is None
         given: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
-        holder.exchange.give(RUN, "a", other.id, given.set_result)
+        holder.exchange.offer_to_store(RUN, "a", other.id, given.set_result)
         assert await asyncio.wait_for(given, PATIENCE_S) is False
 
     play(story)
@@ -243,7 +243,7 @@ def test_a_number_that_is_none_harms_nobody() -> None:
 def test_without_a_door_for_files_it_comes_as_from_another_host() -> None:
     async def story(holder: Node, other: Node) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as squatter:
-            squatter.bind(handover._door_of(other.id))
+            squatter.bind(handover._address_of(other.id))
             assert await other.fetched_from(holder, "a") == DATA
         assert isinstance(holder.told[0], BlobAt)
 

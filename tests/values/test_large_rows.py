@@ -8,7 +8,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Refused
-from meshflow.values.large_rows import keep_rows
+from meshflow.values.large_rows import save_rows
 from meshflow.values.large_values import LargeValues
 
 RUN = RunId("0123456789abcdef01234567/main:1")
@@ -30,7 +30,7 @@ class Putting:
         finished = Finished(
             Attempt(RUN, 7, 2, 3), State.COMPLETED, Value(b"[]"), None, "", 1.0, 2.0, tuple(map(Value, rows))
         )
-        keep_rows(cast(LargeValues, self), finished, 64 * KB, self.told.append)
+        save_rows(cast(LargeValues, self), finished, 64 * KB, self.told.append)
         return finished
 
 

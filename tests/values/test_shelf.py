@@ -10,7 +10,7 @@ import pytest
 
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import shelf as module
 from meshflow.values.shelf import Shelf
 
@@ -20,7 +20,7 @@ SIZE = 100_000
 
 def value(number: int) -> MemoryFile:
     """A value that is known by its number."""
-    return filed([bytes([number]) * SIZE])
+    return write_memory_file([bytes([number]) * SIZE])
 
 
 class Bench:
@@ -32,7 +32,7 @@ class Bench:
 
     def settle(self) -> None:
         """Wait until nothing is being moved."""
-        self.loop.run_until_complete(self.loop.run_in_executor(self.shelf._mover, int))
+        self.loop.run_until_complete(self.loop.run_in_executor(self.shelf._spiller, int))
         self.loop.run_until_complete(asyncio.sleep(0))
 
     def close(self) -> None:
@@ -101,10 +101,10 @@ def test_what_is_dropped_is_gone_with_its_memory_and_its_space(bench: Bench, tmp
 def test_who_makes_values_waits_until_there_is_room(bench: Bench) -> None:
     told: list[str] = []
     bench.shelf.put(RUN, "a", value(1))
-    bench.shelf.call_when_roomy(lambda: told.append("at once"))
+    bench.shelf.call_after_spill(lambda: told.append("at once"))
     bench.shelf.put(RUN, "b", value(2))
     bench.shelf.put(RUN, "c", value(3))
-    bench.shelf.call_when_roomy(lambda: told.append("later"))
+    bench.shelf.call_after_spill(lambda: told.append("later"))
     assert told == ["at once"]
     bench.settle()
     assert told == ["at once", "later"]
@@ -118,7 +118,7 @@ def test_where_the_disk_takes_nothing_all_stays_and_nobody_waits_for_ever() -> N
     for number in range(4):
         bench.shelf.put(RUN, f"{number}", value(number))
     told: list[bool] = []
-    bench.shelf.call_when_roomy(lambda: told.append(bench.shelf.is_full))
+    bench.shelf.call_after_spill(lambda: told.append(bench.shelf.is_full))
     bench.settle()
     assert told == [True]
     assert bench.numbers("0", "3") == [0, 3]
@@ -136,5 +136,5 @@ def test_a_node_that_ends_does_not_wait_until_a_value_is_on_disk(bench: Bench, m
     monkeypatch.setattr(module, "_PIECE_BYTES", SIZE // 10)
     for number in range(3):
         bench.shelf.put(RUN, f"{number}", value(number))
-    bench.shelf._mover.shutdown()
+    bench.shelf._spiller.shutdown()
     assert read == [0]

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import pytest
 
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import ticket_port as module
 from meshflow.values import transfer
 from meshflow.values.ticket_port import TicketPort
@@ -34,14 +34,14 @@ def play(story: Callable[[TicketPort], Awaitable[None]]) -> None:
 
 async def fetched(number: int, ticket: bytes, key: bytes) -> bytes:
     """What is got at the port of that number."""
-    into = filed([])
-    await asyncio.to_thread(transfer.Way().receive, "127.0.0.1", number, ticket, key, len(DATA), into)
+    into = write_memory_file([])
+    await asyncio.to_thread(transfer.Connection().receive, "127.0.0.1", number, ticket, key, len(DATA), into)
     return into.flatten()
 
 
 def value() -> MemoryFile:
     """One that is a part of a file."""
-    return filed([b"before", DATA]).part(6, len(DATA))
+    return write_memory_file([b"before", DATA]).part(6, len(DATA))
 
 
 def test_a_ticket_is_good_once_and_without_any_the_port_is_closed() -> None:
@@ -62,17 +62,18 @@ def test_strangers_get_nothing_and_keep_nobody_out(monkeypatch: pytest.MonkeyPat
     async def story(port: TicketPort) -> None:
         offer, _ = port.offer(value()), port.offer(value())
         strangers, silent = (
-            [socket.create_connection(("127.0.0.1", offer[0])) for _ in range(2 * module._MAX_GUESTS)] for _ in range(2)
+            [socket.create_connection(("127.0.0.1", offer[0])) for _ in range(2 * module._MAX_PENDING)]
+            for _ in range(2)
         )
         for stranger in strangers:
             stranger.sendall(b"garbage")
         strangers[-1].sendall(bytes(100))
         assert await fetched(*offer) == DATA
-        assert len(port._guests) <= module._MAX_GUESTS
+        assert len(port._pending) <= module._MAX_PENDING
         clock = asyncio.get_running_loop().time
-        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: clock() + module._GREETING_S)
+        monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: clock() + module._TICKET_READ_S)
         await asyncio.sleep(0.001)
-        assert not port._guests
+        assert not port._pending
         for stranger in strangers:
             stranger.settimeout(PATIENCE_S)
             with stranger, suppress(ConnectionResetError):
@@ -99,13 +100,13 @@ def test_what_nobody_fetches_is_let_go_and_the_port_closed(monkeypatch: pytest.M
 def test_a_transfer_that_was_cut_before_it_has_connected_fails_at_once() -> None:
     """Nobody takes calls at this port, and the kernel lets no more wait."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
-        way = transfer.Way()
+        way = transfer.Connection()
         port = full.getsockname()[1]
         with ThreadPoolExecutor(1) as threads:
-            fetching = threads.submit(way.receive, "127.0.0.1", port, bytes(16), bytes(32), 1, filed([]))
+            fetching = threads.submit(way.receive, "127.0.0.1", port, bytes(16), bytes(32), 1, write_memory_file([]))
             while way._peer is None:
                 time.sleep(0.001)
-            way.cut()
+            way.abort()
             assert isinstance(fetching.exception(PATIENCE_S), OSError)
         with pytest.raises(ConnectionAbortedError):
-            way.receive("127.0.0.1", port, bytes(16), bytes(32), 1, filed([]))
+            way.receive("127.0.0.1", port, bytes(16), bytes(32), 1, write_memory_file([]))

@@ -78,7 +78,7 @@ def node(
     if web_port is not None:
         check_packages()
     with started_early(), early_child(), ExitStack() as opened:
-        from meshflow.services.private_node import announce, end_with_input
+        from meshflow.services.private_node import announce, exit_with_stdin
         from meshflow.workers import node_options, run_node
 
         def ready(member: "Member") -> None:
@@ -100,7 +100,7 @@ def node(
             **given,
         )
         if until_eof:
-            end_with_input()
+            exit_with_stdin()
         # Before the node handles signals, it may wait for a store or for the lookup of a name.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         code = run_node(options)

@@ -67,9 +67,9 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
         site = replace(site, url=site.url.replace("{port}", str(port)))
         address = _announce(site, port, token, config.settings.mesh.name, "" if until_eof else "      (Ctrl-C ends it)")
         if until_eof:
-            from meshflow.services.private_node import end_with_input
+            from meshflow.services.private_node import exit_with_stdin
 
-            end_with_input()
+            exit_with_stdin()
         if opens:
             webbrowser.open(address)
         names = site.hosts or (() if site.bind in _EVERYWHERE else (site.bind,))

@@ -48,7 +48,7 @@ class Function(Struct):
     """Calls with a larger number are sent first."""
     timeout_s: float | None = None
     """A call that takes longer fails. None: no limit."""
-    is_near: bool = False
+    is_local: bool = False
     """Whether its arguments are too large for a message, so that only processes of this host can run the call."""
     at_most_once: bool = False
     """Whether a call fails if its node is gone and may have started it. Otherwise, it is repeated."""
@@ -119,7 +119,7 @@ class Call(Struct, frozen=False, eq=False):
     """The number of the batch with which it was sent last; 0: it waits, possibly again."""
 
 
-class Line(Struct, frozen=False):
+class CallQueue(Struct, frozen=False):
     """The waiting calls of one function, in order."""
 
     function: Function
@@ -140,7 +140,7 @@ class Line(Struct, frozen=False):
         """Whether no call of the function is waiting, and no node has any."""
         return not self.waiting and not self.out_count
 
-    def took(self, seconds: float, call_count: int) -> None:
+    def note_duration(self, seconds: float, call_count: int) -> None:
         """Note the duration of a batch with this number of calls."""
         each_s = seconds / call_count
         if self._call_s is None or each_s > 2 * self._call_s:
@@ -150,7 +150,7 @@ class Line(Struct, frozen=False):
             self._call_s += _WEIGHT * (each_s - self._call_s)
             self._limit = max(self._limit, _GROWTH * call_count)
 
-    def was_cut(self, call_count: int) -> None:
+    def note_truncation(self, call_count: int) -> None:
         """Only this number of calls of a batch was performed, because their results were large."""
         self._limit = call_count
 

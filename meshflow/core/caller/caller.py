@@ -19,14 +19,14 @@ from collections.abc import Sequence
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
-from meshflow.core.caller.lease_supply import Feed, HangUp, LeaseSupply
-from meshflow.core.caller.leases import Reach
-from meshflow.core.caller.outcomes import Ended, Held, stranded, too_large
-from meshflow.core.caller.shared_files import SINCE_BUILD, packed
+from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
+from meshflow.core.caller.leases import LeaseControl
+from meshflow.core.caller.outcomes import CallResults, LargeResult, no_local_node_error, too_large_error
+from meshflow.core.caller.shared_files import SINCE_BUILD, serialize_batch
 from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
-from meshflow.core.owner.handouts import Handouts
+from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
@@ -52,7 +52,7 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
 
 NOT_THERE = "NotThere"
-"""The name of the error with which the reason begins if a process has not found the door."""
+"""The name of the error with which the reason begins if a process has not found the client's socket."""
 
 _EPOCH = 1
 """The epoch of a client never changes, because no other client takes over its calls."""
@@ -67,26 +67,26 @@ _MOST_REPORTED = 50
 
 
 class Caller:
-    """The calls of the client `me`. `door` is the address to which processes on its host connect. `reach` contains the
-    functions for calls that were sent to them."""
+    """The calls of the client `me`. `address` is the address to which processes on its host connect. `control` contains
+    the functions for calls that were sent to them."""
 
-    def __init__(self, me: NodeId, settings: CallerSettings, door: str, reach: Reach) -> None:
-        self.ended: list[Ended] = []
+    def __init__(self, me: NodeId, settings: CallerSettings, address: str, control: LeaseControl) -> None:
+        self.ended: list[CallResults] = []
         """Results for the shell, which removes them."""
-        self.to_fetch: list[Held] = []
+        self.to_fetch: list[LargeResult] = []
         """Large results for the shell, which removes them, and calls `fetched` for each."""
         self.printed: list[WriteOutput] = []
         """Output of calls for the shell, which removes it."""
         self._run: RunId = calls_of(me)
         self._settings = settings
         self._dispatcher = Dispatcher(DispatchSettings(), me)
-        self._handouts = Handouts(settings.lost_s)
+        self._active = ActiveAttempts(settings.lost_s)
         self._waiting = WaitingCalls(self._run, self._dispatcher, settings)
-        self.leasing = LeaseSupply(self._waiting, door, reach)
+        self.lease_supply = LeaseSupply(self._waiting, address, control)
         """The leases. The shell reports here which nodes are near, and when a process disconnects."""
-        self._leases = self.leasing.leases
+        self._leases = self.lease_supply.leases
         self._batches: dict[int, tuple[Call, ...]] = {}
-        self._fetching: dict[str, Held] = {}
+        self._fetching: dict[str, LargeResult] = {}
         self._seen: dict[NodeId, int] = {}
         """The number of the last report of each node that this client works with; 0 before the first one."""
         self._asked_at = -math.inf
@@ -126,28 +126,28 @@ class Caller:
         if large and self._waiting.may_be_large(function):
             self._waiting.add(large, code, are_large=True)
         else:
-            self.ended += [too_large(call, code, room_bytes) for call in large]
+            self.ended += [too_large_error(call, code, room_bytes) for call in large]
         fitting = [call for call in calls if len(call.data) <= room_bytes] if large else calls
         if fitting:
             self._waiting.add(fitting, code)
 
-    def cut_short(self, calls: Sequence[Call], made_count: int) -> None:
+    def cut_short(self, calls: Sequence[Call], done_count: int) -> None:
         """Only the first calls of a batch were performed, at least one. The others are sent again as if they had
         waited."""
-        self._waiting.line(calls[0].function).was_cut(made_count)
-        self._waiting.again(calls[made_count:])
+        self._waiting.line(calls[0].function).note_truncation(done_count)
+        self._waiting.requeue(calls[done_count:])
 
-    def fetched(self, held: Held, results: Sequence[object], problem: str = "") -> list[Effect]:
+    def fetched(self, fetch: LargeResult, results: Sequence[object], problem: str = "") -> list[Effect]:
         """The shell has these results. If there are none, the calls fail with the `problem`; without one, the value is
         lost."""
-        if self._fetching.pop(held.value.blob, None) is None:
+        if self._fetching.pop(fetch.value.blob, None) is None:
             return []
-        self._waiting.line(held.calls[0].function).out_count -= 1
+        self._waiting.line(fetch.calls[0].function).out_count -= 1
         if results or problem:
-            self.ended.append(Ended(held.calls, results=tuple(results), reason=problem))
+            self.ended.append(CallResults(fetch.calls, results=tuple(results), reason=problem))
         else:
-            self._lose(held.calls, "its result was lost with its node")
-        return [Send(held.value.holder, BlobsDone(self._run, (held.value.blob,)))]
+            self._lose(fetch.calls, "its result was lost with its node")
+        return [Send(fetch.value.holder, BlobsDone(self._run, (fetch.value.blob,)))]
 
     def cancel(self, calls: Sequence[Call]) -> list[Effect]:
         """Remove waiting calls, and end running ones that were sent separately; they do not appear in `ended`. A
@@ -161,12 +161,12 @@ class Caller:
                 waited[call.function] = None
                 continue
             if number in self._leases:
-                self.leasing.take_back(number)
+                self.lease_supply.recall(number)
                 is_all = self._leases.has_only(number, call)
             else:
                 is_all = len(self._batches.get(number, ())) == 1
             if is_all:
-                attempt, node = self._handouts.get(number)
+                attempt, node = self._active.get(number)
                 attempts.setdefault(node, []).append(attempt)
                 self._take(number)
         self._waiting.drop_cancelled(waited)
@@ -175,35 +175,36 @@ class Caller:
     # --- leases ---
 
     def lease_opened(self, lease: int, now: float) -> bool:
-        """The process of a lease has connected to the door. Returns False if it is not wanted, or no longer wanted."""
+        """The process of a lease has connected to the client's socket. Returns False if it is not wanted, or no longer
+        wanted."""
         return self._leases.opened(lease, now)
 
     def lease_answered(self, lease: int, packet: int, seconds: float, results: Sequence[object], now: float) -> None:
         """A process has performed the calls of a packet."""
-        calls, told_count = self.leasing.answered(lease, packet, seconds, now)
-        if told_count and told_count == len(results):
-            self._waiting.again(calls[told_count:])  # The call that seemed to have started has not.
+        calls, reported_count = self.lease_supply.answered(lease, packet, seconds, now)
+        if reported_count and reported_count == len(results):
+            self._waiting.requeue(calls[reported_count:])  # The call that seemed to have started has not.
         elif calls:
-            self.ended.append(Ended(calls[told_count:], results=tuple(results[told_count:])))
+            self.ended.append(CallResults(calls[reported_count:], results=tuple(results[reported_count:])))
 
     def _lease_ended(self, node: NodeId, report: Finished) -> None:
-        begun = self._take(report.attempt.task)
+        started = self._take(report.attempt.task)
         if report.state is State.COMPLETED:
-            self._waiting.again(begun)
-        elif not begun and report.reason.startswith(NOT_THERE):
-            self.leasing.cannot_call(node)
+            self._waiting.requeue(started)
+        elif not started and report.reason.startswith(NOT_THERE):
+            self.lease_supply.mark_unreachable(node)
             self.set_members(self._members)
         else:
-            self._fail(begun, report)
+            self._fail(started, report)
 
     def _fail(self, calls: tuple[Call, ...], report: Finished) -> None:
         """One of these calls has ended its process. To find out which one, each is sent separately."""
         if len(calls) == 1:
-            self.ended.append(Ended(calls, reason=report.reason or f"it ended {report.state.value}"))
+            self.ended.append(CallResults(calls, reason=report.reason or f"it ended {report.state.value}"))
             return
         for call in calls:
             call.is_alone = True
-        self._waiting.again(calls)
+        self._waiting.requeue(calls)
 
     # --- what the mesh says ---
 
@@ -212,12 +213,12 @@ class Caller:
         alive = {member.id: None for member in members}
         self._members = members
         self._sharing = {member.id: None for member in members if member.build >= SINCE_BUILD}
-        self._waiting.set_members(members, self.leasing.is_near)
-        for node in self._handouts.nodes:
+        self._waiting.set_members(members, self.lease_supply.is_local)
+        for node in self._active.nodes:
             if node not in alive:
-                for number, _ in self._handouts.at(node):
+                for number, _ in self._active.at(node):
                     self._lose(self._take(number), "its node is gone")
-        self.ended += [stranded(call) for call in self._waiting.take_stranded()]
+        self.ended += [no_local_node_error(call) for call in self._waiting.take_unservable()]
         for node in [node for node in self._seen if node not in alive]:
             del self._seen[node]
 
@@ -227,13 +228,13 @@ class Caller:
             case Demand(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
                 if message.others_wait:
-                    self._leases.hurry(sender)
+                    self._leases.shorten(sender)
             case Reports(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
                 return self._reports(sender, message, now)
             case Holding(attempts=attempts, granted=granted, received=received):
                 self._demand(sender, granted, received, now)
-                return self._held(sender, attempts, now)
+                return self._on_holding(sender, attempts, now)
             case _:
                 pass
         return []
@@ -257,47 +258,49 @@ class Caller:
                 case Returned(attempt=attempt, lacks_code=lacks_code, begun_count=begun_count):
                     if lacks_code:
                         self._dispatcher.forget_codes(sender)
-                    if not self._handouts.is_current(attempt, sender):
+                    if not self._active.is_current(attempt, sender):
                         continue
                     if begun_count > 0 and attempt.task in self._batches:
                         calls = self._batches[attempt.task]
                         self._batches[attempt.task] = calls[:begun_count]
-                        self._waiting.again(calls[begun_count:])
+                        self._waiting.requeue(calls[begun_count:])
                     else:
-                        self._waiting.again(self._take(attempt.task))
+                        self._waiting.requeue(self._take(attempt.task))
         self._seen[sender] = seen = max(seen, message.first + len(message.reports) - 1)
-        self._handouts.heard(sender, now)
+        self._active.note_contact(sender, now)
         return [Send(sender, ReportsAck(self._run, seen + 1))]
 
     def _finished(self, sender: NodeId, report: Finished) -> None:
-        if not self._handouts.is_current(report.attempt, sender):
+        if not self._active.is_current(report.attempt, sender):
             return
         if report.attempt.task in self._leases:
             self._lease_ended(sender, report)
             return
         calls = self._take(report.attempt.task)
         if report.state is State.COMPLETED:
-            self._waiting.line(calls[0].function).took(max(0.0, report.ended_at - report.started_at), len(calls))
+            self._waiting.line(calls[0].function).note_duration(
+                max(0.0, report.ended_at - report.started_at), len(calls)
+            )
             if report.value.blob:
-                held = self._fetching[report.value.blob] = Held(calls, report.value)
-                self.to_fetch.append(held)
+                fetch = self._fetching[report.value.blob] = LargeResult(calls, report.value)
+                self.to_fetch.append(fetch)
                 self._waiting.line(calls[0].function).out_count += 1
             else:
-                self.ended.append(Ended(calls, report.value.inline))
+                self.ended.append(CallResults(calls, report.value.inline))
         else:
             self._fail(calls, report)
 
-    def _held(self, sender: NodeId, listed: Sequence[Attempt], now: float) -> list[Effect]:
+    def _on_holding(self, sender: NodeId, listed: Sequence[Attempt], now: float) -> list[Effect]:
         mine = [attempt for attempt in listed if attempt.run == self._run]
-        self._handouts.heard(sender, now)
-        for number in self._handouts.missing(sender, mine, _EPOCH, now):
+        self._active.note_contact(sender, now)
+        for number in self._active.missing(sender, mine, _EPOCH, now):
             self._lose(self._take(number), "its node does not know of it")
-        stale = tuple(attempt for attempt in mine if not self._handouts.is_current(attempt, sender))
+        stale = tuple(attempt for attempt in mine if not self._active.is_current(attempt, sender))
         # This also shows that the client is alive. It may have nothing else to send for hours.
         effects: list[Effect] = [Send(sender, ReportsAck(self._run, self._seen[sender] + 1))]
         return [*effects, Send(sender, Cancel(stale))] if stale else effects
 
-    def broke(self, node: NodeId) -> list[Effect]:
+    def disconnected(self, node: NodeId) -> list[Effect]:
         """The connection to a node broke. The next message is the first that the node receives after the connection is
         back, so that it does not consider this client gone."""
         return [Send(node, Owned(self._run, _EPOCH))] if node in self._seen else []
@@ -305,29 +308,29 @@ class Caller:
     def close(self) -> list[Effect]:
         """The client leaves: nodes end its calls and forget it. All open calls end now."""
         out = [call for number in (*self._batches, *self._leases) for call in self._take(number)]
-        out += [call for held in self._fetching.values() for call in held.calls]
+        out += [call for fetch in self._fetching.values() for call in fetch.calls]
         fetching, self._fetching = self._fetching, {}
         left = tuple(call for call in (*out, *self._waiting.take_all()) if not call.is_cancelled)
         if left:
-            self.ended.append(Ended(left, reason="its client was closed"))
-        goodbyes: list[Effect] = [Send(node, Offer({}, is_caller=True)) for node in self._seen]
-        goodbyes += self._end_reports()
+            self.ended.append(CallResults(left, reason="its client was closed"))
+        farewells: list[Effect] = [Send(node, Offer({}, is_caller=True)) for node in self._seen]
+        farewells += self._end_reports()
         self._seen.clear()
-        return [*(Send(held.value.holder, BlobsDone(self._run, ())) for held in fetching.values()), *goodbyes]
+        return [*(Send(fetch.value.holder, BlobsDone(self._run, ())) for fetch in fetching.values()), *farewells]
 
     # --- moving on ---
 
-    def flush(self, now: float) -> list[Effect | Feed | HangUp]:
+    def flush(self, now: float) -> list[Effect | SendCalls | EndLease]:
         """Send all calls for which there is room. Must be called after each batch of input, and at `deadline`."""
-        effects: list[Effect | Feed | HangUp] = [*self.leasing.flush(now)]
-        if self._leases.told:
-            self.ended += [Ended(calls, results=results) for calls, results in self._leases.told]
-            self._leases.told.clear()
+        effects: list[Effect | SendCalls | EndLease] = [*self.lease_supply.flush(now)]
+        if self._leases.early_results:
+            self.ended += [CallResults(calls, results=results) for calls, results in self._leases.early_results]
+            self._leases.early_results.clear()
         if self._waiting.may_want_places or now >= self._dispatcher.deadline():
-            effects += self._deal(now)
+            effects += self._dispatch(now)
         if now >= self._ask_at():
             self._asked_at = now
-            silent = self._handouts.silent(now - self._settings.silent_s)
+            silent = self._active.silent(now - self._settings.silent_s)
             effects += [Send(node, Owned(self._run, _EPOCH)) for node in silent]
         return effects + self._report(now)
 
@@ -359,16 +362,16 @@ class Caller:
         most = (sent + waiting).most_common(_MOST_REPORTED)
         return tuple([OpenCalls(self._run, *key, sent[key], waiting[key]) for key, _ in most])
 
-    def _deal(self, now: float) -> list[Effect]:
+    def _dispatch(self, now: float) -> list[Effect]:
         """Send calls to nodes, and tell them how many calls wait."""
         effects: list[Effect] = []
         while True:
-            self._waiting.queue_up(len(self._batches) + len(self._leases), self._leases.idle_counts())
-            handouts = self._dispatcher.pump(now)
-            if not handouts:
+            self._waiting.update_places(len(self._batches) + len(self._leases), self._leases.idle_counts())
+            grants = self._dispatcher.assign(now)
+            if not grants:
                 break
-            for handout in handouts:
-                effects += self._hand_out(handout.to, handout.jobs, handout.backlog, now)
+            for grant in grants:
+                effects += self._send_jobs(grant.to, grant.jobs, grant.backlog, now)
         for to, queues in self._dispatcher.offers(now):
             if to in self._seen or any(queues.values()):  # after a goodbye, a node needs no message that no calls wait
                 self._seen.setdefault(to, 0)
@@ -380,36 +383,36 @@ class Caller:
         return min(self._dispatcher.deadline(), self._ask_at(), self._leases.deadline(), self._report_at)
 
     def _ask_at(self) -> float:
-        return max(self._handouts.earliest_heard_at, self._asked_at) + self._settings.silent_s
+        return max(self._active.earliest_contact_at, self._asked_at) + self._settings.silent_s
 
-    def _hand_out(self, to: NodeId, places: Sequence[Waiting], backlog: int, now: float) -> list[Effect]:
+    def _send_jobs(self, to: NodeId, places: Sequence[Waiting], backlog: int, now: float) -> list[Effect]:
         jobs: list[Job] = []
         messages: list[Effect] = []
         codes: dict[str, bytes] = {}
         size_bytes = 0
         for place in places:
             number = place.task
-            line = self._waiting.redeem(number)
-            function = line.function
+            calls_queue = self._waiting.take_place(number)
+            function = calls_queue.function
             attempt = Attempt(self._run, number, 1, _EPOCH)
             name, queue, profile = function.name, function.queue, function.profile
-            if self.leasing.may_serve(to, function):
-                self._leases.ask(number, to, queue)
-                self._handouts.put(attempt, to, now)
+            if self.lease_supply.may_serve(to, function):
+                self._leases.request(number, to, queue)
+                self._active.put(attempt, to, now)
                 jobs.append(
-                    LeaseJob(attempt=attempt, name=name, queue=queue, profile=profile, socket=self.leasing.door)
+                    LeaseJob(attempt=attempt, name=name, queue=queue, profile=profile, socket=self.lease_supply.address)
                 )
                 continue
-            calls = tuple(line.take(self._waiting.slots.get(queue, 0)))
+            calls = tuple(calls_queue.take(self._waiting.slots.get(queue, 0)))
             if not calls:
                 self._dispatcher.refund(to)
                 continue
             for call in calls:
                 call.batch = number
             self._batches[number] = calls
-            line.out_count += 1
-            self._handouts.put(attempt, to, now)
-            sent = packed(line.code, calls, self._room_bytes if to in self._sharing else 0)
+            calls_queue.out_count += 1
+            self._active.put(attempt, to, now)
+            sent = serialize_batch(calls_queue.code, calls, self._room_bytes if to in self._sharing else 0)
             new_codes = {digest: sent.code() for digest in self._dispatcher.codes_to_send(to, (sent.digest,))}
             more_bytes = sum(map(len, sent.arguments)) + sum(map(len, new_codes.values()))
             if jobs and size_bytes + more_bytes > _MAX_WORK_BYTES:
@@ -437,23 +440,25 @@ class Caller:
 
     def _take(self, number: int) -> tuple[Call, ...]:
         """Remove a batch that is no longer running, or the started calls of a lease that has ended."""
-        self._handouts.take(number)
+        self._active.take(number)
         if number in self._leases:
-            return self.leasing.ended(number)
+            return self.lease_supply.ended(number)
         calls = self._batches.pop(number)
         self._waiting.line(calls[0].function).out_count -= 1
         return calls
 
     def _lose(self, calls: Sequence[Call], why: str) -> None:
-        again: list[Call] = []
+        retried: list[Call] = []
         for call in calls:
             call.loss_count += 1
             if call.is_cancelled:
                 continue
             if call.function.at_most_once:
-                self.ended.append(Ended((call,), reason=f"{why}, and it may be made at most once"))
+                self.ended.append(CallResults((call,), reason=f"{why}, and it may be made at most once"))
             elif call.loss_count >= self._settings.max_losses:
-                self.ended.append(Ended((call,), reason=f"{why}, which has happened to it {call.loss_count} times"))
+                self.ended.append(
+                    CallResults((call,), reason=f"{why}, which has happened to it {call.loss_count} times")
+                )
             else:
-                again.append(call)
-        self._waiting.again(again)
+                retried.append(call)
+        self._waiting.requeue(retried)

@@ -49,7 +49,7 @@ HALT_S = 0.002
 """This time after a lease was told to start no more calls of a packet, all started ones are visible."""
 
 
-class Reach(Protocol):
+class LeaseControl(Protocol):
     """The functions of the shell for calls that were sent to leases."""
 
     def take_back(self, lease: int) -> Sequence[int]:
@@ -75,13 +75,13 @@ class _Packet(Struct, frozen=False):
     split_at: float = math.inf
     """The time from which it is known which calls have not started; infinity: it is not halted, or they are already
     known."""
-    told_count: int = 0
+    reported_count: int = 0
     """The number of calls whose results are known, although the packet is not answered."""
 
     @property
     def open_calls(self) -> tuple[Call, ...]:
         """The calls whose results are not known."""
-        return self.calls[self.told_count :]
+        return self.calls[self.reported_count :]
 
 
 class _Lease(Struct, frozen=False):
@@ -120,11 +120,11 @@ class _Lease(Struct, frozen=False):
 class Leases:
     """The leases of one client."""
 
-    def __init__(self, reach: Reach) -> None:
-        self._reach = reach
+    def __init__(self, control: LeaseControl) -> None:
+        self._control = control
         self._leases: dict[int, _Lease] = {}
         self._last_packet = 0
-        self.told: list[tuple[tuple[Call, ...], tuple[object, ...]]] = []
+        self.early_results: list[tuple[tuple[Call, ...], tuple[object, ...]]] = []
         """Ended calls of packets that have not ended, with their results. The user of this object removes them."""
 
     def __len__(self) -> int:
@@ -153,7 +153,7 @@ class Leases:
                 counts[lease.queue] = counts.get(lease.queue, 0) + 1
         return counts
 
-    def ask(self, number: int, node: NodeId, queue: str) -> None:
+    def request(self, number: int, node: NodeId, queue: str) -> None:
         """Note that the job of a lease was sent to a node."""
         self._leases[number] = _Lease(number, node, queue)
 
@@ -165,13 +165,13 @@ class Leases:
         lease.opened_at = lease.since = now
         return True
 
-    def hurry(self, node: NodeId) -> None:
+    def shorten(self, node: NodeId) -> None:
         """Others wait for the slots of that node."""
         for lease in self._leases.values():
             if lease.node == node:
                 lease.lasts_s = TURN_S
 
-    def hungriest(self, queues: Mapping[str, object], now: float) -> tuple[int, str] | None:
+    def least_loaded(self, queues: Mapping[str, object], now: float) -> tuple[int, str] | None:
         """The lease that must get the next calls, and its queue, which is one of `queues`; None if no lease has
         room."""
         found = [each for each in self._leases.values() if each.queue in queues and each.has_room(now)]
@@ -180,7 +180,7 @@ class Leases:
         lease = min(found, key=lambda each: (len(each.packets), each.work_s))
         return lease.number, lease.queue
 
-    def feed(self, number: int, calls: tuple[Call, ...], work_s: float, now: float) -> int:
+    def send(self, number: int, calls: tuple[Call, ...], work_s: float, now: float) -> int:
         """Send calls, with about this amount of work, to a lease that has room. Returns the number of the packet."""
         lease = self._leases[number]
         self._last_packet += 1
@@ -192,21 +192,21 @@ class Leases:
 
     def answered(self, number: int, packet: int, now: float) -> tuple[tuple[Call, ...], int]:
         """The process has performed the calls of a packet. Returns these calls, and how many of their results were
-        already in `told`. If the answer does not fit, there are no calls."""
+        already in `early_results`. If the answer does not fit, there are no calls."""
         lease = self._leases.get(number)
         if lease is None or not lease.packets or lease.packets[0].number != packet:
             return (), 0
         lease.since = now
         done = lease.packets.popleft()
         lease.work_s = lease.work_s - done.work_s if lease.packets else 0.0
-        return done.calls, done.told_count
+        return done.calls, done.reported_count
 
-    def take_back(self, number: int) -> list[tuple[Call, ...]]:
+    def recall(self, number: int) -> list[tuple[Call, ...]]:
         """Take back the packets that a lease has not started, and return their calls."""
         lease = self._leases[number]
-        taken = dict.fromkeys(self._reach.take_back(number))
-        calls = [packet.calls for packet in lease.packets if packet.number in taken]
-        lease.packets = deque(packet for packet in lease.packets if packet.number not in taken)
+        recalled = dict.fromkeys(self._control.take_back(number))
+        calls = [packet.calls for packet in lease.packets if packet.number in recalled]
+        lease.packets = deque(packet for packet in lease.packets if packet.number not in recalled)
         lease.work_s = sum(packet.work_s for packet in lease.packets)
         return calls
 
@@ -217,26 +217,26 @@ class Leases:
 
     def ended(self, number: int) -> list[tuple[Call, ...]]:
         """A lease has ended, because its node has reported it or is gone. Returns the calls that its process had
-        started and not answered. Must be called after `take_back`."""
+        started and not answered. Must be called after `recall`."""
         return [packet.open_calls for packet in self._leases.pop(number).packets]
 
     def has_only(self, number: int, call: Call) -> bool:
         """Whether a lease has this call and has not answered it, and all its other calls are cancelled."""
-        fed = [each for packet in self._leases[number].packets for each in packet.open_calls]
-        return call in fed and all(each is call or each.is_cancelled for each in fed)
+        sent = [each for packet in self._leases[number].packets for each in packet.open_calls]
+        return call in sent and all(each is call or each.is_cancelled for each in sent)
 
-    def over(self, now: float) -> list[int]:
+    def expired(self, now: float) -> list[int]:
         """The leases that have received calls for long enough, or were idle for too long. Each is returned only
         once."""
-        over = [
+        expired = [
             lease
             for lease in self._leases.values()
             if lease.is_open
             and (now - lease.opened_at >= lease.lasts_s or (not lease.packets and now - lease.since >= LINGER_S))
         ]
-        for lease in over:
+        for lease in expired:
             lease.is_ending = True
-        return [lease.number for lease in over]
+        return [lease.number for lease in expired]
 
     def end_idle(self) -> list[int]:
         """End all idle leases, and return them."""
@@ -264,30 +264,30 @@ class Leases:
             return [max(behind, key=lambda each: each.work_s).number]
         return []
 
-    def relieved(self, now: float) -> list[tuple[Call, ...]]:
+    def recall_halted(self, now: float) -> list[tuple[Call, ...]]:
         """The calls that have not started, in packets with a call that takes long. They are taken back from their
         leases."""
-        relieved: list[tuple[Call, ...]] = []
+        recalled: list[tuple[Call, ...]] = []
         for lease in self._leases.values():
             packet = lease.shared
             if packet is None:
                 continue
             if not packet.is_halted and lease.is_stale(now):
-                self._reach.halt(lease.number, packet.number)
+                self._control.halt(lease.number, packet.number)
                 packet.is_halted, packet.split_at = True, now + HALT_S
             elif now >= packet.split_at:
                 packet.split_at = math.inf
-                count = max(1, self._reach.begun(lease.number, packet.number))
-                relieved.append(packet.calls[count:])
+                count = max(1, self._control.begun(lease.number, packet.number))
+                recalled.append(packet.calls[count:])
                 packet.calls = packet.calls[:count]
-                results = tuple(self._reach.results(lease.number, packet.number, len(packet.calls) - 1))
-                packet.told_count = len(results)
+                results = tuple(self._control.results(lease.number, packet.number, len(packet.calls) - 1))
+                packet.reported_count = len(results)
                 if results:
-                    self.told.append((packet.calls[: len(results)], results))
-        return relieved
+                    self.early_results.append((packet.calls[: len(results)], results))
+        return recalled
 
     def deadline(self) -> float:
-        """The next time at which `over`, `stuck` or `relieved` may find something without any input."""
+        """The next time at which `expired`, `stuck` or `recall_halted` may find something without any input."""
         due = math.inf
         for lease in self._leases.values():
             if lease.is_open:

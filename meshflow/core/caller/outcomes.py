@@ -6,7 +6,7 @@ from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
 
-class Ended(Struct):
+class CallResults(Struct):
     """The results of some calls, in the order of their arguments."""
 
     calls: tuple[Call, ...]
@@ -19,7 +19,7 @@ class Ended(Struct):
     """The reason why there are no results."""
 
 
-class Held(Struct):
+class LargeResult(Struct):
     """The results of some calls, of which the last one is too large for a message, and must be fetched."""
 
     calls: tuple[Call, ...]
@@ -27,9 +27,9 @@ class Held(Struct):
     """Its blob is the last result, and the earlier ones are inline."""
 
 
-def too_large(call: Call, code: bytes, room_bytes: int) -> Ended:
+def too_large_error(call: Call, code: bytes, room_bytes: int) -> CallResults:
     """The error for a call that is too large for a message; `room_bytes` is the limit for its arguments."""
-    return Ended(
+    return CallResults(
         (call,),
         reason=f"its arguments take {len(call.data)} bytes and its code {len(code)}; together they may take "
         f"{room_bytes + len(code)} (limits.max_message_bytes is {MARGIN_BYTES} more); hand over the path of a file, or "
@@ -37,9 +37,9 @@ def too_large(call: Call, code: bytes, room_bytes: int) -> Ended:
     )
 
 
-def stranded(call: Call) -> Ended:
+def no_local_node_error(call: Call) -> CallResults:
     """The error for a call that only nodes of this host could run, if none of them is left."""
-    return Ended(
+    return CallResults(
         (call,),
         reason=f"its arguments take {len(call.data)} bytes, too much for a message to another host "
         "(limits.max_message_bytes), and no node of this host is left that could make it",

@@ -11,13 +11,13 @@ from meshflow.core.caller.call_batches import Call, SharedFile
 from meshflow.protocol.structs import Struct
 
 SINCE_BUILD = 1
-"""Nodes with an earlier `version.BUILD` get each call as a whole."""
+"""Nodes with a lower `version.BUILD` get each call as a whole."""
 
 _MARK = "+"
 _LENGTH_BYTES = 8
 
 
-class Packed(Struct):
+class SerializedBatch(Struct):
     """The calls of a batch in the form in which a node gets them."""
 
     digest: str
@@ -26,19 +26,19 @@ class Packed(Struct):
     arguments: tuple[bytes, ...]
 
 
-def packed(code: bytes, calls: Sequence[Call], max_bytes: int) -> Packed:
+def serialize_batch(code: bytes, calls: Sequence[Call], max_bytes: int) -> SerializedBatch:
     """Calls of one function with this code. A file that all of them share is sent separately, if everything together
     takes at most `max_bytes`; 0: it is never sent separately."""
     digest = calls[0].function.digest
     if max_bytes and (found := _shared(calls)) is not None:
         file, arguments = found
         if len(file) + len(code) + sum(map(len, arguments)) <= max_bytes:
-            return Packed(_named(digest, file), lambda: _joined(code, file), arguments)
+            return SerializedBatch(_shared_digest(digest, file), lambda: _join_code(code, file), arguments)
     flat = tuple([call.data if isinstance(call.data, bytes) else call.data.flatten() for call in calls])
-    return Packed(digest, lambda: code, flat)
+    return SerializedBatch(digest, lambda: code, flat)
 
 
-def parted(digest: str, code: bytes) -> tuple[str, bytes, memoryview] | None:
+def split_code(digest: str, code: bytes) -> tuple[str, bytes, memoryview] | None:
     """The parts of the code that a node has received: the digest of the function itself, its code, and the shared file.
     None: there is no shared file."""
     name, at, folder = digest.partition("@")
@@ -57,10 +57,10 @@ def _shared(calls: Sequence[Call]) -> tuple[SharedFile, tuple[bytes, ...]] | Non
     return files[0], tuple([each[1] for each in found if each is not None])
 
 
-def _named(digest: str, file: SharedFile) -> str:
-    name, at, folder = digest.partition("@")  # That of the program, see `models.calls.here`.
+def _shared_digest(digest: str, file: SharedFile) -> str:
+    name, at, folder = digest.partition("@")  # That of the program, see `packing.calls.here`.
     return f"{name}{_MARK}{file.name}{at}{folder}"
 
 
-def _joined(code: bytes, file: SharedFile) -> bytes:
+def _join_code(code: bytes, file: SharedFile) -> bytes:
     return b"".join((len(code).to_bytes(_LENGTH_BYTES, "big"), code, file.flatten()))

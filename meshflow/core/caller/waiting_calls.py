@@ -5,17 +5,14 @@ message wait in a separate queue, which for this client only nodes on the same h
 
 Invariants:
 1. A function has as many places as its calls form batches, minus those that leases will take, within the limits of the
-   settings. This is true after each `queue_up`.
+   settings. This is true after each `update_places`.
 2. Calls that must wait again go to the front, in their original order.
-
-The order of functions that wait on queues: higher ranks first, and functions with the same rank in turns.
-The work for a function does not grow with the number of functions.
 """
 
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
-from meshflow.core.caller.call_batches import Call, Function, Line
+from meshflow.core.caller.call_batches import Call, CallQueue, Function
 from meshflow.core.caller.caller_settings import CallerSettings
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.dispatch.queue import Waiting
@@ -23,10 +20,251 @@ from meshflow.ids import RunId
 from meshflow.protocol.member import Member
 from meshflow.protocol.structs import replace
 
+_MAX_IDLE_LINES = 1024
+"""The maximum number of functions without any calls whose speed is remembered. A program that creates a closure for
+each call has as many functions as calls."""
 
-class Turns:
-    """Functions in the order of their turns, by queue. `has_one_queue`: the functions of all queues are in a single
-    line, under the queue ""."""
+_MAX_IDLE_BYTES = 1024 * 1024
+"""The same limit for the code of these functions, which includes the data in their closures."""
+
+_LOCAL = " of this host"
+
+
+class WaitingCalls:
+    """The waiting calls of a client. `run` names the client in the dispatcher's queue."""
+
+    def __init__(self, run: RunId, dispatcher: Dispatcher, settings: CallerSettings) -> None:
+        self.slots: Mapping[str, int] = {}
+        """For each queue, the slots of the nodes that serve it and accept work."""
+        self._run = run
+        self._dispatcher = dispatcher
+        self._settings = settings
+        self._lines: dict[Function, CallQueue] = {}
+        self._max_lines = _MAX_IDLE_LINES
+        self._room_bytes = _MAX_IDLE_BYTES
+        self._touched: dict[Function, None] = {}
+        """Functions with changes since the last `update_places`."""
+        self._turns = RoundRobin()
+        """Functions that may have waiting calls for a lease."""
+        self._in_line = RoundRobin(has_one_queue=True)
+        """Functions that may have waiting calls. Only used if the number of running batches is limited."""
+        self._places: dict[int, CallQueue] = {}
+        self._idle_counts: Mapping[str, int] = {}
+        """The number of idle leases at the last `update_places`, by queue."""
+        self._last_number = 0
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether no calls are waiting."""
+        return not self._places and not self._touched
+
+    @property
+    def count(self) -> int:
+        """The number of waiting calls. Any thread may call this."""
+        return sum(len(line.waiting) for line in list(self._lines.values()))
+
+    def counts(self) -> dict[Function, int]:
+        """The number of waiting calls of each function that has some."""
+        return {function: len(line.waiting) for function, line in self._lines.items() if line.waiting}
+
+    @property
+    def may_want_places(self) -> bool:
+        """Whether `update_places` may have something to do."""
+        return not self.is_empty or bool(self._turns.queues or self._in_line.queues)
+
+    @property
+    def unserved(self) -> dict[str, int]:
+        """The number of calls that wait on queues without any node, by queue."""
+        counts: dict[str, int] = {}
+        for function in dict.fromkeys(line.function for line in self._places.values()):
+            if _queue_name(function) not in self.slots:
+                counts[function.queue] = counts.get(function.queue, 0) + len(self._lines[function].waiting)
+        return counts
+
+    def line(self, function: Function) -> CallQueue:
+        """The line of a function with waiting or running calls."""
+        return self._lines[function]
+
+    def may_be_large(self, function: Function) -> bool:
+        """Whether a node of this host would perform calls that are too large for a message."""
+        return not function.is_alone and function.queue + _LOCAL in self.slots
+
+    # --- what waits ---
+
+    def add(self, calls: Sequence[Call], code: bytes, *, are_large: bool = False) -> None:
+        """Add calls of one function. `are_large`: they are too large for a message."""
+        function = calls[0].function
+        if are_large:
+            function = replace(function, is_local=True)
+            for call in calls:
+                call.function = function
+        self._open(function, code).waiting.extend(calls)
+        self._touch(function)
+
+    def forget_idle(self) -> None:
+        """Forget the functions without calls, if there are too many."""
+        if len(self._lines) >= self._max_lines or self._room_bytes < 0:
+            for each in [each for each, line in self._lines.items() if line.is_idle and each not in self._touched]:
+                del self._lines[each]
+                self._turns.leave(each)
+                self._in_line.leave(each)
+            self._max_lines = len(self._lines) + _MAX_IDLE_LINES
+            self._room_bytes = _MAX_IDLE_BYTES + sum(len(line.code) for line in self._lines.values())
+
+    def requeue(self, calls: Sequence[Call]) -> None:
+        """Put these calls at the front again, except cancelled ones."""
+        functions: dict[Function, None] = {}
+        for call in reversed(calls):
+            call.batch = 0
+            if not call.is_cancelled:
+                self._lines[call.function].waiting.appendleft(call)
+                functions[call.function] = None
+        for function in functions:
+            self._touch(function)
+
+    def drop_cancelled(self, functions: Mapping[Function, None]) -> None:
+        """Remove the cancelled calls of these functions."""
+        for line in [self._lines[function] for function in functions if function in self._lines]:
+            left = [call for call in line.waiting if not call.is_cancelled]
+            line.waiting.clear()
+            line.waiting.extend(left)
+            self._touch(line.function)
+
+    def take_all(self) -> list[Call]:
+        """Remove and return all waiting calls."""
+        calls = [call for line in self._lines.values() for call in line.waiting]
+        for line in self._lines.values():
+            line.waiting.clear()
+            self._touch(line.function)
+        return calls
+
+    def take_unservable(self) -> list[Call]:
+        """Remove and return the calls that only a node of this host could perform, if there is no such node any
+        more."""
+        unservable: list[Call] = []
+        for line in self._lines.values():
+            if line.function.is_local and _queue_name(line.function) not in self.slots and line.waiting:
+                unservable += line.waiting
+                line.waiting.clear()
+                self._touch(line.function)
+        return unservable
+
+    def queues(self) -> dict[str, None]:
+        """The queues with waiting calls that a lease may run."""
+        return {queue: None for queue in self._turns.queues if self.next_line(queue) is not None}
+
+    def next_line(self, queue: str) -> CallQueue | None:
+        """The line from which a lease must take the next calls of a queue; None if there are none."""
+        while queue in self._turns.queues:
+            line = self._lines[self._turns.first(queue)]
+            if line.waiting:
+                return line
+            self._turns.leave(line.function)
+        return None
+
+    def note_taken(self, function: Function) -> None:
+        """A lease has taken calls of a function. The other functions come first now."""
+        self._turns.leave(function)
+        line = self._lines[function]
+        if line.waiting:
+            self._turns.join(function)
+        if line.waiting or line.places:
+            self._touched[function] = None
+        else:
+            self._touched.pop(function, None)
+
+    # --- places ---
+
+    def set_members(self, members: Sequence[Member], is_local: Callable[[Member], bool]) -> None:
+        """Update the living members, and those of them on this host."""
+        members = [_with_local_queues(member) if is_local(member) else member for member in members]
+        slots: dict[str, int] = {}
+        for member in members:
+            for queue in () if member.is_draining else member.queues:
+                count = slots.get(queue, 0) + member.slots
+                slots[queue] = min(count, self._settings.max_out or count)
+        self.slots = slots
+        self._dispatcher.set_members(members)
+
+    def update_places(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
+        """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
+        `idle_counts`: the number of idle leases, by queue."""
+        before, self._idle_counts = self._idle_counts, idle_counts
+        if idle_counts != before:  # Calls that waited for a lease need places if it has other work now, or is gone.
+            for queue in self._turns.queues:
+                if idle_counts.get(queue) != before.get(queue):
+                    self._touched |= self._turns.all_of(queue)
+        if self._settings.max_out is not None:
+            self._allot(self._settings.max_out - out_count)
+        for function in self._touched:
+            self._set_places(self._lines[function], self._wanted(self._lines[function]))
+        self._touched.clear()
+
+    def _allot(self, room: int) -> None:
+        """Assign at most this number of places: first to calls with the highest priority, and among them to the
+        functions that have waited longest for a place. Functions that cannot get one are not checked."""
+        wanted: dict[Function, int] = {line.function: 0 for line in self._places.values()}
+        gone: list[Function] = []
+        for function in self._in_line.in_order():
+            if room <= 0:
+                break
+            line = self._lines[function]
+            if not line.waiting:
+                gone.append(function)
+                continue
+            wanted[function] = min(self._wanted(line), room)
+            room -= wanted[function]
+        for function in gone:
+            self._in_line.leave(function)
+        for function, count in wanted.items():
+            self._set_places(self._lines[function], count)
+        self._touched.clear()
+
+    def _wanted(self, line: CallQueue) -> int:
+        if not line.waiting:
+            return 0
+        wanted = min(line.batch_count(self.slots.get(line.function.queue, 0)), self._settings.max_batches)
+        return wanted if line.function.is_alone else max(0, wanted - self._idle_counts.get(line.function.queue, 0))
+
+    def take_place(self, number: int) -> CallQueue:
+        """Remove a place that has its turn, and return the line to which it belonged."""
+        line = self._places.pop(number)
+        line.places.remove(number)
+        if self._settings.max_out is not None:
+            self._in_line.rotate(line.function)
+        self._touched[line.function] = None
+        return line
+
+    def _set_places(self, line: CallQueue, count: int) -> None:
+        function = line.function
+        while len(line.places) < count:
+            self._last_number += 1
+            line.places.append(self._last_number)
+            self._places[self._last_number] = line
+            self._dispatcher.push([Waiting(self._run, self._last_number)], _queue_name(function), function.rank)
+        while len(line.places) > count:
+            number = line.places.pop()
+            del self._places[number]
+            self._dispatcher.remove(Waiting(self._run, number))
+
+    def _open(self, function: Function, code: bytes) -> CallQueue:
+        line = self._lines.get(function)
+        if line is None:
+            self._room_bytes -= len(code)
+            line = self._lines[function] = CallQueue(function, code)
+        return line
+
+    def _touch(self, function: Function) -> None:
+        self._touched[function] = None
+        if not function.is_alone:
+            self._turns.join(function)
+        if self._settings.max_out is not None:
+            self._in_line.join(function)
+
+
+class RoundRobin:
+    """Functions in the order of their turns, by queue: higher ranks first, and those of one rank in turns. The work for
+    a function does not grow with their number. `has_one_queue`: those of all queues are under the queue ""."""
 
     def __init__(self, *, has_one_queue: bool = False) -> None:
         self._has_one_queue = has_one_queue
@@ -51,7 +289,7 @@ class Turns:
         if not line and ranks.pop(rank, None) is not None and not ranks:
             del self._queues[queue]
 
-    def had_turn(self, function: Function) -> None:
+    def rotate(self, function: Function) -> None:
         """Move a function behind the others, because it had its turn."""
         self.leave(function)
         self.join(function)
@@ -74,251 +312,9 @@ class Turns:
         return "" if self._has_one_queue else function.queue
 
 
-_MAX_IDLE_LINES = 1024
-"""The maximum number of functions without any calls whose speed is remembered. A program that creates a closure for
-each call has as many functions as calls."""
-
-_MAX_IDLE_BYTES = 1024 * 1024
-"""The same limit for the code of these functions, which includes the data in their closures."""
-
-_NEAR = " of this host"
+def _queue_name(function: Function) -> str:
+    return function.queue + _LOCAL if function.is_local else function.queue
 
 
-class WaitingCalls:
-    """The waiting calls of a client. `run` names the client in the dispatcher's queue."""
-
-    def __init__(self, run: RunId, dispatcher: Dispatcher, settings: CallerSettings) -> None:
-        self.slots: Mapping[str, int] = {}
-        """For each queue, the slots of the nodes that serve it and accept work."""
-        self._run = run
-        self._dispatcher = dispatcher
-        self._settings = settings
-        self._lines: dict[Function, Line] = {}
-        self._max_lines = _MAX_IDLE_LINES
-        self._room_bytes = _MAX_IDLE_BYTES
-        self._touched: dict[Function, None] = {}
-        """Functions with changes since the last `queue_up`."""
-        self._turns = Turns()
-        """Functions that may have waiting calls for a lease."""
-        self._in_line = Turns(has_one_queue=True)
-        """Functions that may have waiting calls. Only used if the number of running batches is limited."""
-        self._places: dict[int, Line] = {}
-        self._idle_counts: Mapping[str, int] = {}
-        """The number of idle leases at the last `queue_up`, by queue."""
-        self._last_number = 0
-
-    @property
-    def is_empty(self) -> bool:
-        """Whether no calls are waiting."""
-        return not self._places and not self._touched
-
-    @property
-    def count(self) -> int:
-        """The number of waiting calls. Any thread may call this."""
-        return sum(len(line.waiting) for line in list(self._lines.values()))
-
-    def counts(self) -> dict[Function, int]:
-        """The number of waiting calls of each function that has some."""
-        return {function: len(line.waiting) for function, line in self._lines.items() if line.waiting}
-
-    @property
-    def may_want_places(self) -> bool:
-        """Whether `queue_up` may have something to do."""
-        return not self.is_empty or bool(self._turns.queues or self._in_line.queues)
-
-    @property
-    def unserved(self) -> dict[str, int]:
-        """The number of calls that wait on queues without any node, by queue."""
-        counts: dict[str, int] = {}
-        for function in dict.fromkeys(line.function for line in self._places.values()):
-            if _waits_on(function) not in self.slots:
-                counts[function.queue] = counts.get(function.queue, 0) + len(self._lines[function].waiting)
-        return counts
-
-    def line(self, function: Function) -> Line:
-        """The line of a function with waiting or running calls."""
-        return self._lines[function]
-
-    def may_be_large(self, function: Function) -> bool:
-        """Whether a node of this host would perform calls that are too large for a message."""
-        return not function.is_alone and function.queue + _NEAR in self.slots
-
-    # --- what waits ---
-
-    def add(self, calls: Sequence[Call], code: bytes, *, are_large: bool = False) -> None:
-        """Add calls of one function. `are_large`: they are too large for a message."""
-        function = calls[0].function
-        if are_large:
-            function = replace(function, is_near=True)
-            for call in calls:
-                call.function = function
-        self._open(function, code).waiting.extend(calls)
-        self._touch(function)
-
-    def forget_idle(self) -> None:
-        """Forget the functions without calls, if there are too many."""
-        if len(self._lines) >= self._max_lines or self._room_bytes < 0:
-            for each in [each for each, line in self._lines.items() if line.is_idle and each not in self._touched]:
-                del self._lines[each]
-                self._turns.leave(each)
-                self._in_line.leave(each)
-            self._max_lines = len(self._lines) + _MAX_IDLE_LINES
-            self._room_bytes = _MAX_IDLE_BYTES + sum(len(line.code) for line in self._lines.values())
-
-    def again(self, calls: Sequence[Call]) -> None:
-        """Put these calls at the front again, except cancelled ones."""
-        functions: dict[Function, None] = {}
-        for call in reversed(calls):
-            call.batch = 0
-            if not call.is_cancelled:
-                self._lines[call.function].waiting.appendleft(call)
-                functions[call.function] = None
-        for function in functions:
-            self._touch(function)
-
-    def drop_cancelled(self, functions: Mapping[Function, None]) -> None:
-        """Remove the cancelled calls of these functions."""
-        for line in [self._lines[function] for function in functions if function in self._lines]:
-            left = [call for call in line.waiting if not call.is_cancelled]
-            line.waiting.clear()
-            line.waiting.extend(left)
-            self._touch(line.function)
-
-    def take_all(self) -> list[Call]:
-        """Remove and return all waiting calls."""
-        taken = [call for line in self._lines.values() for call in line.waiting]
-        for line in self._lines.values():
-            line.waiting.clear()
-            self._touch(line.function)
-        return taken
-
-    def take_stranded(self) -> list[Call]:
-        """Remove and return the calls that only a node of this host could perform, if there is no such node any
-        more."""
-        stranded: list[Call] = []
-        for line in self._lines.values():
-            if line.function.is_near and _waits_on(line.function) not in self.slots and line.waiting:
-                stranded += line.waiting
-                line.waiting.clear()
-                self._touch(line.function)
-        return stranded
-
-    def queues(self) -> dict[str, None]:
-        """The queues with waiting calls that a lease may run."""
-        return {queue: None for queue in self._turns.queues if self.next_line(queue) is not None}
-
-    def next_line(self, queue: str) -> Line | None:
-        """The line from which a lease must take the next calls of a queue; None if there are none."""
-        while queue in self._turns.queues:
-            line = self._lines[self._turns.first(queue)]
-            if line.waiting:
-                return line
-            self._turns.leave(line.function)
-        return None
-
-    def took_some(self, function: Function) -> None:
-        """A lease has taken calls of a function. The other functions come first now."""
-        self._turns.leave(function)
-        line = self._lines[function]
-        if line.waiting:
-            self._turns.join(function)
-        if line.waiting or line.places:
-            self._touched[function] = None
-        else:
-            self._touched.pop(function, None)
-
-    # --- places ---
-
-    def set_members(self, members: Sequence[Member], is_near: Callable[[Member], bool]) -> None:
-        """Update the living members, and those of them on this host."""
-        members = [_with_near_queues(member) if is_near(member) else member for member in members]
-        slots: dict[str, int] = {}
-        for member in members:
-            for queue in () if member.is_draining else member.queues:
-                count = slots.get(queue, 0) + member.slots
-                slots[queue] = min(count, self._settings.max_out or count)
-        self.slots = slots
-        self._dispatcher.set_members(members)
-
-    def queue_up(self, out_count: int, idle_counts: Mapping[str, int]) -> None:
-        """Adapt the number of places to the number of batches. `out_count`: the number of jobs that were sent;
-        `idle_counts`: the number of idle leases, by queue."""
-        before, self._idle_counts = self._idle_counts, idle_counts
-        if idle_counts != before:  # Calls that waited for a lease need places if it has other work now, or is gone.
-            for queue in self._turns.queues:
-                if idle_counts.get(queue) != before.get(queue):
-                    self._touched |= self._turns.all_of(queue)
-        if self._settings.max_out is not None:
-            self._share_out(self._settings.max_out - out_count)
-        for function in self._touched:
-            self._have_places(self._lines[function], self._wanted(self._lines[function]))
-        self._touched.clear()
-
-    def _share_out(self, room: int) -> None:
-        """Assign at most this number of places: first to calls with the highest priority, and among them to the
-        functions that have waited longest for a place. Functions that cannot get one are not checked."""
-        wanted: dict[Function, int] = {line.function: 0 for line in self._places.values()}
-        gone: list[Function] = []
-        for function in self._in_line.in_order():
-            if room <= 0:
-                break
-            line = self._lines[function]
-            if not line.waiting:
-                gone.append(function)
-                continue
-            wanted[function] = min(self._wanted(line), room)
-            room -= wanted[function]
-        for function in gone:
-            self._in_line.leave(function)
-        for function, count in wanted.items():
-            self._have_places(self._lines[function], count)
-        self._touched.clear()
-
-    def _wanted(self, line: Line) -> int:
-        if not line.waiting:
-            return 0
-        wanted = min(line.batch_count(self.slots.get(line.function.queue, 0)), self._settings.max_batches)
-        return wanted if line.function.is_alone else max(0, wanted - self._idle_counts.get(line.function.queue, 0))
-
-    def redeem(self, number: int) -> Line:
-        """Remove a place that has its turn, and return the line to which it belonged."""
-        line = self._places.pop(number)
-        line.places.remove(number)
-        if self._settings.max_out is not None:
-            self._in_line.had_turn(line.function)
-        self._touched[line.function] = None
-        return line
-
-    def _have_places(self, line: Line, count: int) -> None:
-        function = line.function
-        while len(line.places) < count:
-            self._last_number += 1
-            line.places.append(self._last_number)
-            self._places[self._last_number] = line
-            self._dispatcher.push([Waiting(self._run, self._last_number)], _waits_on(function), function.rank)
-        while len(line.places) > count:
-            number = line.places.pop()
-            del self._places[number]
-            self._dispatcher.remove(Waiting(self._run, number))
-
-    def _open(self, function: Function, code: bytes) -> Line:
-        line = self._lines.get(function)
-        if line is None:
-            self._room_bytes -= len(code)
-            line = self._lines[function] = Line(function, code)
-        return line
-
-    def _touch(self, function: Function) -> None:
-        self._touched[function] = None
-        if not function.is_alone:
-            self._turns.join(function)
-        if self._settings.max_out is not None:
-            self._in_line.join(function)
-
-
-def _waits_on(function: Function) -> str:
-    return function.queue + _NEAR if function.is_near else function.queue
-
-
-def _with_near_queues(member: Member) -> Member:
-    return replace(member, queues=(*member.queues, *(queue + _NEAR for queue in member.queues)))
+def _with_local_queues(member: Member) -> Member:
+    return replace(member, queues=(*member.queues, *(queue + _LOCAL for queue in member.queues)))

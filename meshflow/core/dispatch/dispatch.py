@@ -30,11 +30,11 @@ _MAX_CODES_KNOWN = 4096
 again, which costs bytes but does no harm."""
 
 
-_MIN_LOOKS = 16
+_MIN_CANDIDATES = 16
 """The number of nodes that are checked for an offer, even if only one is needed."""
 
 STREAMING_BUILD = 4
-"""Nodes of an earlier `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
+"""Nodes with a lower `version.BUILD` know neither instances that follow others, nor rows in parts of blobs."""
 
 _STREAMING = " (on nodes of a later build)"
 
@@ -65,7 +65,7 @@ class _Peer(Struct, frozen=False):
     granted: int = 0
     sent: int = 0
     sent_at: float = -math.inf
-    is_met: bool = False
+    has_reported: bool = False
     """Whether it has sent its totals since it became a member."""
     codes: dict[str, None] = field(default_factory=dict)
 
@@ -74,7 +74,7 @@ class _Peer(Struct, frozen=False):
         return self.granted - self.sent
 
 
-class _Line(Struct, frozen=False):
+class _QueueState(Struct, frozen=False):
     """A queue with jobs, and the nodes that got an offer for it."""
 
     pause_s: float
@@ -83,7 +83,7 @@ class _Line(Struct, frozen=False):
     """The number of new jobs since the last round of offers."""
     offered_at: float = -math.inf
     """The time of the last round."""
-    told_at: dict[NodeId, float] = field(default_factory=dict)
+    notified_at: dict[NodeId, float] = field(default_factory=dict)
     """The nodes that know about the backlog and have not granted credit since. They will do so when they can."""
     owed: dict[NodeId, None] = field(default_factory=dict)
     """The nodes that must be told now, because they are new, or believe that no jobs wait here."""
@@ -100,7 +100,7 @@ def _queues_of(member: Member, *, has_streaming: bool) -> tuple[str, ...]:
     return (*member.queues, *map(streaming, member.queues)) if is_streaming else member.queues
 
 
-class Handout(Struct):
+class Allotment(Struct):
     """Jobs that one node gets in one message, and the number of further waiting jobs for each node that could run
     them."""
 
@@ -124,11 +124,11 @@ class Dispatcher:
         self._serving: dict[str, list[NodeId]] = {}
         """The nodes that serve each queue. `_turns` contains the position of the next one for an offer."""
         self._turns: dict[str, int] = {}
-        self._lines: dict[str, _Line] = {}
+        self._lines: dict[str, _QueueState] = {}
         self._peers: dict[NodeId, _Peer] = {}
         """Members that have sent their totals, or have received something."""
         self._with_credit: dict[NodeId, None] = {}
-        self._emptied: dict[str, _Line] = {}
+        self._emptied: dict[str, _QueueState] = {}
         """Queues without waiting jobs, if some nodes with an offer do not know this yet."""
 
     @property
@@ -161,7 +161,7 @@ class Dispatcher:
             del self._peers[gone]
             self._with_credit.pop(gone, None)
         for name, line in self._lines.items():
-            line.told_at = {peer: at for peer, at in line.told_at.items() if peer in self._queues}
+            line.notified_at = {peer: at for peer, at in line.notified_at.items() if peer in self._queues}
             serving = self._serving.get(name, ())
             line.owed = {peer: None for peer in serving if peer in line.owed or name not in before.get(peer, ())}
 
@@ -190,10 +190,10 @@ class Dispatcher:
         """The same for any number of tasks of one run. `is_first`: they go before its other tasks of this priority."""
         self._line_for(queue, len(tasks)).jobs.push_tasks(run, tasks, priority, home, is_first=is_first)
 
-    def _line_for(self, queue: str, new_count: int) -> _Line:
+    def _line_for(self, queue: str, new_count: int) -> _QueueState:
         line = self._lines.get(queue)
         if line is None:
-            line = self._emptied.pop(queue, None) or _Line(self.settings.spread_s)
+            line = self._emptied.pop(queue, None) or _QueueState(self.settings.spread_s)
             self._lines[queue] = line
         line.new_count += new_count
         return line
@@ -214,7 +214,7 @@ class Dispatcher:
             if not len(line.jobs):
                 self._close(name)
 
-    def take_out(self, run: RunId) -> list[int]:
+    def remove_run(self, run: RunId) -> list[int]:
         """Remove and return all waiting tasks of a run."""
         tasks = [task for line in self._lines.values() for task in line.jobs.tasks_of(run)]
         self.drop_blocks(run)
@@ -224,7 +224,7 @@ class Dispatcher:
 
     def _close(self, name: str) -> None:
         line = self._lines.pop(name)
-        if line.told_at:
+        if line.notified_at:
             self._emptied[name] = line
 
     def demand(self, sender: NodeId, granted: int, received: int, now: float) -> None:
@@ -236,18 +236,18 @@ class Dispatcher:
         peer = self._peers.setdefault(sender, _Peer())
         for line in [self._lines[name] for name in queues if name in self._lines]:
             if granted > peer.granted:
-                line.told_at.pop(sender, None)
+                line.notified_at.pop(sender, None)
             elif granted < peer.granted:
                 # The node took back credit that was not used in time, and believes that no jobs wait here.
                 line.owed[sender] = None
         peer.granted = granted
         # A node that was considered gone still has its old totals, and the jobs sent to it then count as lost.
-        if not peer.is_met or (peer.sent > received and now - peer.sent_at > self.settings.resync_s):
-            peer.sent, peer.is_met = received, True
+        if not peer.has_reported or (peer.sent > received and now - peer.sent_at > self.settings.resync_s):
+            peer.sent, peer.has_reported = received, True
         self._note_credit(sender, peer)
 
     def refund(self, peer: NodeId) -> None:
-        """Return the credit for a job that `pump` gave to the peer, but that was not sent."""
+        """Return the credit for a job that `assign` gave to the peer, but that was not sent."""
         if peer in self._peers:
             self._peers[peer].sent -= 1
             self._note_credit(peer, self._peers[peer])
@@ -272,7 +272,7 @@ class Dispatcher:
         known.update(dict.fromkeys(missing))
         return missing
 
-    def pump(self, now: float, load: Load = no_load) -> list[Handout]:
+    def assign(self, now: float, load: Load = no_load) -> list[Allotment]:
         """Give waiting jobs to nodes with credit. Nodes with the most credit come first, and take turns, so that the
         work is spread. Queues take turns too."""
         jobs: dict[NodeId, list[Waiting]] = {}
@@ -284,20 +284,20 @@ class Dispatcher:
             takers.sort(key=lambda peer: -self._peers[peer].credit)
             if len(takers) > 1 and (homes := line.jobs.homes(load)):
                 takers.sort(key=lambda peer: peer not in homes)
-            self._deal(line.jobs, takers, jobs, load, now)
+            self._distribute(line.jobs, takers, jobs, load, now)
             if not len(line.jobs):
                 self._close(name)
-        return [Handout(to, tuple(given), self._tell_backlog(to, now)) for to, given in jobs.items()]
+        return [Allotment(to, tuple(given), self._backlog_for(to, now)) for to, given in jobs.items()]
 
-    def _deal(
+    def _distribute(
         self, queue: JobQueue, takers: list[NodeId], jobs: dict[NodeId, list[Waiting]], load: Load, now: float
     ) -> None:
         while takers and len(queue):
             # As many rounds at once as the credit of each node allows.
             rounds = min(1 + len(queue) // len(takers), *[self._peers[taker].credit for taker in takers])
-            dealt = queue.pop_for((takers * rounds)[: len(queue)], load, now)
-            for place, taker in enumerate(takers[: len(dealt)]):
-                given = dealt[place :: len(takers)]
+            popped = queue.pop_for((takers * rounds)[: len(queue)], load, now)
+            for place, taker in enumerate(takers[: len(popped)]):
+                given = popped[place :: len(takers)]
                 jobs.setdefault(taker, []).extend(given)
                 state = self._peers[taker]
                 state.sent += len(given)
@@ -305,32 +305,32 @@ class Dispatcher:
                 self._note_credit(taker, state)
             takers = [taker for taker in takers if taker in self._with_credit]
 
-    def _tell_backlog(self, peer: NodeId, now: float) -> int:
+    def _backlog_for(self, peer: NodeId, now: float) -> int:
         """The number of further waiting jobs, for a message to the peer that contains jobs. The peer then needs no
         separate offer."""
         backlog = 0
         for name in self._queues[peer]:
             line = self._lines.get(name)
             if line is not None:
-                line.told_at[peer] = now
+                line.notified_at[peer] = now
                 backlog += self._share(name, line)
         return backlog
 
-    def _share(self, name: str, line: _Line) -> int:
+    def _share(self, name: str, line: _QueueState) -> int:
         """The number of waiting jobs for each node that serves the queue, rounded up. A node may take this many beyond
         its free slots without leaving another node idle."""
         return -(-len(line.jobs) // max(1, len(self._serving.get(name, ()))))
 
     def offers(self, now: float) -> list[tuple[NodeId, dict[str, int]]]:
-        """The nodes that must get an offer now, with their share of the waiting jobs. Must be called after `pump`."""
+        """The nodes that must get an offer now, with their share of the waiting jobs. Must be called after `assign`."""
         offers: dict[NodeId, dict[str, int]] = {}
         for name, line in self._lines.items():
             if now >= line.due_at(self.settings.spread_s):
-                for peer in self._next_told(name, line, now):
-                    line.told_at[peer] = now
+                for peer in self._next_to_notify(name, line, now):
+                    line.notified_at[peer] = now
                     offers.setdefault(peer, {})[name] = self._share(name, line)
         for name, line in self._emptied.items():
-            for peer in line.told_at:
+            for peer in line.notified_at:
                 # Otherwise, a free slot there would be reserved for jobs that other nodes have got.
                 offers[peer] = self._backlog_of(peer) | {name: 0}
         self._emptied = {}
@@ -340,11 +340,11 @@ class Dispatcher:
         queues = [name for name in self._queues.get(peer, ()) if name in self._lines]
         return {name: self._share(name, self._lines[name]) for name in queues}
 
-    def _next_told(self, name: str, line: _Line, now: float) -> list[NodeId]:
-        told = [peer for peer in line.owed if self._lacks_credit(peer)]
+    def _next_to_notify(self, name: str, line: _QueueState, now: float) -> list[NodeId]:
+        notified = [peer for peer in line.owed if self._lacks_credit(peer)]
         line.owed = {}
         if now < line.due_at(self.settings.spread_s):
-            return told
+            return notified
         count, fanout = len(line.jobs), self.settings.fanout
         if line.new_count:
             count = fanout * min(count, line.new_count)
@@ -353,18 +353,18 @@ class Dispatcher:
             count = max(count, 2 * fanout)
             line.pause_s = min(2 * line.pause_s, self.settings.reoffer_s)
         line.new_count, line.offered_at = 0, now
-        return told + self._in_turn(name, line, min(count, self.settings.max_offers), now)
+        return notified + self._round_robin(name, line, min(count, self.settings.max_offers), now)
 
-    def _in_turn(self, name: str, line: _Line, count: int, now: float) -> list[NodeId]:
+    def _round_robin(self, name: str, line: _QueueState, count: int, now: float) -> list[NodeId]:
         """Up to `count` nodes that have not received an offer recently. The search begins at the node whose last offer
         is the oldest, so only a few nodes must be checked."""
         serving = self._serving.get(name, [])
         turn = self._turns.get(name, int.from_bytes(self._me.encode(), "big"))
         found: list[NodeId] = []
-        for _ in range(min(len(serving), 4 * count + _MIN_LOOKS)):
+        for _ in range(min(len(serving), 4 * count + _MIN_CANDIDATES)):
             peer = serving[turn % len(serving)]
             turn = turn % len(serving) + 1
-            if self._lacks_credit(peer) and line.told_at.get(peer, -math.inf) + self.settings.reoffer_s <= now:
+            if self._lacks_credit(peer) and line.notified_at.get(peer, -math.inf) + self.settings.reoffer_s <= now:
                 found.append(peer)
                 if len(found) == count:
                     break

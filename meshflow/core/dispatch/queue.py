@@ -55,7 +55,7 @@ def _first(items: Iterable[T], count: int) -> list[T]:
     return [item for _, item in zip(range(count), items, strict=False)]
 
 
-class _Line:
+class _RunQueue:
     """The waiting tasks of one dag run with one priority."""
 
     def __init__(self, run: RunId, priority: int) -> None:
@@ -88,7 +88,7 @@ class _Line:
             self.blocks.append((row if part == [*row] else part, home))
             self.block_count += len(part)
 
-    def move_up(self) -> None:
+    def refill(self) -> None:
         """Fill an empty front from the next block."""
         if self.blocks and not self.front:
             tasks, home = self.blocks.popleft()
@@ -119,11 +119,11 @@ class _Share:
     """The lines of one workflow run with one priority. The first one has the turn."""
 
     def __init__(self) -> None:
-        self.lines: OrderedDict[RunId, _Line] = OrderedDict()
+        self.lines: OrderedDict[RunId, _RunQueue] = OrderedDict()
         self.turn_ends_at = math.inf
 
     @property
-    def line(self) -> _Line:
+    def line(self) -> _RunQueue:
         return next(iter(self.lines.values()))
 
 
@@ -131,7 +131,7 @@ class JobQueue:
     """A priority queue of `Waiting` in which any job can be removed."""
 
     def __init__(self) -> None:
-        self._lines: dict[RunId, dict[int, _Line]] = {}
+        self._lines: dict[RunId, dict[int, _RunQueue]] = {}
         """By dag run and priority. No line is empty."""
         self._shares: dict[int, OrderedDict[RunId, _Share]] = {}
         """By priority and workflow run, in the order of their turns."""
@@ -143,7 +143,7 @@ class JobQueue:
     def __contains__(self, job: Waiting) -> bool:
         return any(job.task in line.front for line in self._lines_of(job.run))
 
-    def _lines_of(self, run: RunId) -> list[_Line]:
+    def _lines_of(self, run: RunId) -> list[_RunQueue]:
         return list(self._lines.get(run, {}).values())
 
     def push(self, jobs: Iterable[Waiting], priority: int, home: NodeId = NO_NODE) -> None:
@@ -162,14 +162,14 @@ class JobQueue:
             return
         line = self._lines.setdefault(run, {}).get(priority)
         if line is None:
-            line = self._lines[run][priority] = _Line(run, priority)
+            line = self._lines[run][priority] = _RunQueue(run, priority)
             self._shares.setdefault(priority, OrderedDict()).setdefault(workflow_of(run), _Share()).lines[run] = line
         before = len(line)
         line.add(tasks, home, is_first=is_first)
         self._changed(line, before)
 
-    def _changed(self, line: _Line, count_before: int) -> None:
-        line.move_up()
+    def _changed(self, line: _RunQueue, count_before: int) -> None:
+        line.refill()
         self._count += len(line) - count_before
         if line.front:
             return
@@ -216,9 +216,9 @@ class JobQueue:
     def pop_for(self, takers: Sequence[NodeId], load: Load = no_load, now: float = 0.0) -> list[Waiting]:
         """The next job for each of these takers, as long as there are any."""
         jobs: list[Waiting] = []
-        dealt: dict[RunId, int] = {}
+        counts: dict[RunId, int] = {}
         while self._count and len(jobs) < len(takers):
-            share = self._next_share(lambda run: load(run) + dealt.get(run, 0))
+            share = self._next_share(lambda run: load(run) + counts.get(run, 0))
             line = share.line
             shares = self._shares[line.priority]
             if now >= share.turn_ends_at:
@@ -230,7 +230,7 @@ class JobQueue:
             before, count = len(line), -(-(len(takers) - len(jobs)) // len(shares))
             tasks = line.take(takers[len(jobs) : len(jobs) + count])
             self._changed(line, before)
-            dealt[line.run] = dealt.get(line.run, 0) + len(tasks)
+            counts[line.run] = counts.get(line.run, 0) + len(tasks)
             jobs += waiting(line.run, tasks)
         return jobs
 

@@ -17,13 +17,6 @@ Invariants:
    own record. So clients, which send other messages, never become members.
 
 Source: SWIM, section 4.2; Lifeguard (arXiv 1707.00788); invariant 5 is ours.
-
-How much a node trusts its own judgement of other nodes.
-
-If a node misses answers, must refute suspicions, or has a late event loop, it is probably slow itself. It then gives
-other nodes more time: its probes take `score + 1` times as long. Each success reduces the score by one.
-
-Source: Lifeguard (arXiv 1707.00788), Local Health Multiplier and LHA-Probe.
 """
 
 import math
@@ -51,36 +44,17 @@ from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import Gossip, News, Verdict
 from meshflow.protocol.structs import replace
 
-
-class LocalHealth:
-    """A score from 0 (well) to `max_score` (do not trust me)."""
-
-    def __init__(self, max_score: int) -> None:
-        self._max_score = max_score
-        self.score = 0
-
-    @property
-    def multiplier(self) -> int:
-        """The factor for probe intervals and timeouts."""
-        return self.score + 1
-
-    def improve(self) -> None:
-        """A probe of this node was answered."""
-        self.score = max(0, self.score - 1)
-
-    def worsen(self) -> None:
-        """Something went wrong, and this node itself may be the cause."""
-        self.score = min(self._max_score, self.score + 1)
-
-
-_LATE_WORDS_S = 120.0
+_LATE_DATA_S = 120.0
 """Data that was sent into a broken connection may still arrive during this time, because TCP repeats it after pauses
 that double up to this value."""
 
 _MAX_REFUSED = 100
 
-_MAX_HEARD = MAX_CONFIRMATIONS + 1 + CUT_OFF_QUORUM
+_MAX_ACCUSERS = MAX_CONFIRMATIONS + 1 + CUT_OFF_QUORUM
 """The maximum number of accusers in a case, so no more accusers of a verdict are read."""
+
+
+_NO_NEWS = News()
 
 
 class Beliefs:
@@ -95,7 +69,7 @@ class Beliefs:
         self.cut_off: dict[NodeId, float] = {}
         """Living members to which the connection of this node broke, and that have not answered a probe since; with the
         time of the break."""
-        self._heard_at: dict[NodeId, float] = {}
+        self._contact_at: dict[NodeId, float] = {}
         self._back_at: dict[NodeId, float] = {}
         """The times at which members returned that this node had considered dead."""
         self._refused: Recent[NodeId, None] = Recent(_MAX_REFUSED)
@@ -110,29 +84,29 @@ class Beliefs:
         record = self.view.members.get(member)
         return record is not None and is_living(record)
 
-    def heard_from(self, sender: NodeId, now: float) -> None:
+    def note_contact(self, sender: NodeId, now: float) -> None:
         """Note that `sender` has sent a message of any kind."""
         if sender in self.view.members:
-            self._heard_at[sender] = now
+            self._contact_at[sender] = now
 
-    def set_back(self, now: float) -> None:
+    def rewind(self, now: float) -> None:
         """The clock was set back to `now`: times that are now in the future are replaced by `now`. Otherwise, a member
         that has died in the meantime would count as alive until these times."""
-        for times in (self._heard_at, self._back_at, self.cut_off):
+        for times in (self._contact_at, self._back_at, self.cut_off):
             times.update({member: now for member, at in times.items() if at > now})
-        self.suspicions.set_back(now)
+        self.suspicions.rewind(now)
 
-    def has_heard_since(self, member: NodeId, at: float) -> bool:
+    def has_contact_since(self, member: NodeId, at: float) -> bool:
         """Whether `member` has sent a message after `at`. Its last messages may be read shortly after the end of its
         connection, and do not count."""
-        words_end_at = self.cut_off.get(member, -math.inf) + self._settings.hint_timeout_s
-        return self._heard_at.get(member, -math.inf) > max(at, words_end_at)
+        data_ends_at = self.cut_off.get(member, -math.inf) + self._settings.hint_timeout_s
+        return self._contact_at.get(member, -math.inf) > max(at, data_ends_at)
 
     def news_for(self, peer: NodeId) -> News:
         """The news for `peer`: first the claims about the peer itself, then the news that was sent least often."""
         limit = transmit_limit(self._settings.transmit_mult, self.view.living_count)
         subjects = self.queue.take(self._settings.max_updates, limit) if self.queue else []
-        if self._must_be_told(peer):
+        if self._must_notify(peer):
             subjects = [peer, *(subject for subject in subjects if subject != peer)]
         if not subjects:
             return _NO_NEWS
@@ -142,7 +116,7 @@ class Beliefs:
             tuple([self.verdict(record) for record in records if record.status is not Status.ALIVE]),
         )
 
-    def _must_be_told(self, peer: NodeId) -> bool:
+    def _must_notify(self, peer: NodeId) -> bool:
         record = self.view.members.get(peer)
         if record is None or record.status is Status.ALIVE:
             return False
@@ -158,17 +132,17 @@ class Beliefs:
 
     # --- what others say ---
 
-    def hear(self, news: News, sender: NodeId, now: float) -> list[Effect]:
+    def apply_news(self, news: News, sender: NodeId, now: float) -> list[Effect]:
         """Process the news that `sender` passes on."""
         effects: list[Effect] = []
         for record in news.members:
-            effects += self.hear_record(record, sender, now)
+            effects += self.apply_record(record, sender, now)
         if sender in self.view.members:
             for verdict in news.verdicts:
-                effects += self._hear_verdict(verdict, sender, now)
+                effects += self._apply_verdict(verdict, sender, now)
         return effects
 
-    def hear_record(self, record: Member, sender: NodeId, now: float) -> list[Effect]:
+    def apply_record(self, record: Member, sender: NodeId, now: float) -> list[Effect]:
         """Process a member's record, which the member has spread or which is in the view of `sender`."""
         # Suspicion travels as verdicts, which name the accusers; a suspect in a view is a living member.
         status = Status.ALIVE if is_living(record) else record.status
@@ -177,43 +151,43 @@ class Beliefs:
             return []  # first, because this is true for nearly every record of a sync
         if not is_acceptable(record) or (sender != record.id and sender not in self.view.members):
             return []
-        if record.is_stranger_to(self.view.me.mesh):
+        if record.is_foreign_to(self.view.me.mesh):
             return self._refuse(record)
         if status is Status.DEAD:
-            return self._hear_rumour(record, sender, now)
+            return self._apply_death_claim(record, sender, now)
         if status is Status.LEFT:
-            return self._hear_verdict(Verdict(record.id, record.incarnation, status), sender, now)
+            return self._apply_verdict(Verdict(record.id, record.incarnation, status), sender, now)
         if record.id == self._my_id:
             is_forged = self.view.me.incarnation < record.incarnation < MAX_INCARNATION
             return self._refute(record.incarnation, record.status, sender, now) if is_forged else []
         return self._become_known(record, sender, now) if known is None else self._become_alive(record, now)
 
-    def _hear_verdict(self, verdict: Verdict, sender: NodeId, now: float) -> list[Effect]:
+    def _apply_verdict(self, verdict: Verdict, sender: NodeId, now: float) -> list[Effect]:
         known = self.view.members.get(verdict.id)
         if known is None or verdict.status is Status.ALIVE or not 0 <= verdict.incarnation < MAX_INCARNATION:
             return []
         if verdict.id == self._my_id:
             return self._refute(verdict.incarnation, verdict.status, sender, now)
         if verdict.status is Status.SUSPECT:
-            return self._hear_accusation(verdict, now)
+            return self._apply_accusation(verdict, now)
         if not is_newer(verdict.incarnation, verdict.status, known):
             return []
         if verdict.status is Status.DEAD and not self.is_living(sender):
             return []  # a member that was cut off itself cannot know which members are dead
-        is_doubtful = self._talks(verdict.id, now) or self._is_just_back(sender, now)
+        is_doubtful = self._is_responsive(verdict.id, now) or self._is_just_back(sender, now)
         if verdict.status is Status.DEAD and is_living(known) and is_doubtful:
             return self.accuse(verdict.id, [(sender, False)], now)
         return self._become_gone(verdict.id, verdict.incarnation, verdict.status, now)
 
-    def _talks(self, member: NodeId, now: float) -> bool:
-        is_fresh = self.has_heard_since(member, now - self._settings.probe_interval_s)
+    def _is_responsive(self, member: NodeId, now: float) -> bool:
+        is_fresh = self.has_contact_since(member, now - self._settings.probe_interval_s)
         return is_fresh and member not in self.cut_off
 
     def _is_just_back(self, member: NodeId, now: float) -> bool:
         # The claim may be from the time when the sender was cut off, and considered unreachable members dead.
-        return now < self._back_at.get(member, -math.inf) + _LATE_WORDS_S
+        return now < self._back_at.get(member, -math.inf) + _LATE_DATA_S
 
-    def _hear_accusation(self, verdict: Verdict, now: float) -> list[Effect]:
+    def _apply_accusation(self, verdict: Verdict, now: float) -> list[Effect]:
         case = self.suspicions.get(verdict.id)
         if case is not None and case.incarnation == verdict.incarnation and not case.can_learn(bool(verdict.cut_off)):
             return []  # this is true for nearly every accusation when there are many
@@ -221,10 +195,12 @@ class Beliefs:
 
     def _accusers_in(self, verdict: Verdict) -> list[tuple[NodeId, bool]]:
         # Only living members count: accusers cannot be invented, and dead ones were cut off themselves.
-        cut_off = verdict.cut_off[:_MAX_HEARD]
-        return [(accuser, accuser in cut_off) for accuser in verdict.accusers[:_MAX_HEARD] if self.is_living(accuser)]
+        cut_off = verdict.cut_off[:_MAX_ACCUSERS]
+        return [
+            (accuser, accuser in cut_off) for accuser in verdict.accusers[:_MAX_ACCUSERS] if self.is_living(accuser)
+        ]
 
-    def _hear_rumour(self, record: Member, sender: NodeId, now: float) -> list[Effect]:
+    def _apply_death_claim(self, record: Member, sender: NodeId, now: float) -> list[Effect]:
         """Process the claim of a view that a member is dead. After a partition, each side claims this about all members
         of the other side, so the claim must not be believed at once. But if it is true, and the news was lost, this
         node must find out."""
@@ -236,8 +212,8 @@ class Beliefs:
         effects: list[Effect] = []
         if self.is_living(sender):
             effects = self._suspect(record.id, record.incarnation, [(sender, False)], now)
-        told = Verdict(record.id, record.incarnation, Status.DEAD)
-        return [*effects, Send(record.id, Gossip(News(verdicts=(told,))))]
+        verdict = Verdict(record.id, record.incarnation, Status.DEAD)
+        return [*effects, Send(record.id, Gossip(News(verdicts=(verdict,))))]
 
     # --- what we find out ---
 
@@ -248,18 +224,18 @@ class Beliefs:
         if record is None or not is_living(record):
             return []
         effects = self._suspect(suspect, record.incarnation, accusers, now)
-        return [*effects, *self._tell_accused(suspect)]
+        return [*effects, *self._notify_accused(suspect)]
 
-    def judge(self, now: float) -> list[Effect]:
+    def expire_suspicions(self, now: float) -> list[Effect]:
         """Declare suspects dead if their time to refute is over."""
         effects: list[Effect] = []
         for suspect in self.suspicions.due(now):
             case = self.suspicions.get(suspect)
             assert case is not None, f"a deadline without a case: {suspect!r}"
-            if self.has_heard_since(suspect, case.started_at):
+            if self.has_contact_since(suspect, case.started_at):
                 self.cut_off.pop(suspect, None)
                 self.suspicions.prolong(suspect, now)
-                effects += self._tell_accused(suspect)
+                effects += self._notify_accused(suspect)
             else:
                 effects += self._become_gone(suspect, case.incarnation, Status.DEAD, now)
         return effects
@@ -274,16 +250,16 @@ class Beliefs:
         for member in self.view.outdated(now):
             self._forget(member)
 
-    def change_me(self, changed: Member, now: float) -> None:
+    def update_self(self, changed: Member, now: float) -> None:
         """Replace this node's own record, and spread it."""
         self.view.put(changed, now)
         self.queue.add(changed.id)
 
-    def _refuse(self, stranger: Member) -> list[Effect]:
-        if stranger.id in self._refused:
+    def _refuse(self, foreign: Member) -> list[Effect]:
+        if foreign.id in self._refused:
             return []  # It tries again and again.
-        self._refused.note(stranger.id, None)
-        return [Emit(StrangerRefused(stranger, stranger.mesh))]
+        self._refused.note(foreign.id, None)
+        return [Emit(StrangerRefused(foreign, foreign.mesh))]
 
     # --- changes of mind, each named for the new belief ---
 
@@ -344,7 +320,7 @@ class Beliefs:
         self.suspicions.drop(member)
         self.rotation.remove(member)
         self.cut_off.pop(member, None)
-        self._heard_at.pop(member, None)
+        self._contact_at.pop(member, None)
         self._back_at.pop(member, None)
         return [Emit(MemberDied(gone) if status is Status.DEAD else MemberLeft(gone)), Forget(member)]
 
@@ -355,12 +331,12 @@ class Beliefs:
             return [Send(sender, Gossip(News(members=(me,))))]
         self.health.worsen()
         if status is Status.DEAD:
-            self._doubt_myself(now)
+            self._recover_from_isolation(now)
         me = replace(me, incarnation=claimed + 1)
-        self.change_me(me, now)
+        self.update_self(me, now)
         return [Emit(Refuted(me.incarnation)), Send(sender, Gossip(News(members=(me,))))]
 
-    def _doubt_myself(self, now: float) -> None:
+    def _recover_from_isolation(self, now: float) -> None:
         """Other members considered this node dead, so it was cut off. Members that this node considers dead or suspect
         may only have been out of reach."""
         for member in self.view.dead():
@@ -368,7 +344,7 @@ class Beliefs:
         for suspect in self.suspicions.suspects():
             self.suspicions.prolong(suspect, now)
 
-    def _tell_accused(self, member: NodeId) -> list[Effect]:
+    def _notify_accused(self, member: NodeId) -> list[Effect]:
         if not self._settings.has_lifeguard:
             return []
         return [Send(member, Gossip(News(verdicts=(self.verdict(self.view.members[member]),))))]
@@ -382,7 +358,31 @@ class Beliefs:
     def _forget(self, member: NodeId) -> None:
         self.view.forget(member)
         self.queue.drop(member)
-        self._heard_at.pop(member, None)
+        self._contact_at.pop(member, None)
 
 
-_NO_NEWS = News()
+class LocalHealth:
+    """How much a node trusts its own judgement of other nodes: a score from 0 (fully) to `max_score`.
+
+    If a node misses answers, must refute suspicions, or has a late event loop, it is probably slow itself. It then
+    gives other nodes more time: its probes take `score + 1` times as long. Each success reduces the score by one.
+
+    Source: Lifeguard, Local Health Multiplier and LHA-Probe.
+    """
+
+    def __init__(self, max_score: int) -> None:
+        self._max_score = max_score
+        self.score = 0
+
+    @property
+    def multiplier(self) -> int:
+        """The factor for probe intervals and timeouts."""
+        return self.score + 1
+
+    def improve(self) -> None:
+        """A probe of this node was answered."""
+        self.score = max(0, self.score - 1)
+
+    def worsen(self) -> None:
+        """Something went wrong, and this node itself may be the cause."""
+        self.score = min(self._max_score, self.score + 1)

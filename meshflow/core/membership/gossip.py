@@ -51,8 +51,8 @@ class GossipQueue:
     def take(self, count: int, limit: int) -> list[NodeId]:
         """Up to `count` members whose news must be sent now. News that was sent `limit` times, including this time,
         is removed."""
-        taken = self._first(count)
-        for member in taken:
+        members = self._first(count)
+        for member in members:
             level = self._level_of[member] + 1
             self.drop(member)
             if level < limit:
@@ -60,7 +60,7 @@ class GossipQueue:
                     self._levels.append({})
                 self._levels[level][member] = None
                 self._level_of[member] = level
-        return taken
+        return members
 
     def _first(self, count: int) -> list[NodeId]:
         first: list[NodeId] = []

@@ -6,7 +6,7 @@ verdicts are sent with probes and answers, and with gossip while there is news. 
 of their views, and dead members are contacted, so that lost news and partitions are repaired.
 
 The shell must do the following:
-1. It calls `handle` for every membership message, `heard_from` for everything else from an authenticated peer, and
+1. It calls `handle` for every membership message, `note_contact` for everything else from an authenticated peer, and
    `flush` when `deadline()` has passed, after it has processed all received messages. It may call `flush` earlier or
    later.
 2. It performs the effects in order. A `Send` to a member that cannot be reached is dropped. `Forget` closes the
@@ -24,11 +24,6 @@ Invariants beside those of `beliefs.py` and `probes.py`:
 3. The number of messages per node and second does not grow with the mesh, except while views differ.
 
 Source: SWIM (DSN 2002), Lifeguard (arXiv 1707.00788). Sync by digests, hints and contacting the dead are ours.
-
-The addresses that a node uses to join. It keeps them as long as it runs.
-
-If a seed is not the address of a living member, it is contacted repeatedly, less and less often. So a node can join
-even if its seed starts later. This also ends a partition that lasted so long that both sides have forgotten each other.
 """
 
 import math
@@ -59,47 +54,6 @@ from meshflow.protocol.structs import replace
 
 MAX_SEEDS = 64
 """The limit is higher than any sensible number of seeds; further ones are ignored."""
-
-
-class Seeds:
-    """The seeds of one node, and the time at which each is due."""
-
-    def __init__(self, retry_s: float, retry_max_s: float) -> None:
-        self._retry_s = retry_s
-        self._retry_max_s = retry_max_s
-        self._due_at: dict[str, float] = {}
-        self._delay_s: dict[str, float] = {}
-        self._next_at = math.inf
-
-    def add(self, addresses: Iterable[str], now: float) -> None:
-        """Contact these seeds from now on. Known ones are contacted again at once."""
-        for address in addresses:
-            if address in self._due_at or len(self._due_at) < MAX_SEEDS:
-                self._plan(address, now)
-                self._delay_s[address] = self._retry_s
-
-    def due(self, now: float) -> list[str]:
-        """Seeds that must be contacted now. `wait` or `rest` must be called for each."""
-        return [address for address, at in self._due_at.items() if at <= now]
-
-    def wait(self, address: str, now: float) -> None:
-        """The seed was contacted. It is due again after a delay, which becomes longer each time."""
-        self._plan(address, now + self._delay_s[address])
-        self._delay_s[address] = min(2 * self._delay_s[address], self._retry_max_s)
-
-    def rest(self, address: str, now: float) -> None:
-        """The seed belongs to a living member, so it need not be contacted now. If this becomes necessary, there is no
-        delay."""
-        self._plan(address, now + self._retry_max_s)
-        self._delay_s[address] = self._retry_s
-
-    def next_at(self) -> float:
-        """The time at which the first seed is due; infinity if there are none."""
-        return self._next_at
-
-    def _plan(self, address: str, at: float) -> None:
-        self._due_at[address] = at
-        self._next_at = min(self._due_at.values())
 
 
 _NACK_SHARE = 0.8
@@ -154,7 +108,7 @@ class Membership:
         self.members = self._beliefs.view.members
         """All known members: `{NodeId: Member}`. This includes this node, and members that died or left recently. Must
         not be changed."""
-        self._has_company = False
+        self._has_peers = False
         """Whether there was another member at the last flush. A node that is alone has nothing to do."""
         self._has_left = False
         self._lost_s = 0.0
@@ -186,10 +140,10 @@ class Membership:
         """Contact the nodes at those addresses once, unless they are known here. Members that died recently are known,
         and are contacted one by one (`_revive`)."""
         known = {member.address: None for member in self.members.values()}
-        strange = [address for address in dict.fromkeys(addresses) if address not in known]
-        return [] if self._has_left else [SendTo(address, self._opening()) for address in strange]
+        unknown = [address for address in dict.fromkeys(addresses) if address not in known]
+        return [] if self._has_left else [SendTo(address, self._sync_request()) for address in unknown]
 
-    def change_me(self, now: float, **fields: Unpack[MemberFields]) -> list[Effect]:
+    def update_self(self, now: float, **fields: Unpack[MemberFields]) -> list[Effect]:
         """Change this node's own record, and spread it.
 
         Raises:
@@ -197,18 +151,18 @@ class Membership:
         """
         changed = replace(self.me, incarnation=self.me.incarnation + 1, **fields)
         _check_length(changed)
-        self._beliefs.change_me(changed, self._own_time(now))
+        self._beliefs.update_self(changed, self._own_time(now))
         return self.flush(now)
 
     def move(self, address: str, now: float) -> None:
-        """Set a new address of this node. The next `change_me` spreads it."""
-        self._beliefs.change_me(replace(self.me, address=address), self._own_time(now))
+        """Set a new address of this node. The next `update_self` spreads it."""
+        self._beliefs.update_self(replace(self.me, address=address), self._own_time(now))
 
     def leave(self, now: float) -> list[Effect]:
         """Inform several peers at once that this node leaves. They inform the others. From then on, this node sends
         nothing."""
         self._has_left = True
-        self._beliefs.change_me(replace(self.me, status=Status.LEFT), self._own_time(now))
+        self._beliefs.update_self(replace(self.me, status=Status.LEFT), self._own_time(now))
         goodbye = Gossip(News(verdicts=(Verdict(self.me.id, self.me.incarnation, Status.LEFT),)))
         return [Send(peer, goodbye) for peer in self._beliefs.rotation.sample(self._settings.leave_fanout)]
 
@@ -217,15 +171,15 @@ class Membership:
         not count."""
         if self._settings.has_lifeguard and seconds >= self._settings.late_s:
             self._lost_s += seconds
-            self._probes.set_back(self._own_time(now), seconds)
-            self._beliefs.set_back(self._own_time(now))
+            self._probes.rewind(self._own_time(now), seconds)
+            self._beliefs.rewind(self._own_time(now))
             self._beliefs.health.worsen()
 
     # --- input ---
 
-    def heard_from(self, sender: NodeId, now: float) -> None:
+    def note_contact(self, sender: NodeId, now: float) -> None:
         """An authenticated message of another kind has come from `sender`, so `sender` is alive."""
-        self._beliefs.heard_from(sender, self._own_time(now))
+        self._beliefs.note_contact(sender, self._own_time(now))
 
     def disconnected(self, peer: NodeId, now: float) -> list[Effect]:
         """The connection to `peer` broke. Probe it at once, directly and through others, with a short time limit."""
@@ -237,35 +191,35 @@ class Membership:
             return []
         lasts_s = self._settings.hint_timeout_s * self._beliefs.health.multiplier
         probe = self._probes.open(peer, now, lasts_s, is_hint=True)
-        return [] if probe is None else [self._probe(probe), *self._ask_others(probe, now)]
+        return [] if probe is None else [self._probe(probe), *self._probe_indirectly(probe, now)]
 
     def handle(self, sender: NodeId, message: MembershipMessage, now: float) -> list[Effect]:
         """Process a message from `sender`, which may not be a member. Like any other message, it is a sign of life."""
         now = self._own_time(now)
         if self._has_left or sender == self.me.id:
             return []
-        self._beliefs.heard_from(sender, now)
+        self._beliefs.note_contact(sender, now)
         match message:
             case Probe(seq=seq, news=news):
-                effects = self._beliefs.hear(news, sender, now)
+                effects = self._beliefs.apply_news(news, sender, now)
                 effects.append(Send(sender, ProbeAck(seq, self._beliefs.news_for(sender))))
             case ProbeAck(seq=seq, news=news):
-                effects = self._beliefs.hear(news, sender, now)
+                effects = self._beliefs.apply_news(news, sender, now)
                 probe = self._probes.acked(seq, sender)
                 effects += [] if probe is None else self._succeed(probe)
             case ProbeRequest(news=news):
-                effects = [*self._beliefs.hear(news, sender, now), *self._help(sender, message, now)]
+                effects = [*self._beliefs.apply_news(news, sender, now), *self._probe_for(sender, message, now)]
             case ProbeNack(seq=seq, is_cut_off=is_cut_off):
                 effects = []
                 self._probes.nacked(seq, sender, is_cut_off)
             case Gossip(news=news):
-                effects = self._beliefs.hear(news, sender, now)
+                effects = self._beliefs.apply_news(news, sender, now)
             case Sync():
-                effects = self._hear_sync(sender, message, now)
+                effects = self._apply_sync(sender, message, now)
             case _:
                 assert_never(message)
         if sender not in self.members and not isinstance(message, Sync):
-            effects.append(Send(sender, self._opening()))  # if it is a member, its answer will introduce it
+            effects.append(Send(sender, self._sync_request()))  # if it is a member, its answer will introduce it
         return effects
 
     # --- time ---
@@ -292,18 +246,18 @@ class Membership:
         now = self._own_time(now)
         if self._has_left:
             return []
-        if self._beliefs.rotation and not self._has_company:
-            self._set_out(now)
-        self._has_company = bool(self._beliefs.rotation)
+        if self._beliefs.rotation and not self._has_peers:
+            self._start_timers(now)
+        self._has_peers = bool(self._beliefs.rotation)
         effects: list[Effect] = []
         for probe in self._probes.due(now):
-            effects += self._fail(probe, now) if probe.has_asked else self._ask_others(probe, now)
-        effects += self._beliefs.judge(now)
+            effects += self._fail(probe, now) if probe.has_asked else self._probe_indirectly(probe, now)
+        effects += self._beliefs.expire_suspicions(now)
         if now >= self._probe_at:
             effects += self._open_round(now)
         if now >= self._sync_at:
             self._sync_at = now + self._settings.sync_interval_s
-            effects += [Send(peer, self._opening()) for peer in self._beliefs.rotation.sample(1)]
+            effects += [Send(peer, self._sync_request()) for peer in self._beliefs.rotation.sample(1)]
         if now >= self._revive_at:
             effects += self._revive(now)
         if now >= self._seeds.next_at():
@@ -313,12 +267,12 @@ class Membership:
         return effects
 
     tick = flush
-    """Its name in earlier programs."""
+    """Another name of `flush`, which programs use."""
 
     def _own_time(self, now: float) -> float:
         return now - self._lost_s
 
-    def _set_out(self, now: float) -> None:
+    def _start_timers(self, now: float) -> None:
         # At random within their intervals, so that nodes that met at the same time do not always act together.
         self._probe_at = now + self._rng.random() * self._settings.probe_interval_s
         self._sync_at = now + self._rng.random() * self._settings.sync_interval_s
@@ -331,20 +285,22 @@ class Membership:
         lasts_s = settings.probe_interval_s * multiplier
         self._probe_at = now + lasts_s
         target = self._beliefs.rotation.next()
-        if target is None or self._has_just_spoken(target, now):
+        if target is None or self._has_recent_contact(target, now):
             return []
         probe = self._probes.open(target, now, lasts_s, asks_after_s=settings.probe_timeout_s * multiplier)
         return [] if probe is None else [self._probe(probe)]
 
-    def _has_just_spoken(self, target: NodeId, now: float) -> bool:
+    def _has_recent_contact(self, target: NodeId, now: float) -> bool:
         # This is as good as an answer. In a small mesh, the member has often just probed this node, or answered.
         is_alive = self.members[target].status is Status.ALIVE and target not in self._beliefs.cut_off
-        return is_alive and self._beliefs.has_heard_since(target, now - _FRESH_ROUNDS * self._settings.probe_interval_s)
+        return is_alive and self._beliefs.has_contact_since(
+            target, now - _FRESH_ROUNDS * self._settings.probe_interval_s
+        )
 
     def _probe(self, probe: PendingProbe) -> Effect:
         return Send(probe.target, Probe(probe.seq, self._beliefs.news_for(probe.target)))
 
-    def _ask_others(self, probe: PendingProbe, now: float) -> list[Effect]:
+    def _probe_indirectly(self, probe: PendingProbe, now: float) -> list[Effect]:
         helpers = self._helpers(probe.target)
         left_s = self._probes.ask(probe, helpers, now)
         return [
@@ -358,7 +314,7 @@ class Membership:
         drawn = self._beliefs.rotation.sample(2 * count, without=target)
         return [peer for peer in drawn if self.members[peer].status is Status.ALIVE][:count]
 
-    def _help(self, asker: NodeId, request: ProbeRequest, now: float) -> list[Effect]:
+    def _probe_for(self, asker: NodeId, request: ProbeRequest, now: float) -> list[Effect]:
         """Probe a member for another one. If this is pointless, answer at once."""
         if request.target == self.me.id:
             return [Send(asker, ProbeAck(request.seq, self._beliefs.news_for(asker)))]
@@ -383,7 +339,7 @@ class Membership:
     def _fail(self, probe: PendingProbe, now: float) -> list[Effect]:
         self._probes.close(probe)
         # After a hint, only an answer counts. Other messages may have been sent before the connection broke.
-        if not probe.is_hint and self._beliefs.has_heard_since(probe.target, probe.sent_at):
+        if not probe.is_hint and self._beliefs.has_contact_since(probe.target, probe.sent_at):
             return self._succeed(probe)
         is_cut_off = probe.target in self._beliefs.cut_off
         if probe.asker is not None:
@@ -402,13 +358,13 @@ class Membership:
         peers = self._beliefs.rotation.sample(self._settings.gossip_fanout)
         return [Send(peer, Gossip(self._beliefs.news_for(peer))) for peer in peers if self._beliefs.queue]
 
-    def _opening(self) -> Sync:
+    def _sync_request(self) -> Sync:
         return Sync(_OPENING, (self.me,), self._beliefs.view.digests())
 
-    def _hear_sync(self, sender: NodeId, message: Sync, now: float) -> list[Effect]:
+    def _apply_sync(self, sender: NodeId, message: Sync, now: float) -> list[Effect]:
         effects: list[Effect] = []
         for record in message.members:
-            effects += self._beliefs.hear_record(record, sender, now)
+            effects += self._beliefs.apply_record(record, sender, now)
         if message.step == _ANSWER:
             self._sync_at = min(self._sync_at, now + _SYNC_AGAIN_SHARE * self._settings.sync_interval_s)
         if message.digests and message.step in (_OPENING, _ANSWER):
@@ -441,17 +397,63 @@ class Membership:
         dead = view.dead()
         if not dead or self._rng.random() * view.living_count >= _REVIVE_FACTOR * len(dead):
             return []
-        return [SendTo(self.members[self._rng.choice(dead)].address, self._opening())]
+        return [SendTo(self.members[self._rng.choice(dead)].address, self._sync_request())]
 
     def _contact_seeds(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         for address in self._seeds.due(now):
             if self._beliefs.view.at_address(address):
-                self._seeds.rest(address, now)
+                self._seeds.postpone(address, now)
             else:
-                self._seeds.wait(address, now)
-                effects.append(SendTo(address, self._opening()))
+                self._seeds.back_off(address, now)
+                effects.append(SendTo(address, self._sync_request()))
         return effects
+
+
+class Seeds:
+    """The addresses that a node uses to join, and the time at which each is due.
+
+    If a seed is not the address of a living member, it is contacted repeatedly, less and less often. So a node can join
+    even if its seed starts later. This also ends a partition that lasted so long that both sides have forgotten each
+    other.
+    """
+
+    def __init__(self, retry_s: float, retry_max_s: float) -> None:
+        self._retry_s = retry_s
+        self._retry_max_s = retry_max_s
+        self._due_at: dict[str, float] = {}
+        self._delay_s: dict[str, float] = {}
+        self._next_at = math.inf
+
+    def add(self, addresses: Iterable[str], now: float) -> None:
+        """Contact these seeds from now on. Known ones are contacted again at once."""
+        for address in addresses:
+            if address in self._due_at or len(self._due_at) < MAX_SEEDS:
+                self._plan(address, now)
+                self._delay_s[address] = self._retry_s
+
+    def due(self, now: float) -> list[str]:
+        """Seeds that must be contacted now. `back_off` or `postpone` must be called for each."""
+        return [address for address, at in self._due_at.items() if at <= now]
+
+    def back_off(self, address: str, now: float) -> None:
+        """The seed was contacted. It is due again after a delay, which becomes longer each time."""
+        self._plan(address, now + self._delay_s[address])
+        self._delay_s[address] = min(2 * self._delay_s[address], self._retry_max_s)
+
+    def postpone(self, address: str, now: float) -> None:
+        """The seed belongs to a living member, so it need not be contacted now. If this becomes necessary, there is no
+        delay."""
+        self._plan(address, now + self._retry_max_s)
+        self._delay_s[address] = self._retry_s
+
+    def next_at(self) -> float:
+        """The time at which the first seed is due; infinity if there are none."""
+        return self._next_at
+
+    def _plan(self, address: str, at: float) -> None:
+        self._due_at[address] = at
+        self._next_at = min(self._due_at.values())
 
 
 def _check_length(me: Member) -> None:

@@ -76,7 +76,7 @@ class Probes:
         self._deadlines.set(probe.seq, min(probe.asks_at, probe.ends_at))
         return probe
 
-    def set_back(self, now: float, seconds: float) -> None:
+    def rewind(self, now: float, seconds: float) -> None:
         """The clock was set back to `now` by `seconds`. The times of probes that were sent later are reduced by this
         amount."""
         for probe in self._pending.values():

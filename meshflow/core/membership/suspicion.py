@@ -137,7 +137,7 @@ class Suspicions:
         case.accusers = dict.fromkeys(case.accusers, False)
         self._deadlines.set(suspect, case.ends_at(self._settings.hint_suspicion_s))
 
-    def set_back(self, now: float) -> None:
+    def rewind(self, now: float) -> None:
         """The clock was set back to `now`. Cases that began later begin now."""
         for suspect, case in self._cases.items():
             case.started_at = min(case.started_at, now)

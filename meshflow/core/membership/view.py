@@ -75,7 +75,7 @@ class View:
         self._settings = settings
         self._living: list[Member] | None = None
         self._digests: list[int] | None = None
-        self._buried_at: dict[NodeId, float] = {}
+        self._tombstone_at: dict[NodeId, float] = {}
         """The times at which members died or left, the oldest first."""
         self.living_count = sum(map(is_living, self.members.values()))
 
@@ -92,11 +92,11 @@ class View:
 
     def dead(self) -> list[NodeId]:
         """The dead members that are still remembered, without those that left, in the order in which they died."""
-        return [member for member in self._buried_at if self.members[member].status is Status.DEAD]
+        return [member for member in self._tombstone_at if self.members[member].status is Status.DEAD]
 
     def oldest_tombstone(self) -> NodeId | None:
         """The member that has been dead or gone for the longest time; None: there is none."""
-        return next(iter(self._buried_at), None)
+        return next(iter(self._tombstone_at), None)
 
     def put(self, record: Member, now: float) -> None:
         """Replace the record of a member."""
@@ -105,24 +105,24 @@ class View:
         self.members[record.id] = record
         self._count(record, 1)
         if is_living(record):
-            self._buried_at.pop(record.id, None)
+            self._tombstone_at.pop(record.id, None)
         elif known is None or is_living(known):
-            self._buried_at[record.id] = now
+            self._tombstone_at[record.id] = now
         self._living = None
 
     def forget(self, member: NodeId) -> None:
         """Remove a member that is dead or has left."""
-        del self._buried_at[member]
+        del self._tombstone_at[member]
         del self.members[member]
 
     def outdated(self, now: float) -> list[NodeId]:
         """Dead and departed members that are too old, or too many, to be remembered."""
-        surplus = len(self._buried_at) - self._settings.max_tombstones
+        surplus = len(self._tombstone_at) - self._settings.max_tombstones
         oldest = now - self._settings.tombstone_s
         return [
             member
-            for place, (member, buried_at) in enumerate(self._buried_at.items())
-            if place < surplus or buried_at <= oldest
+            for place, (member, tombstone_at) in enumerate(self._tombstone_at.items())
+            if place < surplus or tombstone_at <= oldest
         ]
 
     def at_address(self, address: str) -> list[Member]:

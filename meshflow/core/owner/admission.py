@@ -28,7 +28,7 @@ from meshflow.protocol.structs import Struct, replace
 FIRST_EPOCH = 1
 
 
-class Birth(Struct):
+class Admission(Struct):
     """The requests that create a run, and its dag runs."""
 
     requests: tuple[Request, ...]
@@ -40,14 +40,14 @@ class Birth(Struct):
     """What may be written in the same commit if all of them succeed: the records of the dag runs, and the start."""
 
 
-def birth_of(
-    create: CreateRun, me: NodeId, definitions: Definitions, takes: Callable[[RunId, str, bool], bool], wall_at: float
-) -> Birth | None:
-    """The requests that create a run which `me` owns from the beginning; None: this node should not own it. `takes`
+def admit(
+    create: CreateRun, me: NodeId, definitions: Definitions, accepts: Callable[[RunId, str, bool], bool], wall_at: float
+) -> Admission | None:
+    """The requests that create a run which `me` owns from the beginning; None: this node should not own it. `accepts`
     returns whether this node accepts a run on a queue. Its last argument tells whether this would be the node's first
     one of this workflow run."""
     record, blobs = create.record, create.blobs
-    if not _is_plain(record) or "workflow" not in blobs or not takes(record.run, record.queue, True):
+    if not _is_plain(record) or "workflow" not in blobs or not accepts(record.run, record.queue, True):
         return None
     dags: list[Load] = []
     try:
@@ -58,7 +58,7 @@ def birth_of(
         for each in started:
             fold.apply(each)
             run = dag_run_id(record.run, each.name)
-            if takes(run, fold.queue_of(each.name), not dags):
+            if accepts(run, fold.queue_of(each.name), not dags):
                 definition = definition_of(run, blobs.get(f"dag/{each.dag}"), definitions)
                 dags.append(Load(run, batches=[_claim(run, me, wall_at)], definition=definition))
     except PeerError:
@@ -76,7 +76,7 @@ def birth_of(
         *(CreateRun(load.record, {}) for load in dags if load.record),
         note_start(record.run, wall_at),
     )
-    return Birth(requests, Load(record.run, record, batches=[batch], definition=spec), tuple(dags), then)
+    return Admission(requests, Load(record.run, record, batches=[batch], definition=spec), tuple(dags), then)
 
 
 def dag_record(workflow: RunRecord, fold: WorkflowRun, name: str, wall_at: float) -> RunRecord:

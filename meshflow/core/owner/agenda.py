@@ -41,7 +41,7 @@ class Agenda:
         touched, self._touched = self._touched, {}
         return tuple(touched)
 
-    def look_at(self, run: RunId, at: float) -> None:
+    def schedule(self, run: RunId, at: float) -> None:
         """Touch the run at the time `at`; infinity: never."""
         if at < self._due_at.get(run, math.inf):
             self._due_at[run] = at

@@ -16,24 +16,24 @@ _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 """A message that is larger than this carries one job."""
 
 
-def hand_out(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Agenda, now: float) -> list[Effect]:
+def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda: Agenda, now: float) -> list[Effect]:
     """Send jobs to nodes with credit, and offers to nodes that should grant some."""
     effects: list[Effect] = []
-    for handout in dispatcher.pump(now, lambda run: len(dags[run].handouts) if run in dags else 0):
+    for allotment in dispatcher.assign(now, lambda run: len(dags[run].active) if run in dags else 0):
         jobs: list[DagJob] = []
-        pack_size = size_for(len(handout.jobs), dispatcher.slots(handout.to))
+        pack_size = size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}
-        for waiting in handout.jobs:
+        for waiting in allotment.jobs:
             of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
             dag = dags.get(run)
-            open_tasks = [] if dag is None else dag.suiting(tasks, handout.to)
+            open_tasks = [] if dag is None else dag.runnable_on(tasks, allotment.to)
             for _ in range(len(tasks) - len(open_tasks)):
-                dispatcher.refund(handout.to)
+                dispatcher.refund(allotment.to)
             if dag is not None:
-                jobs += dag.hand_out(open_tasks, handout.to, now, pack_size)
+                jobs += dag.make_jobs(open_tasks, allotment.to, now, pack_size)
             agenda.touch(run)
-        effects += _messages(dispatcher, dags, jobs, handout.to, handout.backlog)
+        effects += _messages(dispatcher, dags, jobs, allotment.to, allotment.backlog)
     return effects + [Send(to, Offer(queues)) for to, queues in dispatcher.offers(now)]
 
 

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.lineage import worth_keeping
+from meshflow.core.run.lineage import values_to_save
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
@@ -68,10 +68,10 @@ class BlobTracker:
     def _from_copy(self, item: Input, members: Container[NodeId]) -> Input:
         if not item.value.holder or item.value.holder in members:
             return item
-        there = [node for node in self._copies.get(item.value.blob, ()) if node in members]
-        return replace(item, value=replace(item.value, holder=there[0])) if there else item
+        holders = [node for node in self._copies.get(item.value.blob, ()) if node in members]
+        return replace(item, value=replace(item.value, holder=holders[0])) if holders else item
 
-    def handed_out(self, inputs: Iterable[Input], to: NodeId) -> None:
+    def note_sent(self, inputs: Iterable[Input], to: NodeId) -> None:
         """A job with these inputs was sent to a node, which fetches their blobs."""
         self._last = to
         for item in inputs:
@@ -92,8 +92,8 @@ class BlobTracker:
         if not self._fold.held and not files:
             return self._last if self._fold.total_count <= _FEW and not self._fold.attempts[task] else NO_NODE
         sizes = self.files.sizes(files)
-        for giver in self._fold.givers(task) if self._fold.held else ():
-            value = self._fold.ends[giver].value
+        for producer in self._fold.producers(task) if self._fold.held else ():
+            value = self._fold.ends[producer].value
             if value.holder:
                 for node in {value.holder: None} | self._copies.get(value.blob, {}):
                     sizes[node] += value.size_bytes
@@ -124,13 +124,13 @@ class BlobTracker:
 
     # --- before a run ends that did not complete ---
 
-    def keep(self, members: Container[NodeId], now: float) -> list[Effect]:
+    def save_needed(self, members: Container[NodeId], now: float) -> list[Effect]:
         """All tasks have ended. Save the values in the store that must be there before the run ends, if living
-        `members` have them. Must be called until `is_kept`."""
+        `members` have them. Must be called until `is_saved`."""
         if self._wanted is None:
             self._wanted = {}
             self._until = now + self._keep_s
-            for value in worth_keeping(self._fold) if self._fold.stop is not Stop.NONE else ():
+            for value in values_to_save(self._fold) if self._fold.stop is not Stop.NONE else ():
                 self._wanted.setdefault(value.holder, {})[value.blob] = None
                 if value.size_bytes > MAX_WHOLE_BYTES:
                     self._until += value.size_bytes / _SLOW_BYTES_PER_S
@@ -145,11 +145,11 @@ class BlobTracker:
         ]
 
     @property
-    def is_kept(self) -> bool:
-        """Whether the store contains all values that `keep` had to save, except unavailable ones."""
+    def is_saved(self) -> bool:
+        """Whether the store contains all values that `save_needed` had to save, except unavailable ones."""
         return not self._wanted
 
-    def kept(self, node: NodeId, keys: Iterable[str]) -> None:
+    def note_saved(self, node: NodeId, keys: Iterable[str]) -> None:
         """The node has saved these blobs in the store, or does not have them."""
         if self._wanted and node in self._wanted:
             for key in keys:
@@ -158,7 +158,7 @@ class BlobTracker:
                 del self._wanted[node]
 
     def deadline(self) -> float:
-        """The next time at which `keep` must be called."""
+        """The next time at which `save_needed` must be called."""
         return min(self._until, self._ask_at) if self._wanted else math.inf
 
 
@@ -201,7 +201,3 @@ class HeldFiles:
             return [held for held in self._held if held.startswith(name)]
         folders = [name[: place + 1] for place, letter in enumerate(name) if letter == "/"]
         return [held for held in (name, *folders) if held in self._held]
-
-
-OwnedBlobs = BlobTracker
-"""Its name in the first release."""

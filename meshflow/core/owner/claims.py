@@ -3,8 +3,8 @@
 The view of the members proposes, and the log decides. Every node checks all open runs now and then, and at once when a
 member dies or a peer sends a hint about a run. If a run has no living owner, rendezvous hashing selects a member among
 those that serve its queue, and this member claims it. A suspect is not selected while there is another member, so that
-nothing waits for a dead node. A node with an older build is not selected either, because it might not understand the
-run. If two nodes disagree about the members, both claim the run, and one of the appends is refused.
+nothing waits for a dead node. A node with a lower `version.BUILD` is not selected either, because it might not
+understand the run. If two nodes disagree about the members, both claim the run, and one of the appends is refused.
 
 Invariants:
 1. A run is not claimed while its owner is believed to be alive.
@@ -20,7 +20,7 @@ from meshflow.core.owner.agenda import Agenda
 from meshflow.core.owner.definitions import Definitions, definition_of
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
-from meshflow.protocol.asks import Asks, Claiming, Loading, Mending
+from meshflow.protocol.asks import PendingAsks, RecordRepair, RunClaim, RunLoad
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
@@ -76,7 +76,7 @@ class Claims:
     """The runs that this node may claim."""
 
     def __init__(
-        self, me: NodeId, settings: ClaimSettings, asks: Asks, definitions: Definitions, started_at: float
+        self, me: NodeId, settings: ClaimSettings, asks: PendingAsks, definitions: Definitions, started_at: float
     ) -> None:
         self.me = me
         self._definitions = definitions
@@ -107,7 +107,7 @@ class Claims:
     def _is_gone(self, owner: NodeId, now: float) -> bool:
         return owner not in self._alive and (now >= self.settled_at or owner in self._gone_early)
 
-    def is_others(self, owner: NodeId | None) -> bool:
+    def is_owned_elsewhere(self, owner: NodeId | None) -> bool:
         """Whether another node manages a run with this owner, as far as this node knows."""
         return owner != self.me and owner in self._alive
 
@@ -120,7 +120,7 @@ class Claims:
         """The time at which `due` may return a run."""
         return self._starts.deadline()
 
-    def look(self, wall_at: float) -> ListRuns:
+    def scan_request(self, wall_at: float) -> ListRuns:
         """The request for the open runs that may need an action before the next read."""
         return ListRuns(is_open=True, starts_before=wall_at + 2 * self._settings.scan_s)
 
@@ -136,7 +136,7 @@ class Claims:
             return self._load(record.run)
         if record.owner is not None and not self._is_gone(record.owner, now):
             return []
-        serving = self._who_serves(record.queue)
+        serving = self._serving_nodes(record.queue)
         if not serving and record.stop is not Stop.NONE:
             # Any node can end a run, and a user may have stopped it because no node serves its queue.
             serving = {member.id: None for member in self._alive.values() if not member.is_draining}
@@ -151,16 +151,16 @@ class Claims:
         if start_at <= now:
             return self._load(record.run)
         if start_at <= now + self._settings.scan_s:
-            self._starts.look_at(record.run, start_at)
+            self._starts.schedule(record.run, start_at)
         return []
 
     def suits(self, run: RunId, queue: str, *, is_free: bool) -> bool:
         """Whether this node may own a new run on this queue. With `is_free`, it may also if hashing selects another
         node."""
-        serving = self._who_serves(queue)
+        serving = self._serving_nodes(queue)
         return self.me in serving and (is_free or owner_of(run, serving) == self.me)
 
-    def _who_serves(self, queue: str) -> dict[NodeId, None]:
+    def _serving_nodes(self, queue: str) -> dict[NodeId, None]:
         if not self._serving:
             ranks: dict[tuple[Status, int], list[Member]] = {}
             for member in self._alive.values():
@@ -178,7 +178,7 @@ class Claims:
         self._loads[run] = Load(run)
         dag, _, _ = dag_run_name(run).rpartition(":")
         blob = GetBlob(workflow_of(run), f"dag/{dag}" if dag else "workflow")
-        return [self._asks.ask(Loading(run), LoadRun(run), ReadLog(run), blob)]
+        return [self._asks.ask(RunLoad(run), LoadRun(run), ReadLog(run), blob)]
 
     def loaded(self, run: RunId, answers: Sequence[object], wall_at: float) -> list[Effect]:
         """Process the next part of the data of a run: continue reading, or claim the run, unless it has ended or is
@@ -193,40 +193,40 @@ class Claims:
         more = [batch for batch in batches if isinstance(batch, Batch)] if isinstance(batches, tuple) else []
         load.batches += more
         if more:
-            return [self._asks.ask(Loading(run), ReadLog(run, since=load.next_seq))]
-        return self._judge(load, wall_at)
+            return [self._asks.ask(RunLoad(run), ReadLog(run, since=load.next_seq))]
+        return self._decide(load, wall_at)
 
-    def _judge(self, load: Load, wall_at: float) -> list[Effect]:
+    def _decide(self, load: Load, wall_at: float) -> list[Effect]:
         if load.record is None or load.record.state.is_final:
-            return self._give_up(load)
+            return self._abandon(load)
         ends = [entry for entry in load.entries if isinstance(entry, RunEnded)]
         if ends:
             # Its owner died after it had logged the end, and before the record said so.
-            return self._give_up(load, self._end(load, ends[-1], load.batches[-1].at))
+            return self._abandon(load, self._end(load, ends[-1], load.batches[-1].at))
         try:
             load.definition = definition_of(load.run, load.blob, self._definitions)
             load.blob = None  # may be large, and is needed no more
         except PeerError as problem:
             # The run was accepted, so it must end, or report why it cannot.
             end = RunEnded(State.FAILED, f"it cannot run: {problem}")
-            told = Emit(StoreProblem(f"run {load.run} has failed: {end.reason}"))
-            return self._give_up(load, told, self._end(load, end, wall_at))
+            event = Emit(StoreProblem(f"run {load.run} has failed: {end.reason}"))
+            return self._abandon(load, event, self._end(load, end, wall_at))
         return self._claim(load, wall_at)
 
-    def _give_up(self, load: Load, *effects: Effect) -> list[Effect]:
+    def _abandon(self, load: Load, *effects: Effect) -> list[Effect]:
         del self._loads[load.run]
         return list(effects)
 
     def _end(self, load: Load, end: RunEnded, at: float) -> Effect:
         update = UpdateRun(load.run, load.epoch, state=end.state, reason=end.reason, ended_at=at)
-        return self._asks.ask(Mending(load.run), update)
+        return self._asks.ask(RecordRepair(load.run), update)
 
     def _claim(self, load: Load, wall_at: float) -> list[Effect]:
         """Append the claim after the entries that were read."""
         epoch = load.epoch + 1
         token = f"{self.me}/claim/{load.next_seq}"
         batch = Batch(load.run, load.next_seq, token, (Claimed(self.me, epoch),), wall_at)
-        return [self._asks.ask(Claiming(load.run), Append(batch))]
+        return [self._asks.ask(RunClaim(load.run), Append(batch))]
 
     def take(self, run: RunId) -> Load:
         """Remove and return the load of a run whose claim was answered."""

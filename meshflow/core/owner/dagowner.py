@@ -1,7 +1,7 @@
 """Managing one dag run: from its state to jobs, from reports to its log, and from its end to the workflow run above it.
 
 Invariants:
-1. A report about an attempt that is not current (`handouts.py`) is acknowledged and discarded.
+1. A report about an attempt that is not current (`active_attempts.py`) is acknowledged and discarded.
 2. A report is acknowledged only after the log contains it.
 3. The start of an `at_most_once` task is in the log before its job is sent. After this entry, there is no second
    attempt.
@@ -13,9 +13,7 @@ Invariants:
    attempt has the same number.
 7. While the workflow run is paused, no job is sent. Tasks become ready as usual, and wait here and not in the queue.
 8. Tasks that free memory go before the other tasks of their priority (`order.py`).
-9. No node of an earlier build gets a job that it would misread (`DagRun.streams`).
-
-The progress of a dag run in its record: updated regularly, and at the end.
+9. No node of version 0.1.0 gets a job that it would misread (`DagRun.streams`).
 """
 
 import math
@@ -25,23 +23,23 @@ from typing import assert_never
 from meshflow.core.dispatch.deadlines import Deadlines
 from meshflow.core.dispatch.dispatch import STREAMING_BUILD, Dispatcher, streaming
 from meshflow.core.dispatch.queue import Waiting
+from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.core.owner.blob_tracker import BlobTracker
-from meshflow.core.owner.handouts import Handouts
-from meshflow.core.owner.inquiry import Inquiry
-from meshflow.core.owner.jobs import Jobs
+from meshflow.core.owner.inquiry import TakeoverInquiry
+from meshflow.core.owner.jobs import JobFactory
 from meshflow.core.owner.owner_settings import OwnerSettings
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.receipts import Receipts
-from meshflow.core.owner.stop_notices import told_to_stop
+from meshflow.core.owner.stop_notices import stop_messages
 from meshflow.core.run import chains, order
 from meshflow.core.run.dagrun import DagRun, Step
-from meshflow.core.run.packs import apart, completed, packs, started
+from meshflow.core.run.packs import end_entry, packs, split_completed, start_entry
 from meshflow.core.run.provenance import dag_provenance
-from meshflow.core.run.retries import ended_as, lost_as, retry_wait_s, returned_as
+from meshflow.core.run.retries import finished_entry, lost_entry, retry_wait_s, returned_entry
 from meshflow.core.worker.backlog import rows_bytes
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.dependencies import EARLIER_NODE, SINCE_BUILD
+from meshflow.protocol.dependencies import SINCE_BUILD, UNOBSERVED_NODE
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import JobRequeued, ResultDiscarded
 from meshflow.protocol.graph import DagDefinition
@@ -63,35 +61,6 @@ from meshflow.protocol.records import (
     ValuesLost,
 )
 from meshflow.protocol.requests import SetFields, UpdateRun
-
-
-class Tally:
-    """The counts of one dag run in its record, which the owner of that epoch writes at most every `pause_s` seconds."""
-
-    def __init__(self, run: RunId, epoch: int, fold: DagRun, pause_s: float) -> None:
-        self._run = run
-        self._epoch = epoch
-        self._fold = fold
-        self._pause_s = pause_s
-        self._next_at = 0.0
-        self._told_count = -1
-
-    def due(self, now: float) -> list[UpdateRun]:
-        """The requests that must be written now. They count as written afterwards."""
-        if now < self.deadline():
-            return []
-        self._next_at, self._told_count = now + self._pause_s, self._fold.done_count
-        return [self.update()]
-
-    def update(self, state: State | None = None, reason: str | None = None, ended_at: float | None = None) -> UpdateRun:
-        """The request that updates the counts, together with the other fields. Fields that are None do not change."""
-        done, total = self._fold.counts.done, self._fold.counts.total
-        return UpdateRun(self._run, self._epoch, state=state, reason=reason, ended_at=ended_at, total=total, done=done)
-
-    def deadline(self) -> float:
-        """The next time at which `due` returns something."""
-        return math.inf if self._fold.done_count == self._told_count else self._next_at
-
 
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""
@@ -124,9 +93,9 @@ class DagOwner:
         self.parent = workflow_of(record.run)
         self.fold = fold
         self.log = log
-        self.handouts = Handouts(settings.lost_s)
+        self.active = ActiveAttempts(settings.lost_s)
         self.blobs = BlobTracker(record.run, fold, settings.keep_s)
-        self._jobs = Jobs(fold, self.blobs, log, record, initial, settings.max_inputs_bytes)
+        self._jobs = JobFactory(fold, self.blobs, log, record, initial, settings.max_inputs_bytes)
         self._record = record
         self._definition = definition
         self._dispatcher = dispatcher
@@ -134,15 +103,15 @@ class DagOwner:
         self._settings = settings
         self._names = names
         self._delayed: Deadlines[int] = Deadlines()
-        self._parked: list[int] | None = None
+        self._paused_tasks: list[int] | None = None
         """The ready tasks while the run is paused; None: it is not."""
         self._logged_count = fold.total_count
         """The number of tasks that the log contains (invariant 5)."""
         self._receipts = Receipts()
-        self._inquiry = Inquiry()
-        self._doomed: dict[Attempt, None] = {}
+        self._takeover = TakeoverInquiry()
+        self._cancelled: dict[Attempt, None] = {}
         """Outdated attempts that were told to end, and must not be adopted later."""
-        self._tally = Tally(record.run, log.epoch, fold, settings.progress_s)
+        self._progress = ProgressWriter(record.run, log.epoch, fold, settings.progress_s)
         self._asked_at = self._appended_at = -math.inf
         self._is_ending = self._is_gathering = False
         """Whether the last `flush` left something to a later one."""
@@ -156,15 +125,15 @@ class DagOwner:
         if self._record.owner == self.log.me:  # No message is urgent, so a short run sends everything at once.
             self._appended_at = now
         for task, (attempt, epoch, node) in self.fold.started_on.items():
-            self.handouts.put(Attempt(self.run, task, attempt, epoch), node, now)
+            self.active.put(Attempt(self.run, task, attempt, epoch), node, now)
         if is_takeover:
-            self._inquiry.begin(members, now + self._settings.adopt_s)
+            self._takeover.begin(members, now + self._settings.adopt_s)
             effects += [Send(member, Owned(self.run, self.log.epoch)) for member in members]
         if self._record.stop is not Stop.NONE:
             effects += self.ask_stop(self._record.stop, self._record.stop_reason)
         self._enqueue(self.fold.ready())
         alive = dict.fromkeys(members)
-        for node in self.handouts.nodes:
+        for node in self.active.nodes:
             if node not in alive:
                 effects += self.node_gone(node)
         return effects
@@ -175,12 +144,12 @@ class DagOwner:
         if not tasks:
             return
         self._record_entry(TasksQueued(tuple(tasks)))
-        if not self._inquiry.hold_back(tasks):
+        if not self._takeover.hold_back(tasks):
             self._push(tasks)
 
     def _push(self, tasks: Sequence[int]) -> None:
-        if self._parked is not None:
-            self._parked += tasks
+        if self._paused_tasks is not None:
+            self._paused_tasks += tasks
             return
         fold = self.fold
         if fold.held or fold.total_count > len(fold.spec.tasks):
@@ -188,31 +157,31 @@ class DagOwner:
             self._push_first([*first])
             tasks = [task for task in tasks if task not in first]
         kind = self._place if self.blobs.has_homes else fold.tasks.shapes.__getitem__
-        for alike in packs(tasks, kind, len(tasks)):
-            self._dispatcher.push_tasks(self.run, alike, *self._place(alike[0]))
+        for group in packs(tasks, kind, len(tasks)):
+            self._dispatcher.push_tasks(self.run, group, *self._place(group[0]))
 
     def _push_first(self, tasks: Sequence[int]) -> None:
-        for alike in reversed([*packs(tasks, self._place, len(tasks))]):
-            self._dispatcher.push_tasks(self.run, alike, *self._place(alike[0]), is_first=True)
+        for group in reversed([*packs(tasks, self._place, len(tasks))]):
+            self._dispatcher.push_tasks(self.run, group, *self._place(group[0]), is_first=True)
 
-    def _hasten(self, tasks: Sequence[int]) -> None:
+    def _prioritize(self, tasks: Sequence[int]) -> None:
         """Move those of these tasks to the front that wait in the queue."""
-        if tasks and self._parked is None and not self._inquiry.hold_back(()):
+        if tasks and self._paused_tasks is None and not self._takeover.hold_back(()):
             self._push_first([task for task in self.waiting_of(tasks) if task < self._logged_count])
 
     def pause(self, is_paused: bool) -> None:
         """Send no more jobs, or continue. Repeating this changes nothing."""
-        if is_paused and self._parked is None:
-            self._parked = self._dispatcher.take_out(self.run)
-        elif not is_paused and self._parked is not None:
-            parked, self._parked = self._parked, None
-            self._push(self.waiting_of(parked))
+        if is_paused and self._paused_tasks is None:
+            self._paused_tasks = self._dispatcher.remove_run(self.run)
+        elif not is_paused and self._paused_tasks is not None:
+            paused_tasks, self._paused_tasks = self._paused_tasks, None
+            self._push(self.waiting_of(paused_tasks))
 
     def _place(self, task: int) -> tuple[str, int, NodeId]:
         """The queue on which the task waits, its priority, and the node that suits it best."""
         spec = self.fold.tasks.shapes[task]
-        is_picky = self._dispatcher.is_mixed and self.fold.streams(task)
-        return streaming(spec.queue) if is_picky else spec.queue, spec.priority, self.blobs.home(task)
+        needs_streaming = self._dispatcher.is_mixed and self.fold.streams(task)
+        return streaming(spec.queue) if needs_streaming else spec.queue, spec.priority, self.blobs.home(task)
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
@@ -232,10 +201,10 @@ class DagOwner:
 
     def waiting_of(self, tasks: Sequence[int]) -> list[int]:
         """Those of the tasks that need an attempt now, each once."""
-        found = self.fold.open_of(self.handouts.without(tasks))
+        found = self.fold.open_of(self.active.without(tasks))
         return [task for task in found if task not in self._delayed] if self._delayed else found
 
-    def suiting(self, tasks: Sequence[int], to: NodeId) -> list[int]:
+    def runnable_on(self, tasks: Sequence[int], to: NodeId) -> list[int]:
         """Those of the tasks that need an attempt now, and can have it on that node. The others wait for another node
         if they need one (invariant 9)."""
         found = self.waiting_of(tasks)
@@ -244,17 +213,19 @@ class DagOwner:
         self._push([task for task in found if self.fold.streams(task)])
         return [task for task in found if not self.fold.streams(task)]
 
-    def hand_out(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[DagJob]:
+    def make_jobs(self, tasks: Sequence[int], to: NodeId, now: float, pack_size: int = 1) -> list[DagJob]:
         """The jobs for attempts at `tasks` on node `to`, which are noted in the log. Some jobs are sent later and are
         not returned: after the log contains their start (invariant 3), or after the store has the inputs that are too
         large for a message."""
         jobs: list[DagJob] = []
         knows_chains = self._dispatcher.build(to) >= chains.SINCE_BUILD
-        for job, given, waits in self._jobs.make(tasks, pack_size, self._dispatcher.members, knows_chains=knows_chains):
-            self.blobs.handed_out(given, to)
-            self.handouts.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), has_left=not waits)
+        for job, parent_inputs, waits in self._jobs.make(
+            tasks, pack_size, self._dispatcher.members, knows_chains=knows_chains
+        ):
+            self.blobs.note_sent(parent_inputs, to)
+            self.active.put(job.attempt, to, now, job.more if isinstance(job, GroupJob) else (), is_sent=not waits)
             late = [Send(to, Work((job,), {job.payload: self.code(job.payload)}, 0))] if waits else []
-            self._record_entry(started(job, to), then=late)
+            self._record_entry(start_entry(job, to), then=late)
             jobs += [] if waits else [job]
         return jobs
 
@@ -266,9 +237,9 @@ class DagOwner:
             match effect:
                 case Send(message=Work(jobs=jobs)):
                     for attempt in [attempt for job in jobs for attempt in job.attempts]:
-                        self.handouts.left(attempt, now)
+                        self.active.note_sent(attempt, now)
                 case Send(to=node, message=Cancel(attempts=attempts)):  # invariant 6: it may be current again
-                    stale = tuple(attempt for attempt in attempts if not self.handouts.is_current(attempt, node))
+                    stale = tuple(attempt for attempt in attempts if not self.active.is_current(attempt, node))
                     effect = Send(node, Cancel(stale))
             released.append(effect)
         for entry in batch.entries if batch is not None else ():
@@ -276,8 +247,8 @@ class DagOwner:
                 instances = self.fold.instances(entry.task)
                 self._logged_count = max(self._logged_count, instances[-1] + 1)
                 if len(self.fold.followed(entry.task)) > 1:
-                    begun = [each for each in instances if order.frees_memory(self.fold, each)]
-                    self._hasten(order.in_the_way(self.fold, begun))
+                    freeing = [each for each in instances if order.frees_memory(self.fold, each)]
+                    self._prioritize(order.blockers(self.fold, freeing))
                 self._enqueue(self.waiting_of(instances))
         return released
 
@@ -302,25 +273,25 @@ class DagOwner:
                     effects += self._returned(sender, report)
                 case _:
                     assert_never(report)
-        self.handouts.heard(sender, now)
+        self.active.note_contact(sender, now)
         return effects
 
     def _finished(self, sender: NodeId, report: Finished, now: float) -> list[Effect]:
         attempt = report.attempt
         self._note_build(sender)
-        if not self.handouts.is_current(attempt, sender):
+        if not self.active.is_current(attempt, sender):
             self.blobs.discard(attempt.task, report.value)
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
         if report.state is State.CANCELLED and self.fold.stop is not Stop.CANCEL:
             return self._lose(attempt.task, "an owner that did not count it had it ended")
-        self.handouts.take(attempt.task)
+        self.active.take(attempt.task)
         if attempt.task not in self.fold.started_on:  # The result of the previous task in the chain is invalid.
             return [Emit(ResultDiscarded(self.run, attempt.task, attempt.attempt, attempt.epoch, sender))]
         if report.state is State.COMPLETED:
-            self._jobs.chain_length.took(report.ended_at - report.started_at)
+            self._jobs.chain_length.note_duration(report.ended_at - report.started_at)
         if report.files:
             self.blobs.files.note(sender, report.files)
-        end = ended_as(report, self.fold, self._names.get(sender, sender))
+        end = finished_entry(report, self.fold, self._names.get(sender, sender))
         effects = self._end_attempt(end)
         if end.retry:
             wait_s = retry_wait_s(self.fold.tasks[attempt.task], self.fold.failures[attempt.task])
@@ -330,14 +301,14 @@ class DagOwner:
     def _note_build(self, sender: NodeId) -> None:
         if self._is_observed and (build := self._dispatcher.build_of(sender)) is not None and build < SINCE_BUILD:
             self._is_observed = False
-            self.log.add(Noted(EARLIER_NODE))
+            self.log.add(Noted(UNOBSERVED_NODE))
 
     def _completed(self, sender: NodeId, report: Completed, now: float) -> list[Effect]:
         self._note_build(sender)
         if not self.fold.started_on.keys() >= set(report.tasks):  # invariant 6: each follows from the last
-            return [effect for each in apart(report) for effect in self._finished(sender, each, now)]
-        end, stale = completed(
-            report, lambda first, tasks: self.handouts.take_pack(sender, first, tasks), self._names.get(sender, sender)
+            return [effect for each in split_completed(report) for effect in self._finished(sender, each, now)]
+        end, stale = end_entry(
+            report, lambda first, tasks: self.active.take_pack(sender, first, tasks), self._names.get(sender, sender)
         )
         if end.tasks:
             self._follow(self._record_entry(end, sum(map(len, end.values))))
@@ -346,13 +317,13 @@ class DagOwner:
     def _end_attempt(self, end: TaskEnded) -> list[Effect]:
         was, weight = self.fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels)
         step = self._record_entry(end, weight + rows_bytes(end.rows or end.new_rows))
-        self._hasten(order.keeping(self.fold, end.task))
+        self._prioritize(order.memory_blockers(self.fold, end.task))
         if end.rows:
-            self.log.add(is_proof=True)  # The instances wait for it (invariant 5).
+            self.log.add(checks_ownership=True)  # The instances wait for it (invariant 5).
         self._follow(step)
         for name in step.unknown_limits:
             self.log.add(Noted(f"limit names {name!r}, which is no successor of the task; it is ignored", end.task))
-        return told_to_stop(self.run, self.fold.stop, self.handouts) if self.fold.stop is not was else []
+        return stop_messages(self.run, self.fold.stop, self.active) if self.fold.stop is not was else []
 
     def _follow(self, step: Step) -> None:
         if step.ended and self.fold.stop is not Stop.NONE:
@@ -360,8 +331,8 @@ class DagOwner:
         for end in step.ended:
             self._dispatcher.remove(Waiting(self.run, end.task))
             self.log.add(end, size_bytes=_ENTRY_BYTES)
-        if len(step.ready) == 1 and step.ready[0] in self.handouts:  # invariant 6
-            attempt, node = self.handouts.get(step.ready[0])
+        if len(step.ready) == 1 and step.ready[0] in self.active:  # invariant 6
+            attempt, node = self.active.get(step.ready[0])
             self._record_entry(TasksQueued(step.ready))  # Clients that watch get each state.
             self._record_entry(TaskStarted(attempt.task, attempt.attempt, attempt.epoch, node))
         else:
@@ -370,76 +341,78 @@ class DagOwner:
     def _returned(self, sender: NodeId, report: Returned) -> list[Effect]:
         if report.lacks_code:
             self._dispatcher.forget_codes(sender)
-        if not self.handouts.is_current(report.attempt, sender):
+        if not self.active.is_current(report.attempt, sender):
             return []
-        attempt, _ = self.handouts.take(report.attempt.task)
+        attempt, _ = self.active.take(report.attempt.task)
         if attempt.task not in self.fold.started_on:  # invariant 6
             return []
-        end, again = returned_as(attempt, report.lacks, self.fold, self._settings.max_losses)
+        end, rerun = returned_entry(attempt, report.lacks, self.fold, self._settings.max_losses)
         effects = self._end_attempt(end)
-        if again:
-            self._follow(self._record_entry(ValuesLost(again)))
+        if rerun:
+            self._follow(self._record_entry(ValuesLost(rerun)))
         self._enqueue((attempt.task,) if self.fold.is_open(attempt.task) else ())
         return effects
 
     def awaits(self, node: NodeId) -> bool:
         """Whether it matters if the node lists no attempt of this run."""
-        return self._inquiry.awaits(node) or self.handouts.has(node)
+        return self._takeover.awaits(node) or self.active.has(node)
 
-    def held(self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool = True) -> list[Effect]:
+    def on_holding(
+        self, sender: NodeId, listed: Sequence[Attempt], now: float, *, is_answer: bool = True
+    ) -> list[Effect]:
         """A node lists its attempts of this run: adopt unknown ones, declare missing ones lost, and cancel outdated
         ones. Unless this is an answer to this owner, the node may not know the new owner yet, and may still report
         these attempts to the previous one."""
         if is_answer or listed:
-            self._inquiry.settle(sender)
-        self.handouts.heard(sender, now)
-        unknown = [attempt for attempt in listed if not self.handouts.is_current(attempt, sender)]
+            self._takeover.settle(sender)
+        self.active.note_contact(sender, now)
+        unknown = [attempt for attempt in listed if not self.active.is_current(attempt, sender)]
         # A later owner decides about attempts of a later epoch.
         mine = [attempt for attempt in unknown if attempt.epoch <= self.log.epoch]
         stale = tuple(attempt for attempt in mine if not self._adopt(sender, attempt, now))
-        if stale and (self.log.is_idle or any(attempt not in self._doomed for attempt in stale)):
+        if stale and (self.log.is_idle or any(attempt not in self._cancelled for attempt in stale)):
             # The log may not contain the reason yet, so another owner might still have to accept them.
-            self._doomed.update(dict.fromkeys(stale))
+            self._cancelled.update(dict.fromkeys(stale))
             self.log.add(then=[Send(sender, Cancel(stale))])
         effects: list[Effect] = []
-        epoch = 0 if self._inquiry.awaits(sender) else self.log.epoch
-        for task in self.handouts.missing(sender, listed, epoch, now):
+        epoch = 0 if self._takeover.awaits(sender) else self.log.epoch
+        for task in self.active.missing(sender, listed, epoch, now):
             effects += self._lose(task, "its node does not know of it")
-        return effects + told_to_stop(self.run, self.fold.stop, self.handouts, sender)
+        return effects + stop_messages(self.run, self.fold.stop, self.active, sender)
 
     def _adopt(self, sender: NodeId, attempt: Attempt, now: float) -> bool:
         """An attempt of the previous owner whose start is not in the log continues, and is now a current attempt."""
         task = attempt.task
-        if not 0 <= task < self.fold.total_count or attempt.epoch >= self.log.epoch or task in self.handouts:
+        if not 0 <= task < self.fold.total_count or attempt.epoch >= self.log.epoch or task in self.active:
             return False
-        if attempt in self._doomed:
+        if attempt in self._cancelled:
             return False
         if not self.fold.attempts[task] < attempt.attempt < _MAX_NUMBER:
             return False
         if not self.fold.is_open(task):
             # In a chain, it is behind a task whose end is not known yet (invariant 6). Otherwise, the end of its parent
             # did not reach the log either, so the parent runs again, and this task after it.
-            source = self.fold.only_source(task)
-            if source is None or not self.handouts.is_current(attempt._replace(task=source), sender):
+            source = self.fold.only_parent(task)
+            if source is None or not self.active.is_current(attempt._replace(task=source), sender):
                 return False
-            self.handouts.put(attempt, sender, now)
+            self.active.put(attempt, sender, now)
             return True
         self._dispatcher.remove(Waiting(self.run, task))
-        self.handouts.put(attempt, sender, now)
+        self.active.put(attempt, sender, now)
         self._record_entry(TaskStarted(task, attempt.attempt, attempt.epoch, sender))
         return True
 
     def node_gone(self, node: NodeId) -> list[Effect]:
         """A node is dead. Its attempts are lost."""
-        self._inquiry.settle(node)
+        self._takeover.settle(node)
         self._receipts.gone(node)
-        return [effect for task, _ in self.handouts.at(node) for effect in self._lose(task, "its node is gone")]
+        return [effect for task, _ in self.active.at(node) for effect in self._lose(task, "its node is gone")]
 
     def _lose(self, task: int, why: str) -> list[Effect]:
-        attempt, node = self.handouts.take(task)
+        attempt, node = self.active.take(task)
         if task not in self.fold.started_on:  # invariant 6
             return []
-        end = lost_as(attempt, why, self.fold, self._names.get(node, node), self._settings.max_losses)
+        end = lost_entry(attempt, why, self.fold, self._names.get(node, node), self._settings.max_losses)
         requeued = Emit(JobRequeued(self.run, self.fold.tasks[task].name, attempt.attempt, node, end.reason))
         effects = [requeued, *self._end_attempt(end)]
         self._enqueue((task,) if self.fold.is_open(task) else ())
@@ -453,7 +426,7 @@ class DagOwner:
             return []
         state = State.CANCELLED if stop is Stop.CANCEL else State.STOPPED
         self._follow(self._record_entry(StopAsked(stop, state, reason)))
-        return told_to_stop(self.run, self.fold.stop, self.handouts)
+        return stop_messages(self.run, self.fold.stop, self.active)
 
     def write_provenance(self, wall_at: float | None) -> None:
         """Write the timings so far to the `meta` section with the next batch. `wall_at` is the end of the run."""
@@ -462,7 +435,7 @@ class DagOwner:
         started_at = self._record.started_at or self._record.created_at
         running = {
             task: (self._names.get(on, on), at + self._offset_s)
-            for task, on, at in self.handouts.under_way
+            for task, on, at in self.active.in_flight
             if task in self.fold.started_on
         }
         tree = dag_provenance(self.fold, self._record.queue, started_at, wall_at, running)
@@ -472,7 +445,7 @@ class DagOwner:
         self._is_ending = True
         state, reason = self.fold.outcome()
         # Not together with the append, because such a request is performed even if the append is refused.
-        last = [self.log.last_words(self._tally.update(state, reason, wall_at)), *self.blobs.drop_all()]
+        last = [self.log.final_ask(self._progress.update(state, reason, wall_at)), *self.blobs.drop_all()]
         self._record_entry(RunEnded(state, reason), then=last)
         if not (is_last and state is State.COMPLETED):
             self.write_provenance(wall_at)
@@ -482,16 +455,16 @@ class DagOwner:
     def wake(self, now: float) -> list[Effect]:
         """Queue tasks that are due, and ask nodes that have not mentioned their attempts for some time."""
         effects: list[Effect] = []
-        self._push(self.waiting_of(self._inquiry.release(now)))
+        self._push(self.waiting_of(self._takeover.release(now)))
         self._enqueue(self.waiting_of(self._delayed.pop_due(now)))
         if now >= self._ask_at():
             self._asked_at = now
-            silent = self.handouts.silent(now - self._settings.silent_s)
+            silent = self.active.silent(now - self._settings.silent_s)
             effects += [Send(node, Owned(self.run, self.log.epoch)) for node in silent]
         return effects
 
     def _ask_at(self) -> float:
-        silent_at = self.handouts.earliest_heard_at + self._settings.silent_s
+        silent_at = self.active.earliest_contact_at + self._settings.silent_s
         return max(silent_at, self._asked_at + self._settings.resend_s)
 
     def flush(self, now: float, wall_at: float, *, is_last: bool = False) -> list[Effect]:
@@ -502,17 +475,17 @@ class DagOwner:
         if self._is_gathering:
             return []
         if not self.log.is_appending:  # otherwise, there would be one acknowledgement after the other
-            owed = self._receipts.due(now, is_busy=len(self.handouts) >= _MANY)
+            owed = self._receipts.due(now, is_busy=len(self.active) >= _MANY)
             if owed:
                 self.log.add(then=[Send(node, ReportsAck(self.run, upto)) for node, upto in owed])
             if drops := self.blobs.drop():
                 self.log.add(then=drops)
         effects: list[Effect] = []
-        if self.fold.is_done and not self._is_ending and not self.handouts:
-            effects = self.blobs.keep(self._dispatcher.members, now)
-            if self.blobs.is_kept:
+        if self.fold.is_done and not self._is_ending and not self.active:
+            effects = self.blobs.save_needed(self._dispatcher.members, now)
+            if self.blobs.is_saved:
                 self._end(wall_at, is_last=is_last)
-        elif not self._is_ending and (counts := self._tally.due(now)):
+        elif not self._is_ending and (counts := self._progress.due(now)):
             self.log.add(requests=counts)
         if not self.log.is_appending:
             self._appended_at = now
@@ -526,8 +499,36 @@ class DagOwner:
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
-        due = min(self._delayed.next_at(), self._ask_at(), self.blobs.deadline(), self._inquiry.deadline())
+        due = min(self._delayed.next_at(), self._ask_at(), self.blobs.deadline(), self._takeover.deadline())
         if self._is_gathering:  # Everything in the next batch waits for this one.
             return min(due, self._gathers_until())
-        due = min(due, math.inf if self._is_ending else self._tally.deadline())
+        due = min(due, math.inf if self._is_ending else self._progress.deadline())
         return min(due, math.inf if self.log.is_appending else self._receipts.deadline())
+
+
+class ProgressWriter:
+    """The counts of one dag run in its record, which the owner of that epoch writes at most every `pause_s` seconds."""
+
+    def __init__(self, run: RunId, epoch: int, fold: DagRun, pause_s: float) -> None:
+        self._run = run
+        self._epoch = epoch
+        self._fold = fold
+        self._pause_s = pause_s
+        self._next_at = 0.0
+        self._written_count = -1
+
+    def due(self, now: float) -> list[UpdateRun]:
+        """The requests that must be written now. They count as written afterwards."""
+        if now < self.deadline():
+            return []
+        self._next_at, self._written_count = now + self._pause_s, self._fold.done_count
+        return [self.update()]
+
+    def update(self, state: State | None = None, reason: str | None = None, ended_at: float | None = None) -> UpdateRun:
+        """The request that updates the counts, together with the other fields. Fields that are None do not change."""
+        done, total = self._fold.counts.done, self._fold.counts.total
+        return UpdateRun(self._run, self._epoch, state=state, reason=reason, ended_at=ended_at, total=total, done=done)
+
+    def deadline(self) -> float:
+        """The next time at which `due` returns something."""
+        return math.inf if self._fold.done_count == self._written_count else self._next_at

@@ -12,30 +12,30 @@ from collections.abc import Sequence
 from meshflow.ids import NodeId
 
 
-class Inquiry:
+class TakeoverInquiry:
     """The questions to all members after a take-over. There is none for a run that had no owner before, so nothing
     waits."""
 
     def __init__(self) -> None:
-        self._untold: dict[NodeId, None] = {}
+        self._unanswered: dict[NodeId, None] = {}
         self._held_back: list[int] = []
         self._until = -math.inf
         self._is_over = True
 
     def begin(self, members: Sequence[NodeId], until: float) -> None:
         """Start the inquiry. These members are asked now."""
-        self._untold = dict.fromkeys(members)
+        self._unanswered = dict.fromkeys(members)
         self._until = until
-        self._is_over = not self._untold
+        self._is_over = not self._unanswered
 
     def awaits(self, node: NodeId) -> bool:
         """Whether `node` was asked and has not answered."""
-        return node in self._untold
+        return node in self._unanswered
 
     def settle(self, node: NodeId) -> None:
         """`node` has answered, or never will."""
-        self._untold.pop(node, None)
-        self._is_over = self._is_over or not self._untold
+        self._unanswered.pop(node, None)
+        self._is_over = self._is_over or not self._unanswered
 
     def hold_back(self, tasks: Sequence[int]) -> bool:
         """Keep these tasks until the inquiry is over. Returns False if it already is."""

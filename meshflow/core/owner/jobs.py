@@ -14,18 +14,18 @@ from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob
 from meshflow.protocol.records import RunRecord, Value
 
 
-class Made(NamedTuple):
+class PreparedJob(NamedTuple):
     """A job for one or more tasks."""
 
     job: DagJob
-    given: tuple[Input, ...]
+    parent_inputs: tuple[Input, ...]
     """The inputs of its tasks from their parents."""
     waits: bool
     """Whether it must wait until the log contains its start, or the store has the inputs that are too large for a
     message."""
 
 
-class Jobs:
+class JobFactory:
     """Creates the jobs of one dag run for the owner with this log. `initial` is the data given to the dag run, for
     tasks without parents, or None."""
 
@@ -48,23 +48,23 @@ class Jobs:
 
     def make(
         self, tasks: Sequence[int], pack_size: int, members: Container[NodeId], *, knows_chains: bool
-    ) -> Iterator[Made]:
+    ) -> Iterator[PreparedJob]:
         """The jobs for the next attempts at `tasks`, in packs of up to `pack_size`. `members` are alive.
         `knows_chains`: whether the node that gets the jobs can run a task together with the tasks that follow it."""
         for pack in self._run.packs(tasks, pack_size):
-            given = self._blobs.inputs(pack[0], members)
-            inputs = self._large.fit(given)
+            parent_inputs = self._blobs.inputs(pack[0], members)
+            inputs = self._large.fit(parent_inputs)
             initial = None if self._run.has_parents(pack[0]) else self._initial
-            waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != given
+            waits = self._run.tasks.shapes[pack[0]].at_most_once or inputs != parent_inputs
             has_blobs = any(item.value.blob for item in inputs) or (initial is not None and bool(initial.blob))
             if has_blobs:
-                yield from (Made(self._single(task, inputs, initial), given, waits) for task in pack)
+                yield from (PreparedJob(self._single(task, inputs, initial), parent_inputs, waits) for task in pack)
             elif len(pack) > 1:
-                yield Made(self._pack(pack, inputs, initial), given, waits)
-            elif knows_chains and not waits and (more := followers(self._run, pack[0], self.chain_length.most)):
-                yield Made(self._chain(pack[0], more, inputs, initial), given, waits)
+                yield PreparedJob(self._pack(pack, inputs, initial), parent_inputs, waits)
+            elif knows_chains and not waits and (more := followers(self._run, pack[0], self.chain_length.limit)):
+                yield PreparedJob(self._chain(pack[0], more, inputs, initial), parent_inputs, waits)
             else:
-                yield Made(self._single(pack[0], inputs, initial), given, waits)
+                yield PreparedJob(self._single(pack[0], inputs, initial), parent_inputs, waits)
 
     def _single(self, task: int, inputs: tuple[Input, ...], initial: Value | None) -> SingleJob:
         run = self._run

@@ -29,7 +29,7 @@ class LargeInputs:
     def __init__(self, log: RunLog, max_bytes: int) -> None:
         self._log = log
         self._max_bytes = max_bytes
-        self._kept: dict[bytes, Value] = {}
+        self._saved: dict[bytes, Value] = {}
         """The saved values, by their digests and the names of their tasks. All rows of a mapped task have one name."""
 
     def fit(self, inputs: Sequence[Input]) -> tuple[Input, ...]:
@@ -44,17 +44,17 @@ class LargeInputs:
             if total_bytes <= self._max_bytes or not fitting[index].value.inline:
                 break
             total_bytes -= len(fitting[index].value.inline)
-            fitting[index] = replace(fitting[index], value=self._keep(fitting[index]))
+            fitting[index] = replace(fitting[index], value=self._save(fitting[index]))
         return tuple(fitting)
 
-    def _keep(self, item: Input) -> Value:
+    def _save(self, item: Input) -> Value:
         data = item.value.inline
         digest = blake2b(data, digest_size=16).digest() + item.task.encode(errors="replace")
-        if digest not in self._kept:
-            key = f"value/{self._log.run}/inputs/{self._log.epoch}.{len(self._kept)}"
-            self._kept[digest] = Value(b"", key, len(data))
+        if digest not in self._saved:
+            key = f"value/{self._log.run}/inputs/{self._log.epoch}.{len(self._saved)}"
+            self._saved[digest] = Value(b"", key, len(data))
             self._log.add(requests=[PutBlob(self._log.run, key, data)], size_bytes=len(data))
-        return self._kept[digest]
+        return self._saved[digest]
 
 
 def inputs_bytes(inputs: Sequence[Input]) -> int:

@@ -16,9 +16,9 @@ from collections.abc import Sequence
 
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
-from meshflow.core.owner.admission import FIRST_EPOCH, Birth, birth_of
+from meshflow.core.owner.admission import FIRST_EPOCH, Admission, admit
 from meshflow.core.owner.agenda import Agenda
-from meshflow.core.owner.batches import hand_out
+from meshflow.core.owner.batches import dispatch_jobs
 from meshflow.core.owner.claims import Claims, ClaimSettings, Load
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.definitions import Definitions
@@ -29,10 +29,20 @@ from meshflow.core.owner.stop_notices import DAG_STOPPED
 from meshflow.core.owner.workflowowner import WorkflowOwner
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.workflowrun import WorkflowRun
-from meshflow.core.upkeep.node_list import remember
+from meshflow.core.upkeep.node_list import add_member_names
 from meshflow.core.wall_clock import WallClock
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name, workflow_of
-from meshflow.protocol.asks import Appending, Asks, Claiming, Closing, Creating, Loading, Looking, Purpose, Scanning
+from meshflow.protocol.asks import (
+    DagCreation,
+    LogAppend,
+    PendingAsks,
+    Purpose,
+    RunClaim,
+    RunClosure,
+    RunLoad,
+    RunLookup,
+    RunScan,
+)
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsKept
 from meshflow.protocol.effects import Ask, Effect, Emit, Send
@@ -55,7 +65,7 @@ class Owner:
     def __init__(
         self,
         me: NodeId,
-        asks: Asks,
+        asks: PendingAsks,
         definitions: Definitions,
         claim_settings: ClaimSettings,
         owner_settings: OwnerSettings,
@@ -75,7 +85,7 @@ class Owner:
         self._scan_s = claim_settings.scan_s
         self._claims = Claims(me, claim_settings, asks, definitions, started_at)
         self._definitions = definitions
-        self._births: dict[RunId, Birth] = {}
+        self._admissions: dict[RunId, Admission] = {}
         """Runs of clients that the store does not contain yet."""
         self._endings: dict[RunId, list[Ask]] = {}
         """For the dag runs of invariant 3: the last append, and the requests that follow it."""
@@ -85,7 +95,7 @@ class Owner:
         self._closed: dict[RunId, None] = {}
         self._workflows: dict[RunId, WorkflowOwner] = {}
         self._hinted_by: dict[RunId, NodeId] = {}
-        self._look_again: dict[RunId, NodeId] = {}
+        self._repeat_lookup: dict[RunId, NodeId] = {}
         self._behind: dict[RunId, None] = {}
         """Dag runs that send no jobs until the store has written more of their entries."""
         self._paused: dict[RunId, None] = {}
@@ -104,7 +114,7 @@ class Owner:
         """Whether no jobs are sent, because the store has not written enough of a log."""
         return bool(self._behind)
 
-    def drives(self, run: RunId) -> bool:
+    def manages(self, run: RunId) -> bool:
         """Whether this node manages a run."""
         return self._owner_of(run) is not None
 
@@ -119,7 +129,7 @@ class Owner:
         """Update the living members."""
         self._members = members
         self._claims.set_members(members)
-        remember(self.names, members)
+        add_member_names(self.names, members)
         self.dispatcher.set_members(members)
 
     def node_gone(self, node: NodeId, now: float) -> list[Effect]:
@@ -142,10 +152,10 @@ class Owner:
             workflow.submitter = None  # It only says that the run exists.
             return []
         self._hinted_by[run] = sender
-        if self._asks.is_asking(Looking(run)):
-            self._look_again[run] = sender  # the data that is being read may be older than the hint
+        if self._asks.is_pending(RunLookup(run)):
+            self._repeat_lookup[run] = sender  # the data that is being read may be older than the hint
             return []
-        return [self._asks.ask(Looking(run), LoadRun(run))]
+        return [self._asks.ask(RunLookup(run), LoadRun(run))]
 
     def owned_elsewhere(self, sender: NodeId, message: Owned) -> None:
         """`sender` manages a run that may be connected with runs of this node."""
@@ -156,7 +166,7 @@ class Owner:
             return
         for run, relay in self._relays.items():
             if relay.dag.parent == message.run:
-                relay.turn_to(sender)
+                relay.redirect(sender)
                 self._agenda.touch(run)
 
     def reports(self, sender: NodeId, message: Reports | BlobsKept, now: float) -> list[Effect]:
@@ -166,11 +176,11 @@ class Owner:
             return []
         self._agenda.touch(message.run)
         if isinstance(message, BlobsKept):
-            dag.blobs.kept(sender, message.keys)
+            dag.blobs.note_saved(sender, message.keys)
             return []
         return dag.reports(sender, message, now)
 
-    def held(
+    def on_holding(
         self, sender: NodeId, attempts: Sequence[Attempt], now: float, answers: RunId | None = None
     ) -> list[Effect]:
         """A node lists all its attempts of the runs that this node manages. `answers` is the run about which this node
@@ -183,7 +193,7 @@ class Owner:
         for run, dag in self._dags.items():
             if run in by_run or dag.awaits(sender):
                 self._agenda.touch(run)
-                effects += dag.held(sender, by_run.get(run, ()), now, is_answer=run == answers)
+                effects += dag.on_holding(sender, by_run.get(run, ()), now, is_answer=run == answers)
         return effects
 
     def signal(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
@@ -222,67 +232,67 @@ class Owner:
 
     # --- runs of clients ---
 
-    def bear(self, create: CreateRun, now: float) -> Birth | None:
+    def admit(self, create: CreateRun, now: float) -> Admission | None:
         """The requests that create a submitted run which this node owns from the beginning. None: this node should not
         own it."""
 
         def takes(run: RunId, queue: str, is_first: bool) -> bool:
-            is_free = is_first and len(self._workflows) + len(self._births) < _FEW
+            is_free = is_first and len(self._workflows) + len(self._admissions) < _FEW
             return self._claims.suits(run, queue, is_free=is_free)
 
         run = create.record.run
-        if run in self._births or run in self._workflows:  # The client asks again.
+        if run in self._admissions or run in self._workflows:  # The client asks again.
             return None
-        birth = birth_of(create, self.me, self._definitions, takes, self._wall.at(now))
-        if birth is not None:
-            self._births[run] = birth
-        return birth
+        admission = admit(create, self.me, self._definitions, takes, self._wall.at(now))
+        if admission is not None:
+            self._admissions[run] = admission
+        return admission
 
-    def stillborn(self, run: RunId) -> None:
+    def admission_failed(self, run: RunId) -> None:
         """The store could not be reached to create a run. If the run was created nevertheless, it will be found
         later."""
-        del self._births[run]
+        del self._admissions[run]
 
-    def born(self, run: RunId, answers: Sequence[object], now: float, client: NodeId | None = None) -> list[Effect]:
-        """The store has answered the requests of `bear`: start managing the run if it is ours. If another node has
+    def admitted(self, run: RunId, answers: Sequence[object], now: float, client: NodeId | None = None) -> list[Effect]:
+        """The store has answered the requests of `admit`: start managing the run if it is ours. If another node has
         created or claimed it, it is a normal run."""
-        birth = self._births.pop(run)
+        admission = self._admissions.pop(run)
         if answers[0] is not True or answers[1] is not True:
             return [] if isinstance(answers[0], Refused) else self.run_open(self.me, run)
-        self.published += [load.batches[0] for load in (birth.workflow, *birth.dags)]
-        dags = [load for load, is_mine in zip(birth.dags, answers[2:], strict=False) if is_mine is True]
-        is_written = len(answers) == len(birth.requests) + len(birth.then)
-        effects = self._drive_born(birth.workflow, now, [dag_run_name(load.run) for load in dags], is_written)
+        self.published += [load.batches[0] for load in (admission.workflow, *admission.dags)]
+        dags = [load for load, is_mine in zip(admission.dags, answers[2:], strict=False) if is_mine is True]
+        is_written = len(answers) == len(admission.requests) + len(admission.then)
+        effects = self._manage_admitted(admission.workflow, now, [dag_run_name(load.run) for load in dags], is_written)
         self._workflows[run].submitter = client
-        return effects + [effect for load in dags for effect in self._drive_born(load, now)]
+        return effects + [effect for load in dags for effect in self._manage_admitted(load, now)]
 
-    def _drive_born(
+    def _manage_admitted(
         self, load: Load, now: float, claimed: Sequence[str] = (), is_written: bool = False
     ) -> list[Effect]:
         assert load.record is not None, load.run
         log = RunLog(load.run, self.me, FIRST_EPOCH, load.next_seq, self._asks)
-        return self._drive(load, load.record, log, now, claimed, is_written)
+        return self._manage(load, load.record, log, now, claimed, is_written)
 
     # --- what the store says ---
 
     def answered(self, purpose: Purpose, answers: Sequence[object], now: float) -> list[Effect]:
         """The store has answered the request for `purpose`."""
         match purpose:
-            case Scanning():
-                return self._scanned(answers[0], now)
-            case Looking(run=run):
-                return self._looked(run, answers[0], now)
-            case Loading(run=run):
+            case RunScan():
+                return self._on_scan(answers[0], now)
+            case RunLookup(run=run):
+                return self._on_lookup(run, answers[0], now)
+            case RunLoad(run=run):
                 return self._claims.loaded(run, answers, self._wall.at(now))
-            case Claiming(run=run):
+            case RunClaim(run=run):
                 return self._claimed(run, answers[0] is True, now)
-            case Appending(run=run) if run in self._endings:
+            case LogAppend(run=run) if run in self._endings:
                 return self._ended(run, answers, now)
-            case Appending(run=run):
+            case LogAppend(run=run):
                 return self._appended(run, answers, now)
-            case Creating(run=run, name=name):
+            case DagCreation(run=run, name=name):
                 return self._created(run, name)
-            case Closing(run=run):
+            case RunClosure(run=run):
                 return self._closed_workflow(run)
             case _:
                 return []
@@ -296,7 +306,7 @@ class Owner:
                 effects += relay.located(record)
         return effects
 
-    def _scanned(self, records: object, now: float) -> list[Effect]:
+    def _on_scan(self, records: object, now: float) -> list[Effect]:
         settled_at = self._claims.settled_at
         self._scan_at = min(self._scan_at, now + self._scan_s, settled_at if now < settled_at else math.inf)
         effects: list[Effect] = []
@@ -310,11 +320,11 @@ class Owner:
         missing = [run for run in self.runs if run not in open_runs]
         for workflow in self._workflows.values():
             missing += [dag_run_id(workflow.run, name) for name in workflow.missing_dags(open_runs)]
-        return effects + [self._asks.ask(Looking(run), LoadRun(run)) for run in dict.fromkeys(missing)]
+        return effects + [self._asks.ask(RunLookup(run), LoadRun(run)) for run in dict.fromkeys(missing)]
 
-    def _looked(self, run: RunId, record: object, now: float) -> list[Effect]:
-        hinted_by, again_by = self._hinted_by.pop(run, None), self._look_again.pop(run, None)
-        effects = [] if again_by is None else self.run_open(again_by, run)
+    def _on_lookup(self, run: RunId, record: object, now: float) -> list[Effect]:
+        hinted_by, repeated_by = self._hinted_by.pop(run, None), self._repeat_lookup.pop(run, None)
+        effects = [] if repeated_by is None else self.run_open(repeated_by, run)
         if isinstance(record, RunRecord) and not record.state.is_final:
             others = [member.id for member in self._members if member.id != self.me]
             if self._note_pause(record) and hinted_by not in (None, self.me, *others):  # A client has told only us.
@@ -349,14 +359,14 @@ class Owner:
         return self._dags.get(run) or self._workflows.get(run)
 
     def _consider(self, record: RunRecord, hinted_by: NodeId | None, now: float) -> list[Effect]:
-        if record.run in self._births:
+        if record.run in self._admissions:
             return []
         owner = self._owner_of(record.run)
         if owner is not None and owner.log.epoch < record.epoch:
             # Another node has taken it over while there was nothing to append. If it is dead, this node may be next.
             return [*self._lose(record.run, owner.log.epoch), *self._consider(record, hinted_by, now)]
         if owner is None:
-            if hinted_by is None or record.stop is Stop.NONE or not self._claims.is_others(record.owner):
+            if hinted_by is None or record.stop is Stop.NONE or not self._claims.is_owned_elsewhere(record.owner):
                 return self._claims.consider(record, hinted_by, now, self._wall.offset_s)
             assert record.owner is not None
             return [Send(record.owner, RunOpen(record.run))]
@@ -377,9 +387,9 @@ class Owner:
         wall_at = self._wall.at(now)
         log.add(requests=[UpdateRun(run, epoch, state=State.RUNNING, owner=self.me, started_at=wall_at)])
         record = replace(load.record, started_at=wall_at if load.record.started_at is None else load.record.started_at)
-        return self._drive(load, record, log, now)
+        return self._manage(load, record, log, now)
 
-    def _drive(
+    def _manage(
         self,
         load: Load,
         record: RunRecord,
@@ -390,22 +400,22 @@ class Owner:
     ) -> list[Effect]:
         """Start managing a run that this node has claimed, together with those of its dag runs that it has claimed."""
         self._agenda.touch(load.run)
-        told = Emit(RunClaimed(load.run, log.epoch, log.epoch > FIRST_EPOCH))
+        event = Emit(RunClaimed(load.run, log.epoch, log.epoch > FIRST_EPOCH))
         if isinstance(load.definition, DagDefinition):
-            return [told, *self._begin_dag(load, load.definition, record, log, now)]
+            return [event, *self._begin_dag(load, load.definition, record, log, now)]
         assert isinstance(load.definition, WorkflowSpec), load.run
         fold = WorkflowRun(load.definition)
         for entry in load.entries:
             fold.apply(entry)
         owner = self._workflows[load.run] = WorkflowOwner(record, fold, log, self._asks)
         members = [member.id for member in self._members]
-        return [told, *owner.begin(members, log.epoch > FIRST_EPOCH, self._wall.at(now), claimed, is_written)]
+        return [event, *owner.begin(members, log.epoch > FIRST_EPOCH, self._wall.at(now), claimed, is_written)]
 
     def _begin_dag(
         self, load: Load, definition: DagDefinition, record: RunRecord, log: RunLog, now: float
     ) -> list[Effect]:
-        tells_ends = len(definition.spec.tasks) <= self._settings.max_provenance_tasks
-        fold = DagRun(definition.spec, keeps_ends=tells_ends, is_streaming=not self.dispatcher.is_mixed)
+        keeps_ends = len(definition.spec.tasks) <= self._settings.max_provenance_tasks
+        fold = DagRun(definition.spec, keeps_ends=keeps_ends, is_streaming=not self.dispatcher.is_mixed)
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names)
@@ -414,7 +424,7 @@ class Owner:
         self._dags[load.run], self._relays[load.run] = dag, relay
         parent = self._workflows.get(dag.parent)
         if parent is not None:
-            relay.turn_to(self.me)
+            relay.redirect(self.me)
             parent.dag_owned(dag_run_name(load.run), self.me)
         return dag.begin([member.id for member in self._members], log.epoch > 1, now)
 
@@ -513,13 +523,13 @@ class Owner:
                 effects += dag.wake(now)
                 self._note_behind(dag)
         if not self._behind:
-            effects += hand_out(self.dispatcher, self._dags, self._agenda, now)
+            effects += dispatch_jobs(self.dispatcher, self._dags, self._agenda, now)
         for run in self._agenda.take():
             effects += self._flush_run(run, now)
-        effects += [self._asks.ask(Looking(run), LoadRun(run)) for run in self._claims.due(now)]
+        effects += [self._asks.ask(RunLookup(run), LoadRun(run)) for run in self._claims.due(now)]
         if now >= self._scan_at:
             self._scan_at = math.inf  # until the answer has come
-            effects.append(self._asks.ask(Scanning(), self._claims.look(self._wall.at(now))))
+            effects.append(self._asks.ask(RunScan(), self._claims.scan_request(self._wall.at(now))))
         return effects
 
     def _note_behind(self, dag: DagOwner) -> None:
@@ -548,14 +558,10 @@ class Owner:
         if relay.is_done and dag.log.is_idle:
             self._drop(run)
             return effects
-        self._agenda.look_at(run, min(dag.deadline(), relay.deadline()))
+        self._agenda.schedule(run, min(dag.deadline(), relay.deadline()))
         return effects
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
         due = min(self._scan_at, self._agenda.deadline(), self._claims.deadline())
         return due if self._behind else min(due, self.dispatcher.deadline())
-
-
-OwnedRuns = Owner
-"""Its name in the first release."""

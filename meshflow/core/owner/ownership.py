@@ -17,7 +17,7 @@ Source: fencing by conditional append, as in Corfu and Kafka's log; Temporal's r
 from collections.abc import Sequence
 
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Appending, Asks, Closing
+from meshflow.protocol.asks import LogAppend, PendingAsks, RunClosure
 from meshflow.protocol.effects import Ask, Effect
 from meshflow.protocol.records import Batch, Entry, RunEnded
 from meshflow.protocol.requests import Append, Request
@@ -35,14 +35,14 @@ class _Pending(Struct, frozen=False):
     requests: list[Request] = field(default_factory=list)
     then: list[Effect] = field(default_factory=list)
     size_bytes: int = 0
-    is_proof: bool = False
+    checks_ownership: bool = False
 
 
 class RunLog:
     """Appends entries to the log of one run for its owner. `next_seq` is the first position that is free, as far as the
     owner knows."""
 
-    def __init__(self, run: RunId, me: NodeId, epoch: int, next_seq: int, asks: Asks) -> None:
+    def __init__(self, run: RunId, me: NodeId, epoch: int, next_seq: int, asks: PendingAsks) -> None:
         self.run = run
         self.me = me
         self.epoch = epoch
@@ -66,13 +66,13 @@ class RunLog:
     @property
     def is_urgent(self) -> bool:
         """Whether something waits for the new entries."""
-        return any(pending.then or pending.is_proof for pending in self._queue)
+        return any(pending.then or pending.checks_ownership for pending in self._queue)
 
     @property
     def backlog_count(self) -> int:
         """The number of entries that the store does not contain yet."""
-        flying = len(self._in_flight.entries) if self._in_flight else 0
-        return flying + sum(len(pending.entries) for pending in self._queue)
+        in_flight_count = len(self._in_flight.entries) if self._in_flight else 0
+        return in_flight_count + sum(len(pending.entries) for pending in self._queue)
 
     def add(
         self,
@@ -80,11 +80,12 @@ class RunLog:
         then: Sequence[Effect] = (),
         requests: Sequence[Request] = (),
         size_bytes: int = 0,
-        is_proof: bool = False,
+        checks_ownership: bool = False,
     ) -> None:
         """Append `entries` with the next batch. `requests` are performed in the same group commit, even if the append
         is refused, so an outdated owner must be able to send them without doing harm. The effects `then` follow if the
-        append succeeds. `is_proof`: append even without entries, because only the real owner may perform `then`."""
+        append succeeds. `checks_ownership`: append even without entries, because only the real owner may perform
+        `then`."""
         pending = self._queue[-1] if self._queue else None
         full = pending is not None and (
             len(pending.entries) >= _MAX_BATCH_ENTRIES or pending.size_bytes >= _MAX_BATCH_BYTES
@@ -98,7 +99,7 @@ class RunLog:
         if then:
             pending.then += then
         pending.size_bytes += size_bytes
-        pending.is_proof |= is_proof
+        pending.checks_ownership |= checks_ownership
 
     def flush(self, wall_at: float) -> list[Effect]:
         """Send the next batch, unless one is being written. `wall_at` is the time in the batch, which is only for
@@ -108,12 +109,12 @@ class RunLog:
         pending = self._in_flight = self._queue.pop(0)
         requests = list(pending.requests)
         self._batch = None
-        if pending.entries or pending.is_proof:
+        if pending.entries or pending.checks_ownership:
             token = f"{self.me}/{self.epoch}/{self.next_seq}"
             self._batch = Batch(self.run, self.next_seq, token, tuple(pending.entries), wall_at)
             requests.insert(0, Append(self._batch))
         if requests:
-            return [self._asks.ask(Appending(self.run), *requests)]
+            return [self._asks.ask(LogAppend(self.run), *requests)]
         self._in_flight = None
         return pending.then
 
@@ -132,10 +133,10 @@ class RunLog:
         assert self._in_flight is not None, self.run
         self._in_flight.then += effects
 
-    def last_words(self, *requests: Request) -> Ask:
+    def final_ask(self, *requests: Request) -> Ask:
         """The requests that are written after the log contains the end of the run. Pass them to `add` as effects that
         wait for it."""
-        return self._asks.ask(Closing(self.run), *requests)
+        return self._asks.ask(RunClosure(self.run), *requests)
 
     def answered(self, answers: Sequence[object]) -> tuple[Batch | None, list[Effect]]:
         """The store has answered the current append. Returns the batch if entries were appended, and the effects that

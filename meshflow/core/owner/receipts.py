@@ -33,7 +33,7 @@ class Receipts:
         self._seen: dict[NodeId, int] = {}
         self._owed: dict[NodeId, None] = {}
         self._owed_bytes = 0
-        self._told_at = -math.inf
+        self._acked_at = -math.inf
         self._due_at = math.inf
         """The time at which the waiting acknowledgements are due."""
 
@@ -56,7 +56,7 @@ class Receipts:
     def due(self, now: float, *, is_busy: bool) -> list[tuple[NodeId, int]]:
         """The nodes that must get an acknowledgement now, each with the number below which all its reports are here.
         They count as sent afterwards. `is_busy`: whether many attempts are running."""
-        due_at = self._told_at + _GATHER_S if self._owed_bytes < _MAX_BYTES else -math.inf
+        due_at = self._acked_at + _GATHER_S if self._owed_bytes < _MAX_BYTES else -math.inf
         if is_busy and self._owed and now < due_at:
             self._due_at = due_at
             return []
@@ -65,7 +65,7 @@ class Receipts:
         self._owed.clear()
         self._owed_bytes = 0
         if owed:
-            self._told_at = now
+            self._acked_at = now
         return owed
 
     def deadline(self) -> float:

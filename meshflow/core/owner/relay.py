@@ -16,7 +16,7 @@ import math
 from meshflow.core.owner.dagowner import DagOwner
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
 from meshflow.ids import NodeId, dag_run_name
-from meshflow.protocol.asks import Asks, Locating
+from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import attempt_key, caller_of, own_key
 from meshflow.protocol.messages import Signal, SignalAnswer
@@ -24,7 +24,7 @@ from meshflow.protocol.records import Batch, RunRecord, State, Stop, TaskEnded
 from meshflow.protocol.requests import LoadRun
 from meshflow.protocol.structs import Struct, replace
 
-_TROUBLE = (State.FAILED, State.ABORTED)
+_FAILURES = (State.FAILED, State.ABORTED)
 _FORWARDED = ("start_dag", "join_dags", "stop_dag", "stop_workflow", "is_dag_completed", "is_aborted")
 
 
@@ -40,7 +40,7 @@ class Relay:
     """The signals of one dag run. `resend_s`: seconds until an unanswered signal is sent again. The time grows to ten
     times this value."""
 
-    def __init__(self, dag: DagOwner, asks: Asks, resend_s: float) -> None:
+    def __init__(self, dag: DagOwner, asks: PendingAsks, resend_s: float) -> None:
         self.dag = dag
         self.parent_owner: NodeId | None = None
         self._asks = asks
@@ -49,20 +49,20 @@ class Relay:
         self._joining: dict[str, str] = {}
         """`{key: attempt}` of the requests that wait in `join_dags()`. An attempt is represented by the beginning of
         its keys."""
-        self._is_told_idle = False
-        self._is_trouble_logged = dag.fold.outcome()[0] in _TROUBLE
-        self._has_told_trouble = False
-        self._has_told_end = False
+        self._is_reported_idle = False
+        self._is_failure_logged = dag.fold.outcome()[0] in _FAILURES
+        self._has_reported_failure = False
+        self._has_reported_end = False
         self._locate_at = -math.inf
 
     @property
     def is_done(self) -> bool:
         """Whether the workflow run has acknowledged the end of the dag run."""
-        return self._has_told_end and not self._pending
+        return self._has_reported_end and not self._pending
 
     def skip_end(self) -> bool:
         """Do not report the end, because the workflow run knows it. False: other signals must be answered first."""
-        self._has_told_end |= not self._pending
+        self._has_reported_end |= not self._pending
         return not self._pending
 
     def from_task(self, sender: NodeId, signal: Signal, now: float) -> list[Effect]:
@@ -107,7 +107,7 @@ class Relay:
         is_own = signal.action == "stop_dag" and signal.arguments.get("name") == dag_run_name(self.dag.run)
         return DAG_STOPPED if is_own else ""
 
-    def turn_to(self, owner: NodeId) -> None:
+    def redirect(self, owner: NodeId) -> None:
         """`owner` manages the workflow run: all unanswered signals are sent to it."""
         self.parent_owner = owner
         for pending in self._pending.values():
@@ -120,7 +120,7 @@ class Relay:
             answers = [self.answered(SignalAnswer(key, None, "the workflow run has ended")) for key in [*self._pending]]
             return [effect for effects in answers for effect in effects]
         if record.owner is not None and record.owner != self.parent_owner:
-            self.turn_to(record.owner)
+            self.redirect(record.owner)
         return []
 
     def owner_gone(self, node: NodeId) -> None:
@@ -132,37 +132,37 @@ class Relay:
         """The log contains `batch`. Only now are problems reported, because an outdated owner must not end the workflow
         run."""
         ends = [entry for entry in batch.entries if isinstance(entry, TaskEnded) and not entry.retry]
-        self._is_trouble_logged |= any(end.state in _TROUBLE for end in ends)
+        self._is_failure_logged |= any(end.state in _FAILURES for end in ends)
 
     def flush(self, is_closed: bool, now: float) -> list[Effect]:
         """Report problems and the end (after `is_closed`: the log contains it), and send everything that is due."""
         fold = self.dag.fold
         name = dag_run_name(self.dag.run)
         state, reason = fold.outcome()
-        if self._is_trouble_logged and not self._has_told_trouble:
-            self._has_told_trouble = True
-            self._say("trouble", "stop_workflow", {"state": state.value, "reason": reason}, now)
-        if is_closed and not self._has_told_end:
-            self._has_told_end = True
+        if self._is_failure_logged and not self._has_reported_failure:
+            self._has_reported_failure = True
+            self._add_signal("trouble", "stop_workflow", {"state": state.value, "reason": reason}, now)
+        if is_closed and not self._has_reported_end:
+            self._has_reported_end = True
             end: dict[str, object] = {"name": name, "state": state.value, "reason": reason}
             end |= {"total": fold.counts.total, "done": fold.counts.done}
             # No task is left that could hear an answer.
             self._pending = {key: pending for key, pending in self._pending.items() if pending.sender is None}
             self._joining.clear()
-            self._say("ended", "dag_ended", end, now)
-        self._tell_idle()
+            self._add_signal("ended", "dag_ended", end, now)
+        self._report_idle()
         return self._send_due(now)
 
-    def _tell_idle(self) -> None:
+    def _report_idle(self) -> None:
         """Send waiting joins again, if the workflow run must know that this dag run has become idle, or is no longer
         idle."""
         is_idle = bool(self._joining) and self._is_idle()
-        if is_idle != self._is_told_idle:
-            self._is_told_idle = is_idle
+        if is_idle != self._is_reported_idle:
+            self._is_reported_idle = is_idle
             for key in self._joining:
                 self._pending[key].sent_at = -math.inf
 
-    def _say(self, what: str, action: str, arguments: dict[str, object], now: float) -> None:
+    def _add_signal(self, what: str, action: str, arguments: dict[str, object], now: float) -> None:
         key = own_key(self.dag.run, what)
         self._pending[key] = _Pending(Signal(self.dag.parent, key, action, arguments), None, asked_at=now)
 
@@ -174,8 +174,8 @@ class Relay:
         is_late = any(now - pending.asked_at > 3 * self._resend_s for pending in due)
         if (self.parent_owner is None or is_late) and now >= self._locate_at:
             self._locate_at = now + self._resend_s
-            if not self._asks.is_asking(Locating(self.dag.parent)):
-                effects.append(self._asks.ask(Locating(self.dag.parent), LoadRun(self.dag.parent)))
+            if not self._asks.is_pending(OwnerLookup(self.dag.parent)):
+                effects.append(self._asks.ask(OwnerLookup(self.dag.parent), LoadRun(self.dag.parent)))
         if self.parent_owner is None:
             return effects
         for pending in due:
@@ -191,13 +191,13 @@ class Relay:
         if signal.action != "join_dags":
             return signal
         name = dag_run_name(self.dag.run)
-        return replace(signal, arguments={**signal.arguments, "caller": name, "idle": self._is_told_idle})
+        return replace(signal, arguments={**signal.arguments, "caller": name, "idle": self._is_reported_idle})
 
     def _is_idle(self) -> bool:
-        if len(self.dag.handouts) > len(self._joining):
+        if len(self.dag.active) > len(self._joining):
             return False
         joining = dict.fromkeys(self._joining.values())
-        return all(attempt_key(each) in joining for each in self.dag.handouts.attempts) and (
+        return all(attempt_key(each) in joining for each in self.dag.active.attempts) and (
             State.QUEUED not in self.dag.fold.states
         )
 

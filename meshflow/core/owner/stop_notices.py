@@ -1,6 +1,6 @@
 """The messages to nodes when a dag run must end early."""
 
-from meshflow.core.owner.handouts import Handouts
+from meshflow.core.owner.active_attempts import ActiveAttempts
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.messages import Cancel, Stopping
@@ -10,12 +10,12 @@ WORKFLOW_STOPPED = "a task asked the workflow to stop"
 DAG_STOPPED = "a task asked this dag run to stop"
 
 
-def told_to_stop(run: RunId, stop: Stop, handouts: Handouts, *nodes: NodeId) -> list[Effect]:
+def stop_messages(run: RunId, stop: Stop, active: ActiveAttempts, *nodes: NodeId) -> list[Effect]:
     """If the run is stopping, tell these nodes, or all nodes with attempts of the run. This is sent at once, and again
     whenever a node lists its attempts, because it may be lost or arrive before the job."""
     effects: list[Effect] = []
-    for node in (nodes or handouts.nodes) if stop is not Stop.NONE else ():
-        if attempts := tuple([attempt for _, attempt in handouts.at(node)]):
+    for node in (nodes or active.nodes) if stop is not Stop.NONE else ():
+        if attempts := tuple([attempt for _, attempt in active.at(node)]):
             effects.append(Send(node, Stopping(run)))
             effects += [Send(node, Cancel(attempts))] if stop is Stop.CANCEL else []
     return effects

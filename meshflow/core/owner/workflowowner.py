@@ -14,11 +14,11 @@ from collections.abc import Collection, Sequence
 from meshflow.core.owner.admission import dag_record, note_start, owned
 from meshflow.core.owner.ownership import RunLog
 from meshflow.core.owner.stop_notices import DAG_STOPPED, WORKFLOW_STOPPED
-from meshflow.core.run.outcome import is_outcome, noted
+from meshflow.core.run.outcome import is_outcome, with_note
 from meshflow.core.run.provenance import instant
 from meshflow.core.run.workflowrun import WorkflowRun
 from meshflow.ids import NodeId, RunId, dag_run_id, dag_run_name
-from meshflow.protocol.asks import Asks, Closing, Creating
+from meshflow.protocol.asks import DagCreation, PendingAsks, RunClosure
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.messages import Owned, RunOpen, Signal, SignalAnswer
@@ -50,7 +50,7 @@ class _Join(Struct, frozen=False):
 class WorkflowOwner:
     """One workflow run that this node manages."""
 
-    def __init__(self, record: RunRecord, fold: WorkflowRun, log: RunLog, asks: Asks) -> None:
+    def __init__(self, record: RunRecord, fold: WorkflowRun, log: RunLog, asks: PendingAsks) -> None:
         self.run = record.run
         self.fold = fold
         self.log = log
@@ -107,8 +107,8 @@ class WorkflowOwner:
         record = self.dag_record(name, wall_at)
         if self.fold.stop is not Stop.NONE:
             ask = AskStop(record.run, self.fold.stop, self.stop_reason())
-            return self._asks.ask(Creating(self.run, name), CreateRun(record, {}), ask)
-        return self._asks.ask(Creating(self.run, name), CreateRun(record, {}))
+            return self._asks.ask(DagCreation(self.run, name), CreateRun(record, {}), ask)
+        return self._asks.ask(DagCreation(self.run, name), CreateRun(record, {}))
 
     def dag_record(self, name: str, wall_at: float) -> RunRecord:
         """The initial record of a dag run."""
@@ -175,7 +175,7 @@ class WorkflowOwner:
 
     def _answer(self, sender: NodeId, answer: SignalAnswer) -> list[Effect]:
         """Send the answer if this node is still the owner. An outdated owner does not know the latest dag runs."""
-        self.log.add(then=[Send(sender, answer)], is_proof=True)
+        self.log.add(then=[Send(sender, answer)], checks_ownership=True)
         return []
 
     def _join(self, sender: NodeId, signal: Signal) -> list[Effect]:
@@ -204,13 +204,13 @@ class WorkflowOwner:
         if state is None:
             return [Send(sender, SignalAnswer(signal.key, None, _no_outcome(signal)))]
         reason = str(signal.arguments.get("reason", WORKFLOW_STOPPED))
-        self.stop_in(Stop.STOP, state, self._placed(reason, dag_run_name(run_of(signal.key))))
+        self.stop_in(Stop.STOP, state, self._with_dag_name(reason, dag_run_name(run_of(signal.key))))
         return self._answer(sender, SignalAnswer(signal.key, {}))
 
-    def _placed(self, reason: str, name: str) -> str:
+    def _with_dag_name(self, reason: str, name: str) -> str:
         """The reason of a dag run with its name, if the run has several."""
         has_several = len(self.fold.dags) > 1 + bool(self.fold.spec.loader)
-        return noted(reason, f"in {name}" if name and has_several else "")
+        return with_note(reason, f"in {name}" if name and has_several else "")
 
     def _dag_ended(self, sender: NodeId, signal: Signal) -> list[Effect]:
         arguments = signal.arguments
@@ -233,7 +233,7 @@ class WorkflowOwner:
         self.log.add(entry, size_bytes=_ENTRY_BYTES + len(reason))
         self._answer_joins()
         if state in (State.FAILED, State.ABORTED):
-            self.stop_in(Stop.STOP, state, self._placed(reason, name))
+            self.stop_in(Stop.STOP, state, self._with_dag_name(reason, name))
 
     def ends_with(self, name: str) -> bool:
         """Whether nothing is left to do or to write but the end of this dag run."""
@@ -280,21 +280,21 @@ class WorkflowOwner:
 
     def _ask_stop_of(self, name: str) -> Effect:
         request = AskStop(dag_run_id(self.run, name), self.fold.stop, self.stop_reason())
-        return self._asks.ask(Creating(self.run, name), request)
+        return self._asks.ask(DagCreation(self.run, name), request)
 
     def _stop_dag(self, name: str, sender: NodeId, key: str) -> list[Effect]:
         answer = Send(sender, SignalAnswer(key, {}))
         if not self.fold.is_open(name):
             return [answer]
         request = AskStop(dag_run_id(self.run, name), Stop.STOP, DAG_STOPPED)
-        return [self._asks.ask(Creating(self.run, name), request), answer]
+        return [self._asks.ask(DagCreation(self.run, name), request), answer]
 
     def _hint(self, name: str) -> list[Effect]:
         """Tell the owner of dag run `name` to read its record. If the owner is unknown, this node reads the record
         itself."""
         return [Send(self._dag_owners.get(name, self.log.me), RunOpen(dag_run_id(self.run, name)))]
 
-    def closing(self) -> Effect:
+    def final_ask(self) -> Effect:
         """The last requests after the end is in the log: remove the document, unless it should be kept or a retry needs
         it, and finish the record."""
         state, reason = self.fold.outcome()
@@ -310,10 +310,10 @@ class WorkflowOwner:
             done=done,
         )
         if self.fold.spec.clear_data_store and state is State.COMPLETED:
-            return self._asks.ask(Closing(self.run), RemoveDocument(self.run), final)
+            return self._asks.ask(RunClosure(self.run), RemoveDocument(self.run), final)
         duration_s = self._ended_at - self._started_at
         times: dict[str, object] = {"end_time": instant(self._ended_at), "duration": duration_s}
-        return self._asks.ask(Closing(self.run), SetFields(self.run, "meta", times), final)
+        return self._asks.ask(RunClosure(self.run), SetFields(self.run, "meta", times), final)
 
     def flush(self, wall_at: float) -> list[Effect]:
         """Start the dags that have waited for the loader, end the run if it is complete, and send the next batch of the
@@ -326,7 +326,7 @@ class WorkflowOwner:
             self._ended_at = wall_at
             entry = RunEnded(*self.fold.outcome())
             self.fold.apply(entry)
-            self.log.add(entry, then=[self.closing()])
+            self.log.add(entry, then=[self.final_ask()])
         return self.log.flush(wall_at)
 
 

@@ -2,7 +2,7 @@
 
 A task keeps its result if its code and arguments are the same, it has the same parents in the same order, and these
 keep their results too. In case of doubt it runs again. All this is determined from the two blueprints and the old log.
-The blueprint contains a fingerprint of each task (`TaskSpec.made_of`), so no code is read here. What the tasks have
+The blueprint contains a fingerprint of each task (`TaskSpec.fingerprint`), so no code is read here. What the tasks have
 used besides is the matter of `ledger.py`.
 
 The old log is then read as if the dag had always been as it is now, and as if the changed tasks had never ended
@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.protocol.graph import OF_LISTS, DagDefinition, DagSpec, Edge, TaskSpec, WorkflowSpec, instance_name
 from meshflow.protocol.records import (
     Batch,
@@ -36,7 +36,7 @@ CHANGED = "changed"
 OTHER_INPUTS = "has other parents"
 OTHER_SUCCESSORS = "selected from other successors"
 DAG_CHANGED = "started a dag that has changed"
-HANGS_ON = "depends on these"
+DOWNSTREAM = "depends on these"
 FORCED = "asked for"
 UNOBSERVED = "made by an earlier version of MeshFlow"
 OTHER_LIST = "its list has changed"
@@ -44,7 +44,7 @@ OTHER_LIST = "its list has changed"
 _MAX_NAMED = 3
 
 
-class Mended(Struct):
+class Revision(Struct):
     """The current version of a workflow, ready to be stored for the new run."""
 
     spec: WorkflowSpec
@@ -61,7 +61,7 @@ class Mended(Struct):
     """Whether the document of the old run no longer exists. The data that tasks have stored there is lost."""
 
 
-def aligned(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> DagSpec:
+def align_names(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> DagSpec:
     """The old dag with the names that its tasks have in the new one, if the names make no difference to the tasks. So a
     task that is added in a loop does not get the results of the tasks after it. `limited` is as in `changes`."""
     if not any(task.has_free_name for task in old.tasks):
@@ -74,18 +74,18 @@ def aligned(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> DagSpe
         for number, task in enumerate(old.tasks)
         if task.name in places and now[places[task.name]] == before[number]
     }
-    taken = dict.fromkeys(names.values())
+    used = dict.fromkeys(names.values())
     free: defaultdict[int, list[str]] = defaultdict(list)
     for number, task in reversed([*enumerate(new.tasks)]):
-        if task.name not in taken:
+        if task.name not in used:
             free[now[number]].append(task.name)
     chosen = {edge.child: None for edge in old.edges if edge.parent in limited}  # By their names.
     for number in range(len(old.tasks)):
         if number not in names and number not in chosen and free[before[number]]:
             names[number] = free[before[number]].pop()
-    taken = dict.fromkeys(names.values())
+    used = dict.fromkeys(names.values())
     renamed = {
-        task.name: names.get(number) or (f"\0{number}" if task.name in taken else task.name)
+        task.name: names.get(number) or (f"\0{number}" if task.name in used else task.name)
         for number, task in enumerate(old.tasks)
     }
     tasks = [
@@ -109,8 +109,8 @@ def _identities(spec: DagSpec, known: dict[object, int]) -> dict[int, int]:
             (found[edge.parent], edge.slot, spec.tasks[edge.parent].name in (task.splits or ()))
             for edge in edges[number]
         )
-        own = (task.made_of, task.force_run, task.propagate_skip, task.splits is None)
-        identity = ("" if task.has_free_name else task.name, own, inputs) if task.made_of else object()
+        own = (task.fingerprint, task.force_run, task.propagate_skip, task.splits is None)
+        identity = ("" if task.has_free_name else task.name, own, inputs) if task.fingerprint else object()
         found[number] = known.setdefault(identity, len(known))
     return found
 
@@ -126,7 +126,7 @@ def changes(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> dict[i
         if known is None:
             found[number] = NEW
         elif not _is_same(old.tasks[known], task):
-            found[number] = _difference(old, old.tasks[known].made_of, new, task.made_of)
+            found[number] = _difference(old, old.tasks[known].fingerprint, new, task.fingerprint)
         elif before[known] != now[number]:
             found[number] = OTHER_INPUTS
     if limited:
@@ -140,7 +140,7 @@ def changes(old: DagSpec, new: DagSpec, limited: Collection[int] = ()) -> dict[i
 
 def _is_same(old: TaskSpec, new: TaskSpec) -> bool:
     options = (old.force_run, old.propagate_skip, old.splits) == (new.force_run, new.propagate_skip, new.splits)
-    return bool(new.made_of) and old.made_of == new.made_of and options
+    return bool(new.fingerprint) and old.fingerprint == new.fingerprint and options
 
 
 def _difference(old: DagSpec, before: str, new: DagSpec, now: str) -> str:
@@ -178,7 +178,7 @@ def _successors(spec: DagSpec) -> defaultdict[int, dict[str, None]]:
     return found
 
 
-def hanging_on(spec: DagSpec, tasks: Collection[int]) -> list[int]:
+def downstream_of(spec: DagSpec, tasks: Collection[int]) -> list[int]:
     """All other tasks that depend on any of these tasks, directly or indirectly."""
     children: defaultdict[int, list[int]] = defaultdict(list)
     for edge in spec.edges:
@@ -195,14 +195,14 @@ def hanging_on(spec: DagSpec, tasks: Collection[int]) -> list[int]:
 class Translation:
     """Translates the log of a dag run into a log for the changed dag. All entries must be passed in order."""
 
-    def __init__(self, old: DagSpec, new: DagSpec, again: Collection[int], instances: Collection[int] = ()) -> None:
-        """`again` are the tasks of `new` that run again, independent of the log, and `instances` those of the old run
+    def __init__(self, old: DagSpec, new: DagSpec, rerun: Collection[int], instances: Collection[int] = ()) -> None:
+        """`rerun` are the tasks of `new` that run again, independent of the log, and `instances` those of the old run
         that do."""
         places = {task.name: number for number, task in enumerate(new.tasks)}
-        self._is_needed = bool(again or instances) or [task.name for task in old.tasks] != list(places)
+        self._is_needed = bool(rerun or instances) or [task.name for task in old.tasks] != list(places)
         self._old = old
         self._new = new
-        self._again, self._instances = again, instances
+        self._rerun, self._instances = rerun, instances
         self._numbers = {number: places[task.name] for number, task in enumerate(old.tasks) if task.name in places}
         """The current numbers of the tasks and instances of the old run. Tasks that no longer exist are left out."""
         self._old_count, self._new_count = len(old.tasks), len(new.tasks)
@@ -213,7 +213,7 @@ class Translation:
 
     def read(self, batches: Sequence[Batch]) -> Iterator[SingleEntry]:
         """Translate the next batches for the current version of the dag."""
-        entries = (entry for batch in batches for entry in singly(batch.entries))
+        entries = (entry for batch in batches for entry in expand_packs(batch.entries))
         return (each for entry in entries for each in self._translated(entry)) if self._is_needed else entries
 
     def number(self, task: int) -> int | None:
@@ -241,7 +241,7 @@ class Translation:
             yield StopAsked(Stop.STOP, end.state, "")  # Tasks that stop after this have not ended by themselves.
         if number is None:
             return
-        if (number in self._again or end.task in self._instances) and not end.retry:
+        if (number in self._rerun or end.task in self._instances) and not end.retry:
             if end.attempt:  # For a task that may run at most once, it matters that it ran.
                 yield TaskEnded(number, end.attempt, State.CANCELLED, Value())
             return
@@ -261,6 +261,6 @@ class Translation:
     def _add_instances(self, mapped: int, number: int | None, count: int) -> None:
         added = self._split[mapped] = range(self._old_count, self._old_count + count)
         self._old_count += count
-        if number is not None and number not in self._again:
+        if number is not None and number not in self._rerun:
             self._numbers.update(zip(added, range(self._new_count, self._new_count + count), strict=True))
             self._new_count += count

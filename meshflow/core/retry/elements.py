@@ -17,7 +17,7 @@ MAX_VALUE_BYTES = 32 * 1024 * 1024
 """A larger result does not fit into the answer to a task process."""
 
 
-class Offer(NamedTuple):
+class ReusableResult(NamedTuple):
     """The end of an instance."""
 
     mapped: int
@@ -27,7 +27,7 @@ class Offer(NamedTuple):
     end: TaskEnded
 
 
-class Elements:
+class InstanceResults:
     """Collects the rows and ends of the instances of some mapped tasks. Pass all entries of the log to `read`."""
 
     def __init__(self, history: History, followed: Mapping[int, int | None], excluded: Collection[int]) -> None:
@@ -47,7 +47,7 @@ class Elements:
             elif mapped in self._wanted and entry.rows is not None:
                 self._rows.setdefault(mapped, entry.rows)
 
-    def offers(self) -> Iterator[Offer]:
+    def reusable(self) -> Iterator[ReusableResult]:
         """The instances that need not run again for the same row."""
         for mapped, parent in self._followed.items():
             for index, instance in enumerate(self._history.instances[mapped]):
@@ -55,7 +55,7 @@ class Elements:
                 element = None if parent is None else self._ends.get(self._history.instances[parent][index])
                 is_known = not row.blob and (parent is None or (element is not None and not element.value.blob))
                 if is_known and end is not None and instance not in self._excluded and _is_complete(end):
-                    yield Offer(mapped, row.inline, None if element is None else element.value.inline, end)
+                    yield ReusableResult(mapped, row.inline, None if element is None else element.value.inline, end)
 
 
 def _is_complete(end: TaskEnded) -> bool:

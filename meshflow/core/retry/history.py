@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from meshflow.core.retry.ledger import Recorded
+from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.protocol import dependencies
 from meshflow.protocol.graph import DagSpec, instance_name
 from meshflow.protocol.records import Noted, SingleEntry, State, TaskEnded, TaskStarted
@@ -27,18 +27,18 @@ class History:
         """The tasks that have selected their successors."""
         self.is_observed = spec.ingredients is not None
         """Whether all attempts have recorded their dependencies."""
-        self._under_way: dict[int, None] = {}
-        self._attempts: list[Recorded] = []
+        self._in_flight: dict[int, None] = {}
+        self._attempts: list[RecordedAttempt] = []
 
     def read(self, entry: SingleEntry) -> None:
         """Process the next entry."""
         if isinstance(entry, TaskStarted):
-            self._under_way[entry.task] = None
-        if isinstance(entry, Noted) and entry.text == dependencies.EARLIER_NODE:
+            self._in_flight[entry.task] = None
+        if isinstance(entry, Noted) and entry.text == dependencies.UNOBSERVED_NODE:
             self.is_observed = False
         if not isinstance(entry, TaskEnded):
             return
-        self._under_way.pop(entry.task, None)
+        self._in_flight.pop(entry.task, None)
         if entry.limit is not None:
             self.limited[entry.task] = None
         if entry.rows is not None and entry.task not in self.instances:
@@ -48,19 +48,21 @@ class History:
             self.following.update({entry.task: None} if entry.follows else {})
         is_returned = entry.state is State.CANCELLED and entry.retry  # It has not started.
         is_cut_off = entry.state in _CUT_OFF and entry.attempt > 0 and not is_returned and not entry.dependencies
-        is_blind = is_cut_off or entry.dependencies == dependencies.UNKNOWN
-        if is_blind or entry.dependencies:
+        is_unobserved = is_cut_off or entry.dependencies == dependencies.UNKNOWN
+        if is_unobserved or entry.dependencies:
             times = (entry.started_at, entry.ended_at)
             record = dependencies.decode(entry.dependencies)
             is_result = entry.state in _RESULTS and not entry.retry
             head = (self._dag_run, entry.task, self.name(entry.task))
-            self._attempts.append(Recorded(*head, *times, record, is_result, is_blind))
+            self._attempts.append(RecordedAttempt(*head, *times, record, is_result, is_unobserved))
 
-    def attempts(self) -> Iterator[Recorded]:
+    def attempts(self) -> Iterator[RecordedAttempt]:
         """Those that have a record, or have lost it."""
         yield from self._attempts
-        for task in self._under_way:
-            yield Recorded(self._dag_run, task, self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_blind=True)
+        for task in self._in_flight:
+            yield RecordedAttempt(
+                self._dag_run, task, self.name(task), 0.0, 0.0, _NOTHING, is_result=False, is_unobserved=True
+            )
 
     def place(self, task: int) -> tuple[int, int | None]:
         """The task and None; for an instance, its mapped task and the number of the instance."""

@@ -25,7 +25,7 @@ _CHANGES = (Kind.SET, Kind.PUSH)
 Tree = dict[str, object]
 
 
-class Recorded(Struct, eq=False):
+class RecordedAttempt(Struct, eq=False):
     """An attempt of the old run that has a record, or has lost it."""
 
     dag_run: str
@@ -36,13 +36,13 @@ class Recorded(Struct, eq=False):
     record: Record
     is_result: bool
     """Whether the task has its result from it."""
-    is_blind: bool = False
+    is_unobserved: bool = False
     """Whether it was ended from outside, so that nobody knows what it has written."""
     started: str = ""
     """Set if this is only a *request*: the part of an attempt before it has started the dag run with this name."""
 
 
-IsKept = Callable[[Recorded], bool]
+IsKept = Callable[[RecordedAttempt], bool]
 """Tells whether the task of an attempt keeps its result."""
 
 Differences = Mapping[Dependency, str]
@@ -53,36 +53,40 @@ class Ledger:
     """The recorded attempts of all dag runs of a run."""
 
     def __init__(self) -> None:
-        self.attempts: list[Recorded] = []
+        self.attempts: list[RecordedAttempt] = []
         self.unordered: dict[tuple[str, str], None] = {}
         """The names of readers and writers in one dag run that `outdated` has found, which no edge connects."""
 
-    def _of(self, attempts: Sequence[Recorded], kinds: Collection[Kind]) -> Iterator[tuple[Recorded, Dependency]]:
+    def _of(
+        self, attempts: Sequence[RecordedAttempt], kinds: Collection[Kind]
+    ) -> Iterator[tuple[RecordedAttempt, Dependency]]:
         return ((each, one) for each in attempts for one in each.record.dependencies if one.kind in kinds)
 
-    def _dropped(self, is_kept: IsKept) -> list[Recorded]:
+    def _dropped(self, is_kept: IsKept) -> list[RecordedAttempt]:
         """The attempts of tasks that run again, without what they have done for dag runs that are kept."""
         requests = [each for each in self.attempts if each.started and is_kept(each)]
         repeated = {(each.dag_run, each.task, one): None for each in requests for one in each.record.dependencies}
 
-        def rest(each: Recorded) -> Recorded:
+        def rest(each: RecordedAttempt) -> RecordedAttempt:
             found = tuple(one for one in each.record.dependencies if (each.dag_run, each.task, one) not in repeated)
             return replace(each, record=each.record._replace(dependencies=found))
 
         return [rest(each) if repeated else each for each in self.attempts if not each.started and not is_kept(each)]
 
-    def outdated(self, is_kept: IsKept, differences: Differences, arguments: Collection[str]) -> dict[Recorded, str]:
+    def outdated(
+        self, is_kept: IsKept, differences: Differences, arguments: Collection[str]
+    ) -> dict[RecordedAttempt, str]:
         """The kept results that do not hold, each with the reason. `arguments` are those that have changed."""
         kept = [each for each in self.attempts if is_kept(each)]
         dropped = self._dropped(is_kept)
         changers: dict[str, dict[tuple[str, int], None]] = {}
         for each, one in self._of(self.attempts, _CHANGES):
             changers.setdefault(_top(one.name), {})[each.dag_run, each.task] = None
-        left = _Left(self._of(kept, _WRITES), self._of(self.attempts, (Kind.APPENDED,)), differences)
+        left = _FinalFiles(self._of(kept, _WRITES), self._of(self.attempts, (Kind.APPENDED,)), differences)
         files = {(*_place(one), one.state): each for each, one in self._of(dropped, _WRITES) if one.state != FOLDER}
         written, replaced = _Writers(self._of(dropped, _CHANGES)), _Writers(self._of(dropped, (Kind.SET,)))
 
-        def reason(attempt: Recorded, one: Dependency) -> str:
+        def reason(attempt: RecordedAttempt, one: Dependency) -> str:
             writer = None
             if one in differences:
                 return left.reason(attempt, one)
@@ -115,7 +119,7 @@ class Ledger:
     def tainted(self, is_kept: IsKept, arguments: Collection[str]) -> Collection[str] | None:
         """The first names of the keys whose values must be made anew; None: all of them."""
         dropped = self._dropped(is_kept)
-        if any(each.is_blind for each in dropped):
+        if any(each.is_unobserved for each in dropped):
             return None
         written = (_top(one.name) for _, one in self._of(self.attempts, _CHANGES))
         names = [_top(one.name) for _, one in self._of(dropped, _CHANGES)]
@@ -125,9 +129,9 @@ class Ledger:
         """Whether any attempt has changed a key that begins with this name."""
         return any(_top(one.name) == name for _, one in self._of(self.attempts, _CHANGES))
 
-    def replayed(
+    def replay(
         self, is_kept: IsKept, arguments: Mapping[str, object], old: Tree, names: Collection[str] | None
-    ) -> tuple[Tree, dict[Recorded, str]]:
+    ) -> tuple[Tree, dict[RecordedAttempt, str]]:
         """The data store of the new run, and the attempts whose values are missing for it. The keys that begin with
         `names` are made anew; all others are as in `old`."""
         kept = sorted(filter(is_kept, self.attempts), key=lambda each: each.ended_at)
@@ -136,7 +140,7 @@ class Ledger:
         tree |= {name: _copy(value) for name, value in arguments.items() if names is None or name in names}
         last_set = {one.name: place for place, (_, one) in enumerate(changes) if one.kind is Kind.SET}
         values = _Values(old)
-        missing: dict[Recorded, str] = {}
+        missing: dict[RecordedAttempt, str] = {}
         for place, (attempt, one) in enumerate(changes):
             is_replaced = any(last_set.get(key, -1) > place for key in _keys_to(one.name))
             if not is_replaced and not _apply(tree, one, values.of(one)):
@@ -148,13 +152,13 @@ def _place(dependency: Dependency) -> tuple[str, str]:
     return dependency.name, dependency.detail if dependency.kind in _OF_VOLUMES else ""
 
 
-class _Left:
+class _FinalFiles:
     """The files that are still as kept tasks have left them."""
 
     def __init__(
         self,
-        writes: Iterator[tuple[Recorded, Dependency]],
-        logs: Iterator[tuple[Recorded, Dependency]],
+        writes: Iterator[tuple[RecordedAttempt, Dependency]],
+        logs: Iterator[tuple[RecordedAttempt, Dependency]],
         differences: Differences,
     ) -> None:
         self._differences = differences
@@ -164,11 +168,11 @@ class _Left:
             if one not in differences:
                 self._at[_place(one)] = max(attempt.ended_at, self._at.get(_place(one), 0.0))
 
-    def reason(self, attempt: Recorded, dependency: Dependency) -> str:
+    def reason(self, attempt: RecordedAttempt, dependency: Dependency) -> str:
         """Why a dependency that has changed makes its task run again; empty: the run itself has changed it."""
         state, (name, volume) = self._differences[dependency], _place(dependency)
         is_folder = dependency.kind in (Kind.LISTED, Kind.INPUTS) and not state.startswith("?")
-        for each in dependencies.other_names(dependency, state) if is_folder else [name]:
+        for each in dependencies.changed_entries(dependency, state) if is_folder else [name]:
             if self._at.get((each, volume), -1.0) < attempt.started_at:
                 return dependencies.reason_of(dependency, state, each if is_folder else "")
         return ""
@@ -177,15 +181,15 @@ class _Left:
 class _Writers:
     """The first attempts that have changed keys of the data store."""
 
-    def __init__(self, changes: Iterator[tuple[Recorded, Dependency]]) -> None:
-        self._at: dict[str, Recorded] = {}
-        self._below: dict[str, Recorded] = {}
+    def __init__(self, changes: Iterator[tuple[RecordedAttempt, Dependency]]) -> None:
+        self._at: dict[str, RecordedAttempt] = {}
+        self._below: dict[str, RecordedAttempt] = {}
         for attempt, one in sorted(changes, key=lambda each: each[0].started_at):
             self._at.setdefault(one.name, attempt)
             for key in _keys_to(one.name):
                 self._below.setdefault(key, attempt)
 
-    def first(self, key: str) -> Recorded | None:
+    def first(self, key: str) -> RecordedAttempt | None:
         """The first that has changed the value at this key, a part of it, or one around it."""
         found = filter(None, (self._below.get(key), *map(self._at.get, _keys_to(key))))
         return min(found, key=lambda each: each.started_at, default=None)
@@ -202,14 +206,14 @@ class _Values:
         """The value that was set, in a list, or the elements that were pushed. None: they are gone."""
         if change.detail:
             return dependencies.inline_values(change)
-        there: object = self._old
+        found: object = self._old
         for name in change.name.split("."):
-            there = there.get(name) if isinstance(there, dict) else None
+            found = found.get(name) if isinstance(found, dict) else None
         if change.kind is Kind.SET:
-            return [_copy(there)] if digest_of_native(there) == change.state else None
+            return [_copy(found)] if digest_of_native(found) == change.state else None
         if change.name not in self._elements:
             self._elements[change.name] = (
-                {digest_of_native(each): each for each in there} if type(there) is list else {}
+                {digest_of_native(each): each for each in found} if type(found) is list else {}
             )
         elements = self._elements[change.name]
         digests = [change.state[start : start + DIGITS] for start in range(0, len(change.state), DIGITS)]
@@ -228,8 +232,8 @@ def _apply(tree: Tree, change: Dependency, values: list[object] | None) -> bool:
         tree = level
     if change.kind is Kind.SET:
         (tree[last],) = values
-    elif isinstance(there := tree.setdefault(last, []), list):
-        there += values
+    elif isinstance(found := tree.setdefault(last, []), list):
+        found += values
     else:
         return False
     return True

@@ -26,22 +26,22 @@ from meshflow.core.retry.changes import (
     FORCED,
     NEW,
     NOT_COMPLETED,
-    Mended,
+    Revision,
 )
-from meshflow.core.retry.elements import Elements
+from meshflow.core.retry.elements import InstanceResults
 from meshflow.core.retry.history import History
-from meshflow.core.retry.ledger import Differences, Ledger, Recorded, Tree
-from meshflow.core.retry.reuse import PastDag
+from meshflow.core.retry.ledger import Differences, Ledger, RecordedAttempt, Tree
+from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.retry.selection import OldDag, Selection
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.provenance import instant
 from meshflow.errors import NotRetryable, PeerError
 from meshflow.ids import NO_NODE, RunId, dag_run_id, dag_run_name, workflow_of
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.dependencies import Record
 from meshflow.protocol.graph import DagDefinition, DagSpec, WorkflowSpec
-from meshflow.protocol.keys import reuse_key, run_of, stays, task_of
+from meshflow.protocol.keys import is_persistent, reuse_key, run_of, task_of
 from meshflow.protocol.parts import MAX_WHOLE_BYTES, Head
 from meshflow.protocol.records import (
     Batch,
@@ -88,7 +88,7 @@ however large it is."""
 
 _OFFERED_COUNT = 256
 
-_MAX_DOUBTS = 5
+_MAX_WARNINGS = 5
 
 _UNSTORED = "its result was not stored"
 
@@ -96,7 +96,7 @@ _ENTRY_BYTES = 128
 """The approximate size of an entry without its value."""
 
 
-class Again(Struct):
+class Rerun(Struct):
     """A task that runs again."""
 
     dag_run: str
@@ -107,7 +107,7 @@ class Again(Struct):
 class Plan(Struct):
     """The effects of a retry."""
 
-    again: tuple[Again, ...]
+    again: tuple[Rerun, ...]
     """Tasks that run again, or for the first time. Further ones may follow while they run: tasks of sub-dags, and
     instances of mapped tasks."""
     kept_count: int
@@ -168,23 +168,24 @@ class Retry:
         wall_at: float,
         *,
         rerun_at_most_once: bool = False,
-        mended: Mended | None = None,
+        revision: Revision | None = None,
         inspector: Inspector | None = None,
         forced: Collection[str] = (),
     ) -> None:
-        """`mended` is the current version of the workflow; None: the run continues with the submitted version. Without
-        an `inspector`, changes of files are ignored. The tasks and instances in `forced` run again in any case."""
+        """`revision` is the current version of the workflow; None: the run continues with the submitted version.
+        Without an `inspector`, changes of files are ignored. The tasks and instances in `forced` run again in any
+        case."""
         self._inspector, self._forced = inspector, forced
         self._ledger = Ledger()
         self._is_observed = True
-        """Whether the ledger is complete: no dag is of an earlier build."""
+        """Whether the ledger is complete: no dag is of version 0.1.0."""
         self._old_data: Tree | None = None
         self._old = old
         self._new = new
         self._definitions = definitions
         self._wall_at = wall_at
         self._rerun_at_most_once = rerun_at_most_once
-        self._mended = mended
+        self._revision = revision
         self._has_completed = False
         self._has_other_result = False
         """Whether a workflow function returns another task now."""
@@ -205,11 +206,11 @@ class Retry:
         """
         started, ends, refused = yield from self._read_run()
         self._spec = yield from self._read_definitions(started, ends)
-        if problem := self._selection.compare(self._forced, is_mended=self._mended is not None):
+        if problem := self._selection.compare(self._forced, is_revised=self._revision is not None):
             raise self._refusal(problem)
         differences = None
         while True:
-            self._selection.spread()
+            self._selection.propagate()
             for dag in self._dags.values():
                 yield from self._read_dag(dag, refused)
             self._needed = {name: dag.past.open() for name, dag in self._dags.items() if dag.ended is None}
@@ -220,7 +221,7 @@ class Retry:
                 ]
                 differences = {} if self._inspector is None else self._inspector.differences(results)
             outdated = self._ledger.outdated(self._selection.is_kept, differences, self._changed_arguments)
-            if not outdated and (not self._has_completed or any(self._all_again())):
+            if not outdated and (not self._has_completed or any(self._reruns())):
                 _, outdated = yield from self._data()
             if not outdated:
                 break
@@ -230,12 +231,12 @@ class Retry:
             self._needed[name] = yield from self._find_values(self._dags[name], values, self._old.run)
         for dag in self._dags.values() if self._inspector is not None and self._is_observed else ():
             dag.reusing = dict(self._selection.reusing(dag))
-        there = {} if self._mended is None else self._mended.dags
-        gone = (started for started in self._started if started.name not in self._dags and started.dag in there)
+        present = {} if self._revision is None else self._revision.dags
+        gone = (started for started in self._started if started.name not in self._dags and started.dag in present)
         sub_dags = dict.fromkeys(started.dag for started in gone if started.key != f"autostart/{started.dag}")
         kept_count = sum(dag.past.kept_count for dag in self._dags.values())
         reusing = {dag.old_spec.tasks[task].name: None for dag in self._dags.values() for task in dag.reusing}
-        plan = Plan(tuple(self._all_again()), kept_count, tuple(sub_dags), tuple(reusing), self._doubts())
+        plan = Plan(tuple(self._reruns()), kept_count, tuple(sub_dags), tuple(reusing), self._warnings())
         if self._has_completed and not plan.again and not self._has_other_result:
             raise self._refusal("it has completed, so there is nothing to retry; to run it again, submit it again")
         self._check_at_most_once()
@@ -261,7 +262,7 @@ class Retry:
         others = [value for dag in self._dags.values() for value in dag.past.other_blobs]
         given = (dag.started.data for dag in self._dags.values() if dag.ended is not None)
         yield from self._copy([value for value in given if value is not None and value.blob])  # for the next retry
-        yield from self._copy([value for value in others if stays(value.blob) or not spec.clear_data_store])
+        yield from self._copy([value for value in others if is_persistent(value.blob) or not spec.clear_data_store])
         for dag in self._dags.values():
             yield from self._write_dag(dag)
         yield from self._write_run()
@@ -291,7 +292,7 @@ class Retry:
         ends: dict[str, DagEnded] = {}
         state, since = self._old.state, 0
         while batches := (yield from self._read_log(self._old.run, since)):
-            for entry, at in ((entry, batch.at) for batch in batches for entry in singly(batch.entries)):
+            for entry, at in ((entry, batch.at) for batch in batches for entry in expand_packs(batch.entries)):
                 match entry:
                     case DagStarted():
                         started.append(entry)
@@ -311,14 +312,16 @@ class Retry:
                 f"it is {state.value}; wait for its end, or end it first: meshflow cancel {self._old.run}"
             )
         self._has_completed = state is State.COMPLETED
-        if self._has_completed and self._mended is None and self._inspector is None and not self._forced:
+        if self._has_completed and self._revision is None and self._inspector is None and not self._forced:
             raise self._refusal("it has completed, so there is nothing to retry; to run it again, submit it again")
         return started, ends, refused
 
     def _note_request(self, started: DagStarted, at: float) -> None:
         if started.dependencies and (task := task_of(started.key)) is not None:
-            asking, record = dag_run_name(run_of(started.key)), dependencies.decode(started.dependencies)
-            self._ledger.attempts.append(Recorded(asking, task, "", 0.0, at, record, True, started=started.name))
+            requester, record = dag_run_name(run_of(started.key)), dependencies.decode(started.dependencies)
+            self._ledger.attempts.append(
+                RecordedAttempt(requester, task, "", 0.0, at, record, True, started=started.name)
+            )
 
     def _read_definitions(self, started: Sequence[DagStarted], ends: dict[str, DagEnded]) -> Steps[WorkflowSpec]:
         spec = yield from self._definition(self._old.run, "workflow")
@@ -332,21 +335,21 @@ class Retry:
                 dags[each.dag] = definition.spec
             end = ends.get(each.name)
             ended = end if end is not None and end.state is State.COMPLETED else None
-            now = dags[each.dag] if self._mended is None else self._spec_now(each, self._mended)
+            now = dags[each.dag] if self._revision is None else self._spec_now(each, self._revision)
             history = History(each.name, dags[each.dag])
             yield from self._read_into(each.name, history)
             self._ledger.attempts += history.attempts()
             self._is_observed &= history.is_observed
             if now is not None:
                 self._has_other_result |= now.result != dags[each.dag].result
-                self._dags[each.name] = OldDag(each, dags[each.dag], now, PastDag(now), history, ended)
-        return spec if self._mended is None else self._mended.spec
+                self._dags[each.name] = OldDag(each, dags[each.dag], now, PreviousDag(now), history, ended)
+        return spec if self._revision is None else self._revision.spec
 
-    def _spec_now(self, started: DagStarted, mended: Mended) -> DagSpec | None:
+    def _spec_now(self, started: DagStarted, revision: Revision) -> DagSpec | None:
         """The current version of the dag of a dag run; None if the dag no longer exists, or no longer starts
         automatically."""
-        is_wanted = started.dag in mended.spec.autostart or started.key != f"autostart/{started.dag}"
-        return mended.dags[started.dag].spec if is_wanted and started.dag in mended.dags else None
+        is_wanted = started.dag in revision.spec.autostart or started.key != f"autostart/{started.dag}"
+        return revision.dags[started.dag].spec if is_wanted and started.dag in revision.dags else None
 
     def _definition(self, run: RunId, key: str) -> Steps[WorkflowSpec | DagDefinition]:
         (data,) = yield from self._ask(GetBlob(self._old.run, key))
@@ -355,15 +358,15 @@ class Retry:
         except PeerError as problem:
             raise self._refusal(f"{problem}; submit it again") from problem
 
-    def _read_into(self, dag_run: str, reader: History | Elements) -> Steps[None]:
+    def _read_into(self, dag_run: str, reader: History | InstanceResults) -> Steps[None]:
         since = 0
         while batches := (yield from self._read_log(dag_run_id(self._old.run, dag_run), since)):
-            for entry in (entry for batch in batches for entry in singly(batch.entries)):
+            for entry in (entry for batch in batches for entry in expand_packs(batch.entries)):
                 reader.read(entry)
             since = batches[-1].seq + 1
 
     def _read_dag(self, dag: OldDag, refused: dict[RunId, list[int]]) -> Steps[None]:
-        dag.past = PastDag(dag.spec)
+        dag.past = PreviousDag(dag.spec)
         since, run, translation = 0, dag_run_id(self._old.run, dag.started.name), dag.translate()
         while batches := (yield from self._read_log(run, since)):
             for entry in translation.read(batches):
@@ -375,23 +378,23 @@ class Retry:
         if len(dag.past.kept) < dag.past.total_count:
             dag.ended = None
 
-    def _all_again(self) -> Iterator[Again]:
+    def _reruns(self) -> Iterator[Rerun]:
         """Every task that has not ended at the start of the new run."""
         for name, dag in self._dags.items():
             stale = {dag.translation.number(task): why for task, why in dag.stale.items()} if dag.translation else {}
             for task in range(dag.past.total_count) if dag.ended is None else ():
                 if task not in dag.past.kept:
-                    why = dag.again.get(task) or stale.get(task)
-                    yield Again(
+                    why = dag.rerun.get(task) or stale.get(task)
+                    yield Rerun(
                         name, dag.past.name(task), why or (_UNSTORED if task in dag.past.unstored else NOT_COMPLETED)
                     )
-        if self._mended is not None:
-            there = {started.key for started in self._started if started.name in self._dags}
-            for dag_name in self._mended.spec.autostart:
-                if f"autostart/{dag_name}" not in there:
-                    yield from (Again(dag_name, task.name, NEW) for task in self._mended.dags[dag_name].spec.tasks)
+        if self._revision is not None:
+            present = {started.key for started in self._started if started.name in self._dags}
+            for dag_name in self._revision.spec.autostart:
+                if f"autostart/{dag_name}" not in present:
+                    yield from (Rerun(dag_name, task.name, NEW) for task in self._revision.dags[dag_name].spec.tasks)
 
-    def _doubts(self) -> tuple[str, ...]:
+    def _warnings(self) -> tuple[str, ...]:
         doubts = {
             f"{reader} uses what {writer} writes, but has no edge from it, and so may start too early; add one.": None
             for reader, writer in self._ledger.unordered
@@ -404,7 +407,7 @@ class Retry:
                         f"{past.name(user)} keeps a result that was made from the earlier result of {name}. If "
                         f"{name} gives another one each time, add --again {name}."
                     ] = None
-        return tuple(doubts)[:_MAX_DOUBTS]
+        return tuple(doubts)[:_MAX_WARNINGS]
 
     def _check_at_most_once(self) -> None:
         found = [
@@ -422,19 +425,22 @@ class Retry:
 
     @property
     def _changed_arguments(self) -> Collection[str]:
-        if self._mended is None:
+        if self._revision is None:
             return ()
-        return [*self._mended.changed, *(name for name in self._old.arguments if name not in self._mended.arguments)]
+        return [
+            *self._revision.changed,
+            *(name for name in self._old.arguments if name not in self._revision.arguments),
+        ]
 
-    def _data(self) -> Steps[tuple[Tree | None, dict[Recorded, str]]]:
+    def _data(self) -> Steps[tuple[Tree | None, dict[RecordedAttempt, str]]]:
         """The data store of the new run, or None if it is a copy of the old one; and the attempts whose values are
         missing for it."""
-        mended = self._mended
-        is_gone = mended is not None and mended.is_document_gone
-        if mended is None and self._has_completed and self._is_observed:
+        revision = self._revision
+        is_gone = revision is not None and revision.is_document_gone
+        if revision is None and self._has_completed and self._is_observed:
             is_gone = isinstance((yield (GetField(self._old.run, "meta", ""),))[0], Refused)
-        if mended is not None and not any(dag.past.kept for dag in self._dags.values()):
-            return dict(mended.arguments), {}
+        if revision is not None and not any(dag.past.kept for dag in self._dags.values()):
+            return dict(revision.arguments), {}
         names = None if is_gone else self._ledger.tainted(self._selection.is_kept, self._changed_arguments)
         if not is_gone and (not self._is_observed or (names is not None and not names)):
             return None, {}
@@ -444,41 +450,41 @@ class Retry:
                     self._old_data = data
                 case _:
                     return None, {}
-        old, arguments = self._old_data, dict(self._old.arguments if mended is None else mended.arguments)
-        if mended is None:  # Of a large argument, the record has only the size.
+        old, arguments = self._old_data, dict(self._old.arguments if revision is None else revision.arguments)
+        if revision is None:  # Of a large argument, the record has only the size.
             arguments |= {name: old[name] for name in arguments if name in old and not self._ledger.has_written(name)}
             if lost := [
                 name for name, value in arguments.items() if is_left_out(value) and (names is None or name in names)
             ]:
                 raise self._refusal(f"its argument {lost[0]!r} is gone; submit it again")
         names = None if names is None else [*names, *self._changed_arguments]
-        return self._ledger.replayed(self._selection.is_kept, arguments, old, names)
+        return self._ledger.replay(self._selection.is_kept, arguments, old, names)
 
     # --- what is copied ---
 
     def _copy_definitions(self, spec: WorkflowSpec) -> Steps[None]:
-        if self._mended is not None:
-            for request in self._mended.requests:
+        if self._revision is not None:
+            for request in self._revision.requests:
                 yield from self._ask(request)
             return
         for key in ("workflow", *(f"dag/{name}" for name in spec.dags)):
-            (is_there,) = yield from self._ask(CopyBlob(self._new, self._old.run, key))
-            if not is_there and not spec.loader:  # A loader that has failed has stored nothing.
+            (exists,) = yield from self._ask(CopyBlob(self._new, self._old.run, key))
+            if not exists and not spec.loader:  # A loader that has failed has stored nothing.
                 raise self._refusal(f"its definition lacks {key!r}; submit it again")
 
     def _copy_document(self) -> Steps[None]:
         meta = {"name": self._old.name, "queue": self._old.queue, "start_time": instant(self._wall_at)}
-        mended = self._mended
+        revision = self._revision
         data, missing = yield from self._data()
         if missing:
             raise self._refusal(f"values of task {next(iter(missing)).name!r} are gone; submit it again")
         if data is not None:
             self._document = {"meta": meta, "data": data}
             return
-        is_there, _ = yield from self._ask(CopyDocument(self._new, self._old.run), SetFields(self._new, "meta", meta))
-        if is_there and mended is not None and mended.changed:
-            yield from self._ask(SetFields(self._new, "data", dict(mended.changed)))
-        if not is_there:
+        exists, _ = yield from self._ask(CopyDocument(self._new, self._old.run), SetFields(self._new, "meta", meta))
+        if exists and revision is not None and revision.changed:
+            yield from self._ask(SetFields(self._new, "data", dict(revision.changed)))
+        if not exists:
             raise self._refusal(
                 "its document no longer exists, with the data that its tasks have stored (it was removed, or the run "
                 "ended with an older MeshFlow); submit it again"
@@ -487,12 +493,12 @@ class Retry:
     def _offer_elements(self, dag: OldDag) -> Steps[None]:
         if not dag.reusing or self._inspector is None:
             return
-        asking = (self._selection.asking(started) for started in self._started)
+        requester = (self._selection.requester(started) for started in self._started)
         excluded = [task for task, why in dag.stale.items() if why == FORCED]
-        excluded += [task for each, task in asking if each is dag and task is not None]
-        elements = Elements(dag.history, dag.reusing, dict.fromkeys(excluded))
+        excluded += [task for each, task in requester if each is dag and task is not None]
+        elements = InstanceResults(dag.history, dag.reusing, dict.fromkeys(excluded))
         yield from self._read_into(dag.started.name, elements)
-        offers = list(elements.offers())
+        offers = list(elements.reusable())
         digests = self._inspector.row_digests([(each.row, each.element) for each in offers])
         yield from self._copy([each.end.value for each in offers if each.end.value.blob])
         requests = [
@@ -523,9 +529,9 @@ class Retry:
 
     def _copy(self, values: Sequence[Value], to: RunId | None = None) -> Steps[list[bool]]:
         """Copy these values to the new run, or `to` another one. Returns for each whether it existed."""
-        were_there: list[bool] = []
-        while len(were_there) < len(values):
-            rest, size_bytes, requests = values[len(were_there) :], 0, list[Request]()
+        existing: list[bool] = []
+        while len(existing) < len(values):
+            rest, size_bytes, requests = values[len(existing) :], 0, list[Request]()
             for value in rest[:_COPIED_COUNT]:
                 requests.append(CopyBlob(to or self._new, self._old.run, value.blob))
                 size_bytes += value.size_bytes
@@ -533,15 +539,15 @@ class Retry:
                     break
             answers = yield from self._ask(*requests)
             for value, answer in zip(rest, answers, strict=False):
-                were_there.append(answer is True and (yield from self._copy_parts(value, to or self._new)))
-        return were_there
+                existing.append(answer is True and (yield from self._copy_parts(value, to or self._new)))
+        return existing
 
     def _copy_parts(self, value: Value, to: RunId) -> Steps[bool]:
         """Copy the parts of a value, if it has any. Returns whether all existed."""
         if value.size_bytes > MAX_WHOLE_BYTES:
             for part, _, _ in Head(value.blob, value.size_bytes).parts():
-                (was_there,) = yield from self._ask(CopyBlob(to, self._old.run, part))
-                if not was_there:
+                (existed,) = yield from self._ask(CopyBlob(to, self._old.run, part))
+                if not existed:
                     return False
         return True
 
@@ -550,8 +556,8 @@ class Retry:
         longer exists runs again, and may need further values. Returns those that exist."""
         found: Needed = {}
         while values:
-            were_there = yield from self._copy([value for _, value in values.values()], to)
-            found |= {key: values[key] for key, was_there in zip(values, were_there, strict=True) if was_there}
+            existing = yield from self._copy([value for _, value in values.values()], to)
+            found |= {key: values[key] for key, existed in zip(values, existing, strict=True) if existed}
             values = dag.past.open([task for key, (task, _) in values.items() if key not in found])
         return found
 
@@ -561,8 +567,8 @@ class Retry:
             yield from self._find_values(dag, values, self._new)
             data = dag.started.data
             if data is not None and data.blob:
-                (was_there,) = yield from self._copy([data])
-                if not was_there and dag.past.has_open_root:
+                (existed,) = yield from self._copy([data])
+                if not existed and dag.past.has_open_root:
                     raise self._refusal(f"the data that were given to {name} are gone; submit it again")
 
     # --- what is written ---
@@ -634,10 +640,10 @@ class Retry:
     def _new_key(self, key: str) -> str:
         """The key for the same request in the new run. `key` is its key in the old run."""
         run, task = run_of(key), task_of(key)
-        asking = self._dags.get(dag_run_name(run)) if workflow_of(run) == self._old.run else None
-        if asking is None or task is None:
+        requester = self._dags.get(dag_run_name(run)) if workflow_of(run) == self._old.run else None
+        if requester is None or task is None:
             return key
-        number = asking.number(task)
+        number = requester.number(task)
         # If the list is split again, the instance gets another number, so this dag run is not requested again.
         place = f"{task}.gone" if number is None else number
         return f"{dag_run_id(self._new, dag_run_name(run))}/{place}/{key.split('/', run.count('/') + 2)[-1]}"
@@ -646,20 +652,20 @@ class Retry:
         (old,) = yield from self._ask(LoadRun(self._old.run))
         if old is None:
             raise self._refusal("it was removed meanwhile")
-        made = self._old if self._mended is None else self._mended.record
+        source = self._old if self._revision is None else self._revision.record
         record = RunRecord(
             run=self._new,
-            name=made.name,
-            workflow=made.workflow,
-            queue=made.queue,
+            name=source.name,
+            workflow=source.workflow,
+            queue=source.queue,
             created_at=self._wall_at,
-            arguments=made.arguments,
+            arguments=source.arguments,
             retry_of=self._old.run,
             reused=sum(dag.reused_count for dag in self._dags.values()),
-            has_parts=made.has_parts,
-            snapshot=made.snapshot,
-            source=made.source,
-            trace="" if self._mended is None else made.trace,
+            has_parts=source.has_parts,
+            snapshot=source.snapshot,
+            source=source.source,
+            trace="" if self._revision is None else source.trace,
         )
         yield from self._ask(CreateRun(record, {}, self._document))
         return record

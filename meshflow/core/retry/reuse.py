@@ -21,7 +21,7 @@ from meshflow.protocol.records import Entry, State, StopAsked, TaskEnded, TaskSt
 _ENDS_RUN = (State.FAILED, State.ABORTED)
 
 
-class PastDag:
+class PreviousDag:
     """One dag run that has ended. Pass all entries of its log to `read` before using the other methods."""
 
     def __init__(self, spec: DagSpec) -> None:
@@ -41,7 +41,7 @@ class PastDag:
         """`{instance: its mapped task}`."""
         self._followed: dict[int, list[int]] = {}
         """`{mapped task: the parents whose instances its own follow}`."""
-        self._under_way: dict[int, int] = {}
+        self._in_flight: dict[int, int] = {}
         self._ran: dict[int, None] = {}
         self._is_stopping = False
         self._spread_count = 0
@@ -62,9 +62,9 @@ class PastDag:
         self._read_count += 1
         match entry:
             case TaskStarted(task=task, attempt=attempt):
-                self._under_way[task] = attempt
+                self._in_flight[task] = attempt
             case TaskEnded(retry=True, state=State.QUEUED | State.CANCELLED):
-                self._under_way.pop(entry.task, None)  # given back before it started
+                self._in_flight.pop(entry.task, None)  # given back before it started
             case TaskEnded():
                 self._end(entry)
             case ValuesLost(tasks=tasks):
@@ -79,7 +79,7 @@ class PastDag:
 
     def _end(self, end: TaskEnded) -> None:
         if end.attempt:
-            self._under_way.pop(end.task, None)
+            self._in_flight.pop(end.task, None)
             self._ran[end.task] = None
         if end.retry or end.task in self._kept:
             return
@@ -139,7 +139,7 @@ class PastDag:
     def ran_at_most_once(self) -> tuple[str, ...]:
         """The names of open tasks that may run at most once, and may have run. Splitting a list does not count as
         running."""
-        may_have_run = {**self._ran, **self._under_way}
+        may_have_run = {**self._ran, **self._in_flight}
         names = []
         for task in sorted(self._open):
             spec = self.spec.tasks[self._mapped.get(task, task)]

@@ -8,19 +8,19 @@ from collections.abc import Collection, Iterator
 
 from meshflow.core.retry.changes import (
     DAG_CHANGED,
+    DOWNSTREAM,
     FORCED,
-    HANGS_ON,
     UNOBSERVED,
     Translation,
-    aligned,
+    align_names,
     changes,
-    hanging_on,
+    downstream_of,
     has_same_code,
     parents_of,
 )
 from meshflow.core.retry.history import History
-from meshflow.core.retry.ledger import Recorded
-from meshflow.core.retry.reuse import PastDag
+from meshflow.core.retry.ledger import RecordedAttempt
+from meshflow.core.retry.reuse import PreviousDag
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import RunId, dag_run_name, workflow_of
 from meshflow.protocol.dependencies import Kind
@@ -39,11 +39,11 @@ class OldDag(Struct, frozen=False):
     old_spec: DagSpec
     spec: DagSpec
     """The dag in the new run."""
-    past: PastDag
+    past: PreviousDag
     history: History
     ended: DagEnded | None
     """None: it has not ended successfully, so the new run continues it."""
-    again: dict[int, str] = field(default_factory=dict)
+    rerun: dict[int, str] = field(default_factory=dict)
     """Tasks that run again because of a change, and the reason for each."""
     stale: dict[int, str] = field(default_factory=dict)
     """The same for single instances, by their old numbers."""
@@ -58,7 +58,7 @@ class OldDag(Struct, frozen=False):
 
     def translate(self) -> Translation:
         """A new translation of the old log for the current version of the dag. It must begin with the first entry."""
-        self.translation = Translation(self.old_spec, self.spec, self.again, self.stale)
+        self.translation = Translation(self.old_spec, self.spec, self.rerun, self.stale)
         return self.translation
 
     def number(self, task: int) -> int | None:
@@ -92,7 +92,7 @@ class Selection:
         self._numbers: dict[str, dict[str, int]] = {}
         """For each dag, the current numbers of its tasks by name."""
 
-    def compare(self, forced: Collection[str], *, is_mended: bool) -> str:
+    def compare(self, forced: Collection[str], *, is_revised: bool) -> str:
         """Find the tasks that must run again because of a change of the workflow, or because they are `forced`.
         Returns a problem with these names; empty: there is none."""
         unknown = dict.fromkeys(forced)
@@ -101,73 +101,73 @@ class Selection:
                 task.name: place for place, task in enumerate(dag.spec.tasks)
             }
             self._numbers[dag.spec.name] = numbers
-            if is_mended:
-                dag.old_spec = aligned(dag.old_spec, dag.spec, dag.history.limited)
-                dag.again = changes(dag.old_spec, dag.spec, dag.history.limited)
+            if is_revised:
+                dag.old_spec = align_names(dag.old_spec, dag.spec, dag.history.limited)
+                dag.rerun = changes(dag.old_spec, dag.spec, dag.history.limited)
                 if not dag.history.is_observed and dag.spec.ingredients is not None:
-                    dag.again = dict.fromkeys(numbers.values(), UNOBSERVED)
+                    dag.rerun = dict.fromkeys(numbers.values(), UNOBSERVED)
             for name in forced:
                 if name in numbers:
-                    dag.again[numbers[name]] = FORCED
+                    dag.rerun[numbers[name]] = FORCED
                     unknown.pop(name, None)
             for task in (task for added in dag.history.instances.values() for task in added) if forced else ():
                 if dag.history.name(task) in forced:
-                    self._run_again(dag, task, FORCED)
+                    self._mark_rerun(dag, task, FORCED)
                     unknown.pop(dag.history.name(task), None)
             for each in dag.history.attempts():
                 mapped, _ = dag.history.place(each.task)
                 is_renamed = dag.old_spec.tasks[mapped].name != dag.history.name(mapped)
                 if is_renamed and any(one.kind is Kind.STREAM for one in each.record.dependencies):
-                    self._run_again(dag, each.task, "its random numbers follow from its name")
+                    self._mark_rerun(dag, each.task, "its random numbers follow from its name")
         if unknown:
             names = list({name: None for numbers in self._numbers.values() for name in numbers})
             known = ", ".join(names[:_MAX_NAMED]) + ", ..." * (len(names) > _MAX_NAMED)
             return f"it has no task {next(iter(unknown))!r}; its tasks are {known}"
         return ""
 
-    def is_kept(self, attempt: Recorded) -> bool:
+    def is_kept(self, attempt: RecordedAttempt) -> bool:
         """Whether its task keeps its result. For a request: whether the task runs again, and finds that dag run."""
         dag = self.dags.get(attempt.dag_run)
         is_kept = dag is not None and dag.keeps(attempt.task)
         return attempt.started in self.dags and dag is not None and not is_kept if attempt.started else is_kept
 
-    def drop(self, attempt: Recorded, why: str) -> None:
+    def drop(self, attempt: RecordedAttempt, why: str) -> None:
         """Let the task of an attempt run again, and start its dags anew."""
         dag = self.dags[attempt.dag_run]
         number = None if dag.history.place(attempt.task)[1] is not None else self._number(dag, attempt.task)
-        for table, task in ((dag.stale, attempt.task), (dag.again, number)):
+        for table, task in ((dag.stale, attempt.task), (dag.rerun, number)):
             if task is not None and table.get(task) == DAG_CHANGED:
                 del table[task]
-        self._run_again(dag, attempt.task, why)
+        self._mark_rerun(dag, attempt.task, why)
 
     def _number(self, dag: OldDag, task: int) -> int | None:
         """The current number of a task of the old dag; None: it no longer exists."""
         return self._numbers[dag.spec.name].get(dag.old_spec.tasks[task].name)
 
-    def _run_again(self, dag: OldDag, task: int, why: str) -> None:
+    def _mark_rerun(self, dag: OldDag, task: int, why: str) -> None:
         """Let the task or instance with this old number run again."""
         if dag.history.place(task)[1] is not None:
             dag.stale.setdefault(task, why)
         elif (number := self._number(dag, task)) is not None:
-            dag.again.setdefault(number, why)
+            dag.rerun.setdefault(number, why)
 
-    def spread(self) -> None:
+    def propagate(self) -> None:
         """Add all tasks that depend on those that run again, and remove the dag runs that they had started."""
         for started in reversed(self.started):
             changed = self.dags.get(started.name)
             if changed is not None:
-                self._spread_within(changed)
+                self._propagate_within(changed)
             # A task that started a completed dag run may have used its results.
-            if changed is None or ((changed.again or changed.stale) and changed.ended is not None):
-                asking, task = self.asking(started)
+            if changed is None or ((changed.rerun or changed.stale) and changed.ended is not None):
+                asking, task = self.requester(started)
                 if asking is not None and task is not None:
-                    self._run_again(asking, task, DAG_CHANGED)
+                    self._mark_rerun(asking, task, DAG_CHANGED)
         for started in self.started:
-            asking, task = self.asking(started)
-            if started.name in self.dags and not (self._asks_again(asking, task) and self._is_asked(started)):
+            asking, task = self.requester(started)
+            if started.name in self.dags and not (self._requests_again(asking, task) and self._is_requested(started)):
                 del self.dags[started.name]
 
-    def _spread_within(self, dag: OldDag) -> None:
+    def _propagate_within(self, dag: OldDag) -> None:
         history, old = dag.history, dag.old_spec
         children: dict[int, list[int]] = {}
         for edge in old.edges if dag.stale else ():
@@ -179,33 +179,33 @@ class Selection:
                 follows = child in history.following and old.tasks[mapped].name in old.tasks[child].follows
                 after = history.instances[child][index or 0] if follows else child
                 ahead += [after] if follows and after not in dag.stale else []
-                self._run_again(dag, after, HANGS_ON)
-        dag.again |= dict.fromkeys(hanging_on(dag.spec, dag.again), HANGS_ON)
-        for edge in dag.spec.edges if DAG_CHANGED in dag.again.values() else ():
-            if edge.parent in dag.again and dag.again[edge.child] == DAG_CHANGED:  # It may start other dags now.
-                dag.again[edge.child] = HANGS_ON
+                self._mark_rerun(dag, after, DOWNSTREAM)
+        dag.rerun |= dict.fromkeys(downstream_of(dag.spec, dag.rerun), DOWNSTREAM)
+        for edge in dag.spec.edges if DAG_CHANGED in dag.rerun.values() else ():
+            if edge.parent in dag.rerun and dag.rerun[edge.child] == DAG_CHANGED:  # It may start other dags now.
+                dag.rerun[edge.child] = DOWNSTREAM
 
-    def _asks_again(self, asking: OldDag | None, task: int | None) -> bool:
+    def _requests_again(self, asking: OldDag | None, task: int | None) -> bool:
         """Whether a dag run would be started in the same way by the task with this old number."""
         if asking is None or task is None:
             return True
         mapped, index = asking.history.place(task)
         number = self._number(asking, mapped)
-        if index is not None and number in asking.again:
+        if index is not None and number in asking.rerun:
             return False
-        return number is not None and (asking.again.get(number) or asking.stale.get(task, DAG_CHANGED)) == DAG_CHANGED
+        return number is not None and (asking.rerun.get(number) or asking.stale.get(task, DAG_CHANGED)) == DAG_CHANGED
 
     def reusing(self, dag: OldDag) -> Iterator[tuple[int, int | None]]:
         """The mapped tasks that are split again although their instances would get the same except for their rows, each
         with the task that its instances have followed."""
-        if not dag.history.instances or not dag.again:
+        if not dag.history.instances or not dag.rerun:
             return
         old, history = dag.old_spec, dag.history
         before, now = parents_of(old), parents_of(dag.spec)
         places = {task.name: number for number, task in enumerate(old.tasks)}
         for mapped, instances in history.instances.items():
             number = self._number(dag, mapped)
-            if number is None or dag.again.get(number, FORCED) == FORCED or not instances:
+            if number is None or dag.rerun.get(number, FORCED) == FORCED or not instances:
                 continue
             was, task = old.tasks[mapped], dag.spec.tasks[number]
             shared = [each for each in before[mapped] if each[0] not in (was.splits or ())]
@@ -213,19 +213,19 @@ class Selection:
             followed = [places[name] for name in was.follows if history.instances.get(places[name])]
             followed = followed if mapped in history.following else []
             if (
-                has_same_code(was.made_of, task.made_of)
+                has_same_code(was.fingerprint, task.fingerprint)
                 and shared == [each for each in now[number] if each[0] not in (task.splits or ())]
                 and all(dag.keeps(each) for parent in parents for each in (parent, *history.instances.get(parent, ())))
                 and len(followed) <= 1
             ):
                 yield mapped, next(iter(followed), None)
 
-    def _is_asked(self, started: DagStarted) -> bool:
+    def _is_requested(self, started: DagStarted) -> bool:
         """Whether the dag run started automatically, or the dag run of the task that has started it is kept."""
         run = run_of(started.key)
         return workflow_of(run) != self._run or dag_run_name(run) in self.dags
 
-    def asking(self, started: DagStarted) -> tuple[OldDag | None, int | None]:
+    def requester(self, started: DagStarted) -> tuple[OldDag | None, int | None]:
         """The dag run and the old number of the task that have started this dag run; None: it started automatically."""
         run, task = run_of(started.key), task_of(started.key)
         asking = self.dags.get(dag_run_name(run)) if workflow_of(run) == self._run else None

@@ -17,7 +17,7 @@ from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.records import State
 
 SINCE_BUILD = 2
-"""Nodes of an earlier build do not support chains (`version.BUILD`)."""
+"""Nodes with a lower `version.BUILD` do not support chains."""
 
 _FIRST_LENGTH = 8
 """The number of tasks after the first one, as long as the duration of the run's tasks is unknown."""
@@ -35,23 +35,25 @@ class ChainLength:
     """The number of tasks that may follow in a chain. It depends on the duration of the run's tasks."""
 
     def __init__(self) -> None:
-        self.most = _FIRST_LENGTH
+        self.limit = _FIRST_LENGTH
 
-    def took(self, seconds: float) -> None:
+    def note_duration(self, seconds: float) -> None:
         """Note the duration of a task. It may be nonsense, because clocks are changed."""
-        self.most = min(2 * self.most + 1, _MAX_LENGTH, int(_CHAIN_S / max(seconds, _SHORTEST_S)))
+        self.limit = min(2 * self.limit + 1, _MAX_LENGTH, int(_CHAIN_S / max(seconds, _SHORTEST_S)))
 
 
-def followers(run: DagRun, task: int, most: int) -> tuple[int, ...]:
-    """Up to `most` tasks that can follow `task` in a chain. `task` is about to be sent."""
+def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
+    """Up to `limit` tasks that can follow `task` in a chain. `task` is about to be sent."""
     found: list[int] = []
     first, number, last = run.tasks.shapes[task], run.attempts[task], task
     if not _is_plain(first):
         return ()
-    while len(found) < most and (child := run.only_heir(last)) is not None:
+    while len(found) < limit and (child := run.only_child(last)) is not None:
         spec = run.tasks.shapes[child]
-        is_alike = (spec.queue, spec.priority) == (first.queue, first.priority)
-        if not (is_alike and _is_plain(spec) and run.states[child] is State.WAITING and run.attempts[child] == number):
+        is_similar = (spec.queue, spec.priority) == (first.queue, first.priority)
+        if not (
+            is_similar and _is_plain(spec) and run.states[child] is State.WAITING and run.attempts[child] == number
+        ):
             break
         found.append(child)
         last = child

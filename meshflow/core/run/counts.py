@@ -9,7 +9,7 @@ from collections.abc import Collection
 from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.structs import Struct
 
-_TELLING = (
+_PRECEDENCE = (
     *(State.FAILED, State.LOST, State.ABORTED, State.RUNNING, State.QUEUED, State.WAITING),
     *(State.CANCELLED, State.STOPPED, State.COMPLETED, State.SKIPPED),
 )
@@ -38,5 +38,5 @@ class Counts(Struct, frozen=False):
 def state_of(states: Collection[State], *, all_started: bool = False) -> State:
     """The one state of several tasks, such as the instances of a mapped task. `all_started`: the stopped ones have
     stopped themselves. They are done, so the completed ones decide."""
-    state = next(state for state in _TELLING if state in states)
+    state = next(state for state in _PRECEDENCE if state in states)
     return State.COMPLETED if state is State.STOPPED and all_started and State.COMPLETED in states else state

@@ -30,7 +30,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar, assert_never
 
 from meshflow.core.run.counts import Counts
-from meshflow.core.run.outcome import is_graver, noted
+from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
@@ -77,7 +77,7 @@ class Step(Struct):
 NOTHING = Step()
 
 
-def joined(steps: Sequence[Step]) -> Step:
+def merge_steps(steps: Sequence[Step]) -> Step:
     """The combined consequences of several successive entries."""
     steps = [step for step in steps if step is not NOTHING]
     if not steps:
@@ -141,14 +141,14 @@ class DagRun:
             children.setdefault(edge.parent, []).append(edge.child)
         self._parents: list[Sequence[tuple[int, str | None]]] = _by_task(parents, count)
         self._children: list[Sequence[int]] = _by_task(children, count)
-        self._undone = list(map(len, self._parents))
-        self._unserved = list(map(len, self._children))
+        self._pending_parents = list(map(len, self._parents))
+        self._pending_children = list(map(len, self._children))
         """The number of children that may still need the value of the task."""
         self._limits: dict[int, dict[str, None]] = {}
         """`{task: the selected successors}`, for tasks that have ended with a limit."""
         self._instances: dict[int, range] = {}
         """`{mapped task: its instances}`, after the task was split."""
-        self._unended: dict[int, int] = {}
+        self._pending_instances: dict[int, int] = {}
         """`{mapped task: the number of instances that have not ended successfully}`, plus 1 while it is split again."""
         self._mapped: dict[int, int] = {}
         """`{instance: its mapped task}`."""
@@ -163,7 +163,7 @@ class DagRun:
         """The values that nodes hold, by the task that has returned them, as long as they may be needed."""
         self._unneeded: list[Value] = []
         """Values on nodes that are no longer needed. `take_unneeded` removes them."""
-        self._heirs: Counter[int] = Counter()
+        self._dependents: Counter[int] = Counter()
         """`{task: the number of children with values that may have to be created again}`."""
 
     @property
@@ -182,14 +182,14 @@ class DagRun:
 
     def is_open(self, task: int) -> bool:
         """Whether the task may run: its parents are done, it has not ended, and nothing stops the run."""
-        return self._undone[task] == 0 and not self.states[task].is_final and self.stop is Stop.NONE
+        return self._pending_parents[task] == 0 and not self.states[task].is_final and self.stop is Stop.NONE
 
     def open_of(self, tasks: Iterable[int]) -> list[int]:
         """Those of the tasks that are open. There may be thousands, so this makes no call for each."""
         if self.stop is not Stop.NONE:
             return []
-        undone, states = self._undone, self.states
-        return [task for task in tasks if not undone[task] and not states[task].is_final]
+        pending, states = self._pending_parents, self.states
+        return [task for task in tasks if not pending[task] and not states[task].is_final]
 
     def has_parents(self, task: int) -> bool:
         """Whether the task is not a root."""
@@ -215,15 +215,15 @@ class DagRun:
                 return [tasks[start : start + size] for start in range(0, len(tasks), size)]
         return packs(tasks, self.kind, size)
 
-    def only_heir(self, task: int) -> int | None:
+    def only_child(self, task: int) -> int | None:
         """The only task that gets the value of this task, if it gets nothing else; None: there is no such task."""
         children = () if task in self._mapped else self._children[task]
         return children[0] if len(children) == 1 and self._parents[children[0]] == [(task, None)] else None
 
-    def only_source(self, task: int) -> int | None:
-        """The task whose `only_heir` this one is; None: there is no such task."""
+    def only_parent(self, task: int) -> int | None:
+        """The task whose `only_child` this one is; None: there is no such task."""
         parents = self._parents[task]
-        return parents[0][0] if len(parents) == 1 and self.only_heir(parents[0][0]) == task else None
+        return parents[0][0] if len(parents) == 1 and self.only_child(parents[0][0]) == task else None
 
     def instances(self, task: int) -> Sequence[int]:
         """The instances of a mapped task that was split."""
@@ -276,7 +276,9 @@ class DagRun:
     def ready(self) -> tuple[int, ...]:
         """All tasks that may run now and have no running attempt, in definition order."""
         waits, states = (State.WAITING, State.QUEUED) if self.stop is Stop.NONE else (), self.states
-        return tuple([task for task, undone in enumerate(self._undone) if not undone and states[task] in waits])
+        return tuple(
+            [task for task, pending in enumerate(self._pending_parents) if not pending and states[task] in waits]
+        )
 
     def inputs(self, task: int) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
@@ -304,7 +306,11 @@ class DagRun:
             case TaskEnded():
                 return self._end(entry)
             case PackEnded(tasks=tasks):
-                return NOTHING if self._are_lonely(tasks) else joined([self._end(end) for end in ends_of(entry)])
+                return (
+                    NOTHING
+                    if self._complete_isolated(tasks)
+                    else merge_steps([self._end(end) for end in ends_of(entry)])
+                )
             case StopAsked():
                 return self._stop(entry.stop, entry.state, entry.reason)
             case RunEnded(state=state, reason=reason):
@@ -358,13 +364,13 @@ class DagRun:
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
             reason = f"task {self.tasks.names[task]!r} {entry.state.value}: {entry.reason}"
-            is_cause = is_graver(entry.state, self.end_state)  # Finding a label takes long in a large map.
-            return self._stop(Stop.STOP, entry.state, noted(reason, self._label(task) if is_cause else ""))
+            is_cause = is_more_severe(entry.state, self.end_state)  # Finding a label takes long in a large map.
+            return self._stop(Stop.STOP, entry.state, with_note(reason, self._label(task) if is_cause else ""))
         if entry.state not in _UNLOCKS or self.stop is not Stop.NONE:
             return NOTHING
         return self._unlock(entry, is_renewed=is_renewed)
 
-    def _are_lonely(self, tasks: Sequence[int]) -> bool:
+    def _complete_isolated(self, tasks: Sequence[int]) -> bool:
         """Note that these tasks completed, if they have no parents and children, like most tasks of a large dag.
         Returns whether this was possible."""
         ended, states, completed = dict.fromkeys(tasks), self.states, State.COMPLETED
@@ -398,18 +404,18 @@ class DagRun:
         if entry.value.holder:
             self.held[task] = entry.value
             for parent, _ in self._parents[task]:
-                self._heirs[parent] += 1
+                self._dependents[parent] += 1
         else:
             self.rows.forget(task)
         # If a task has not ended successfully, a retry of the run needs its inputs.
         is_spent = entry.state in _UNLOCKS and self.stop is Stop.NONE
         if is_spent and self._large_rows:
-            self._unneeded += self.rows.use_up(task)
+            self._unneeded += self.rows.release(task)
         if not self._is_wanted(task):
             self._release(task)
         for parent, _ in self._parents[task]:
-            self._unserved[parent] -= 1
-            for served in () if self._unserved[parent] else self._ended_of(parent):
+            self._pending_children[parent] -= 1
+            for served in () if self._pending_children[parent] else self._ended_of(parent):
                 if not self._is_wanted(served):
                     if is_spent and served in self.held:
                         self._unneeded.append(self.held.pop(served))
@@ -417,7 +423,7 @@ class DagRun:
 
     def _is_wanted(self, task: int) -> bool:
         """Whether a task that has not ended gets the value of this one, alone or in the list of its mapped task."""
-        return bool(self._unserved[task] or self._unserved[self._mapped.get(task, task)])
+        return bool(self._pending_children[task] or self._pending_children[self._mapped.get(task, task)])
 
     def _reopen(self, task: int) -> None:
         has_rows = task in self._large_rows and self.states[task] is State.COMPLETED
@@ -433,15 +439,15 @@ class DagRun:
             self._unneeded.append(self.held.pop(task))  # there may be copies
         self._limits.pop(task, None)
         for parent, _ in self._parents[task]:
-            self._unserved[parent] += 1
-            self._heirs[parent] -= not has_rows
+            self._pending_children[parent] += 1
+            self._dependents[parent] -= not has_rows
         mapped = self._mapped.get(task, task)
         waiting = [*self.instances(task)] if has_rows else [*self._children[task]]
         if mapped in self._instances:
-            self._unended[mapped] += 1
-            waiting += self._successors(mapped) if self._unended[mapped] == 1 else ()
+            self._pending_instances[mapped] += 1
+            waiting += self._successors(mapped) if self._pending_instances[mapped] == 1 else ()
         for child in waiting:
-            self._undone[child] += 1
+            self._pending_parents[child] += 1
 
     def _successors(self, task: int) -> Sequence[int]:
         """The children that wait for a task with all its instances."""
@@ -456,7 +462,7 @@ class DagRun:
             return
         if task not in self._large_rows:
             self._large_rows[task] = None
-            self._heirs.update(parent for parent, _ in self._parents[task] if parent not in self.followed(task))
+            self._dependents.update(parent for parent, _ in self._parents[task] if parent not in self.followed(task))
         results = {value.blob for value in self.held.values()}
         self._unneeded += [blob for key, blob in blobs.items() if blob.holder and key not in results]
 
@@ -466,18 +472,18 @@ class DagRun:
         shared = tuple(edge for edge in self._parents[task] if self.tasks.names[edge[0]] not in splits)
         added = self._instances[task] = range(self.total_count, self.total_count + count)
         for parent, _ in shared:
-            self._unserved[parent] += count
+            self._pending_children[parent] += count
             self._children[parent] = [*self._children[parent], *added]
-        self._unended[task] = count
+        self._pending_instances[task] = count
         self._mapped.update(dict.fromkeys(added, task))
         self.rows.add(added, rows)
         self._names += [instance_name(spec.name, index) for index in range(count)]
         self._shapes += [spec._replace(name="", splits=None, follows=())] * count
         self.states += [State.WAITING] * count
-        for counts in (self.attempts, self._unserved):
+        for counts in (self.attempts, self._pending_children):
             counts += [0] * count
         # A parent may run again just now.
-        self._undone += [sum(not self._is_through(parent) for parent, _ in shared)] * count
+        self._pending_parents += [sum(not self._is_complete(parent) for parent, _ in shared)] * count
         self._parents += [shared] * count
         self._children += [()] * count
         if follows:
@@ -485,21 +491,21 @@ class DagRun:
         for parent in reversed(self.followed(task)):
             self._open_edge(parent, task)
             name = self.tasks.names[parent]
-            for giver, instance in zip(self._instances[parent], added, strict=False):
-                self._parents[instance] = ((giver, name), *self._parents[instance])
-                self._children[giver] = (*self._children[giver], instance)
-                self._unserved[giver] += 1
-                self._undone[instance] += not self._is_through(giver)
+            for producer, instance in zip(self._instances[parent], added, strict=False):
+                self._parents[instance] = ((producer, name), *self._parents[instance])
+                self._children[producer] = (*self._children[producer], instance)
+                self._pending_children[producer] += 1
+                self._pending_parents[instance] += not self._is_complete(producer)
 
-    def _is_through(self, task: int) -> bool:
+    def _is_complete(self, task: int) -> bool:
         """Whether a task has ended, with all its instances."""
-        return self.states[task].is_final and not self._unended.get(task)
+        return self.states[task].is_final and not self._pending_instances.get(task)
 
     def _open_edge(self, parent: int, child: int) -> None:
         """Let a child wait no longer for the instances of a parent."""
         if (parent, child) not in self._opened:
             self._opened[parent, child] = None
-            self._undone[child] -= not self._is_through(parent)
+            self._pending_parents[child] -= not self._is_complete(parent)
 
     def _release(self, task: int) -> None:
         """Remove the value of a task that is no longer needed. Values of up to 64 KiB for each of many thousand tasks
@@ -507,7 +513,9 @@ class DagRun:
         unneeded = [task]
         while unneeded:
             task = unneeded.pop()
-            if task not in self.ends or (self._heirs and (self._heirs[task] or self._heirs[self.mapped_of(task)])):
+            if task not in self.ends or (
+                self._dependents and (self._dependents[task] or self._dependents[self.mapped_of(task)])
+            ):
                 continue
             value = self.ends[task].value
             if not self._keeps_ends:
@@ -517,8 +525,8 @@ class DagRun:
             if value.holder:
                 self.rows.forget(task)
                 for parent, _ in self._parents[task]:
-                    self._heirs[parent] -= 1
-                    if not self._heirs[parent] and not self._unserved[parent]:
+                    self._dependents[parent] -= 1
+                    if not self._dependents[parent] and not self._pending_children[parent]:
                         unneeded += [each for each in self._ended_of(parent) if not self._is_wanted(each)]
 
     @property
@@ -535,18 +543,18 @@ class DagRun:
         """The task, and the instances of a mapped task, if their ends are known."""
         return [each for each in (task, *self.instances(task)) if each in self.ends]
 
-    def givers(self, task: int) -> Iterator[int]:
+    def producers(self, task: int) -> Iterator[int]:
         """The tasks whose values this task gets, if their ends are known."""
         followed = self.followed(task)
         for parent, _ in self._parents[task]:
             yield from () if parent in followed else self._ended_of(parent)
 
-    def getters(self, task: int) -> Sequence[int]:
+    def consumers(self, task: int) -> Sequence[int]:
         """The tasks that get the value of this task, including the instances of mapped tasks."""
         children = self._children[task]
         return [*children, *self._children[self._mapped[task]]] if task in self._mapped else children
 
-    def first_getters(self, task: int, most: int) -> Sequence[int]:
+    def first_consumers(self, task: int, most: int) -> Sequence[int]:
         """Some of these tasks, in a time that does not grow with their number."""
         own = self._children[task][:most]
         return [*own, *self._children[self._mapped[task]][:most]] if task in self._mapped else own
@@ -556,7 +564,7 @@ class DagRun:
         without recursion."""
         parent = self._mapped.get(entry.task, entry.task)
         if parent != entry.task or is_renewed:
-            self._unended[parent] -= 1
+            self._pending_instances[parent] -= 1
         if not self._children[parent] and not entry.limit and not is_renewed:
             return NOTHING
         ready: list[int] = []
@@ -564,15 +572,15 @@ class DagRun:
         released = [*self.instances(parent)] if is_renewed else []
         if parent != entry.task:
             released += self._children[entry.task]
-        if not self._unended.get(parent):
+        if not self._pending_instances.get(parent):
             released += self._successors(parent)
         elif parent != entry.task and self.is_streaming:
             followers = self._new_followers(parent, entry.limit)
             self._opened.update({(parent, child): None for child in followers})
             released += followers
         for child in released:
-            self._undone[child] -= 1
-            if self._undone[child] > 0 or self.states[child].is_final or child in self.started_on:
+            self._pending_parents[child] -= 1
+            if self._pending_parents[child] > 0 or self.states[child].is_final or child in self.started_on:
                 continue
             if child in self._mapped or child in self._instances or self._may_run(child):
                 ready.append(child)
@@ -618,7 +626,7 @@ class DagRun:
         is_first = self.stop is Stop.NONE
         if self.stop is not Stop.CANCEL:
             self.stop = stop
-        if is_graver(state, self.end_state):
+        if is_more_severe(state, self.end_state):
             self.end_state, self.reason = state, reason
         return self._end_unstarted(range(self.total_count)) if is_first else NOTHING
 

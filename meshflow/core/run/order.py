@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from meshflow.core.run.dagrun import DagRun
 
-_MOST = 16
+_MAX_VISITED = 16
 """The number of tasks that are looked at for each value. A task with more parents collects results, so its inputs
 are in memory together in any order."""
 
@@ -22,22 +22,22 @@ def frees_memory(run: DagRun, task: int) -> bool:
     row = run.rows.get(task)
     if (row is not None and row.holder) or run.followed(task):
         return True
-    return bool(run.held) and any(giver in run.held for giver in run.givers(task))
+    return bool(run.held) and any(producer in run.held for producer in run.producers(task))
 
 
-def in_the_way(run: DagRun, waiting: Iterable[int]) -> list[int]:
+def blockers(run: DagRun, waiting: Iterable[int]) -> list[int]:
     """The open tasks for which these tasks wait, directly or through some others."""
     found: dict[int, None] = {}
     for first in waiting:
-        before = [] if run.states[first].is_final else run.awaited(first, _MOST)
+        before = [] if run.states[first].is_final else run.awaited(first, _MAX_VISITED)
         for task in before:
             if run.is_open(task):
                 found[task] = None
-            elif len(before) < _MOST:
-                before += run.awaited(task, _MOST)
+            elif len(before) < _MAX_VISITED:
+                before += run.awaited(task, _MAX_VISITED)
     return list(found)
 
 
-def keeping(run: DagRun, task: int) -> list[int]:
+def memory_blockers(run: DagRun, task: int) -> list[int]:
     """The open tasks that keep the value of this task in memory, because its successors wait for them too."""
-    return in_the_way(run, run.first_getters(task, _MOST)) if task in run.held else []
+    return blockers(run, run.first_consumers(task, _MAX_VISITED)) if task in run.held else []

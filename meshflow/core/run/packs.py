@@ -49,7 +49,7 @@ def packs(tasks: Sequence[int], kind: Callable[[int], object], size: int) -> Ite
         yield from (list(tasks[at : min(end, at + size)]) for at in range(start, end, size))
 
 
-def started(job: DagJob, node: NodeId) -> Entry:
+def start_entry(job: DagJob, node: NodeId) -> Entry:
     """The entry for a job that was sent to a node."""
     task, number, epoch = job.attempt.task, job.attempt.attempt, job.attempt.epoch
     if isinstance(job, PackJob):  # In a chain, only the first task has started.
@@ -57,7 +57,7 @@ def started(job: DagJob, node: NodeId) -> Entry:
     return TaskStarted(task, number, epoch, node)
 
 
-def completed(
+def end_entry(
     report: Completed, take: Callable[[Attempt, Sequence[int]], list[bool]], node: str
 ) -> tuple[PackEnded, tuple[Attempt, ...]]:
     """The entry for attempts that completed on the node of that name, and the attempts that do not belong to it.
@@ -71,7 +71,7 @@ def completed(
     return end, report.attempt.at([] if tasks == report.tasks else [each for each in report.tasks if each not in tasks])
 
 
-def apart(report: Completed) -> Iterator[Finished]:
+def split_completed(report: Completed) -> Iterator[Finished]:
     """A separate report for each attempt."""
     rows = zip(report.attempts, report.values, report.started_at, report.ended_at, strict=False)
     for attempt, data, started_at, ended_at in rows:
@@ -79,7 +79,7 @@ def apart(report: Completed) -> Iterator[Finished]:
         yield Finished(attempt, State.COMPLETED, value, None, "", started_at, ended_at)
 
 
-def singly(entries: Iterable[Entry]) -> Iterator[SingleEntry]:
+def expand_packs(entries: Iterable[Entry]) -> Iterator[SingleEntry]:
     """The entries of a log, with an entry for each task of a pack."""
     for entry in entries:
         match entry:

@@ -4,7 +4,7 @@ import math
 from collections.abc import Sequence
 
 from meshflow.core.run.dagrun import DagRun
-from meshflow.core.run.lineage import made_again
+from meshflow.core.run.lineage import tasks_to_recompute
 from meshflow.core.run.outcome import is_outcome
 from meshflow.labels import labels_after
 from meshflow.protocol.attempts import Attempt
@@ -14,7 +14,7 @@ from meshflow.protocol.records import State, Stop, TaskEnded
 from meshflow.protocol.structs import replace
 
 
-def ended_as(report: Finished, fold: DagRun, node: str) -> TaskEnded:
+def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     """The log entry for an attempt that ended on the node of that name."""
     task, attempt = report.attempt.task, report.attempt.attempt
     state, retry, rows = report.state if is_outcome(report.state) else State.FAILED, False, None
@@ -24,9 +24,9 @@ def ended_as(report: Finished, fold: DagRun, node: str) -> TaskEnded:
         retry = fold.failures[task] < fold.tasks.shapes[task].retries
     elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
-    told = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
+    fields = (report.value, report.limit, report.reason, report.started_at, report.ended_at)
     follows = report.follows and rows is not None
-    end = TaskEnded(task, attempt, state, *told, node, retry, rows, report.usage, follows, None, report.dependencies)
+    end = TaskEnded(task, attempt, state, *fields, node, retry, rows, report.usage, follows, None, report.dependencies)
     if rows is None:
         return end
     if not (count := len(fold.instances(task))):
@@ -45,7 +45,7 @@ def _labels(own: str, count: int, earlier: str) -> str:
     return "\n".join(lines)
 
 
-def lost_as(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int) -> TaskEnded:
+def lost_entry(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int) -> TaskEnded:
     """The log entry for an attempt that was lost on the node of that name."""
     spec, reason = fold.tasks[attempt.task], f"attempt {attempt.attempt} on node {node} was lost: {why}"
     state, retry = State.LOST, True
@@ -56,7 +56,7 @@ def lost_as(attempt: Attempt, why: str, fold: DagRun, node: str, max_losses: int
     return TaskEnded(attempt.task, attempt.attempt, state, reason=reason, node=node, retry=retry)
 
 
-def returned_as(
+def returned_entry(
     attempt: Attempt, lacks: Sequence[str], fold: DagRun, max_losses: int
 ) -> tuple[TaskEnded, tuple[int, ...]]:
     """The log entry for an attempt that was returned before it started. If it `lacks` blobs, the second result contains
@@ -65,13 +65,13 @@ def returned_as(
     if fold.stop is not Stop.NONE or not lacks:
         state = State.CANCELLED if fold.stop is Stop.CANCEL else State.QUEUED
         return TaskEnded(task, number, state, retry=True), ()
-    again = made_again(fold, task, lacks)
-    worn = [fold.tasks[each].name for each in again if fold.losses[each] + 1 >= max_losses]
-    if worn:
-        reason = f"the result of task {worn[0]!r} was lost with its node; this has happened {max_losses} times"
+    rerun = tasks_to_recompute(fold, task, lacks)
+    exhausted = [fold.tasks[each].name for each in rerun if fold.losses[each] + 1 >= max_losses]
+    if exhausted:
+        reason = f"the result of task {exhausted[0]!r} was lost with its node; this has happened {max_losses} times"
         return TaskEnded(task, number, State.FAILED, reason=reason), ()
-    if again:
-        return TaskEnded(task, number, State.QUEUED, retry=True), again
+    if rerun:
+        return TaskEnded(task, number, State.QUEUED, retry=True), rerun
     # Either it was created again in the meantime, or the store has lost it and will not have it next time.
     reason = f"its input {lacks[0]!r} cannot be read: no node has it, nor has the store"
     retry = fold.losses[task] + 1 < max_losses

@@ -48,7 +48,7 @@ class Rows:
         for instance, row in zip(instances, rows, strict=True):
             if instance in self._rows:
                 is_needed = instance in self._waiting
-                unneeded += self.use_up(instance)
+                unneeded += self.release(instance)
                 self._rows[instance] = row
                 if is_needed:
                     self.need(instance)
@@ -61,7 +61,7 @@ class Rows:
             self._waiting[instance] = row
             self._counts[whole_of(row.blob)] += 1
 
-    def use_up(self, instance: int) -> list[Value]:
+    def release(self, instance: int) -> list[Value]:
         """An instance has ended successfully. Returns the blobs that are no longer needed, with copies of its row."""
         row = self._waiting.pop(instance, None)
         if row is None:
@@ -78,7 +78,7 @@ class Rows:
         self._rows.pop(instance, None)
 
     def without_needed(self, values: Iterable[Value]) -> list[Value]:
-        """Those of these blobs that no row needs. `use_up` returns the others later."""
+        """Those of these blobs that no row needs. `release` returns the others later."""
         unneeded = []
         for value in values:
             if value.blob in self._counts:

@@ -15,7 +15,7 @@ not wait for ever.
 from collections.abc import Container
 from typing import assert_never
 
-from meshflow.core.run.outcome import is_graver
+from meshflow.core.run.outcome import is_more_severe
 from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import (
     Claimed,
@@ -147,5 +147,5 @@ class WorkflowRun:
     def _ask_stop(self, stop: Stop, state: State, reason: str) -> None:
         if self.stop is not Stop.CANCEL:
             self.stop = stop
-        if is_graver(state, self.end_state):
+        if is_more_severe(state, self.end_state):
             self.end_state, self.reason = state, reason

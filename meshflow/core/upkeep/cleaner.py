@@ -77,19 +77,19 @@ class Cleaner:
 
     def answered(self, answers: Sequence[object]) -> list[RunRecord]:
         """Process the answers to `requests`. Returns the runs of this step that may be removed."""
-        going: list[RunRecord] = []
+        removable: list[RunRecord] = []
         for request, answer in zip(self._asked, answers, strict=True):
             match request:
                 case RemoveRun():
                     self.run_count += answer is True and self._code is None
                 case ListRuns(parent=parent) if parent == GENERATIONS:
-                    self._next = self._behind_runs(answer if isinstance(answer, tuple) else ())
+                    self._next = self._after_runs(answer if isinstance(answer, tuple) else ())
                 case ListRuns() if self._code is not None:
                     self._next = self._code.answered(answer if isinstance(answer, tuple) else ())
                     if self._code.is_done:
                         self._next = (*self._next, *self._orphans(""))
                 case ListRuns():
-                    going = self._page(answer)
+                    removable = self._page(answer)
                 case RemoveOrphans():
                     self._next = self._orphans(answer) if isinstance(answer, str) and answer else (Sweep(),)
                 case RemoveNodes() if isinstance(answer, int):
@@ -100,7 +100,7 @@ class Cleaner:
                     self._next = () if answer.is_done else (Sweep(),)
                 case _:
                     pass
-        return going
+        return removable
 
     # --- runs ---
 
@@ -113,7 +113,7 @@ class Cleaner:
         # No run ended before it was created. The newer ones only matter if they must be counted.
         return (self._list(rule.ended_before if rule.keep is None else None),)
 
-    def _behind_runs(self, generations: Sequence[object]) -> tuple[Request, ...]:
+    def _after_runs(self, generations: Sequence[object]) -> tuple[Request, ...]:
         gone = outdated(generations, self._wall_at, is_all=self._clears_cache)
         self._code = UnusedCode(self._wall_at)
         return (*map(RemoveRun, gone), RemoveNodes(self._wall_at - NAMED_S), *self._code.requests())
@@ -125,19 +125,19 @@ class Cleaner:
     def _page(self, answer: object) -> list[RunRecord]:
         records = [record for record in answer if isinstance(record, RunRecord)] if isinstance(answer, tuple) else []
         rule = self._rules[0]
-        going = [record for record in records if self._may_go(rule, record)]
-        removals: list[Request] = [RemoveRun(RunId(record.run), rule.output_only) for record in going]
+        removable = [record for record in records if self._is_removable(rule, record)]
+        removals: list[Request] = [RemoveRun(RunId(record.run), rule.output_only) for record in removable]
         if self._is_dry:
-            self.run_count += len(going)
+            self.run_count += len(removable)
             removals = []
         if len(records) == PAGE:
             self._next = (*removals, self._list(records[-1].created_at))
         else:
             del self._rules[0]
             self._next = (*removals, *self._first_page())
-        return going
+        return removable
 
-    def _may_go(self, rule: Rule, record: RunRecord) -> bool:
+    def _is_removable(self, rule: Rule, record: RunRecord) -> bool:
         if not record.state.is_final or (rule.states and record.state not in rule.states):
             return False
         newer_count = self._seen.get(record.workflow, 0)
@@ -149,7 +149,3 @@ class Cleaner:
 
     def _orphans(self, after: str) -> tuple[Request, ...]:
         return (RemoveOrphans(self._wall_at, self._wall_at - ORPHAN_S, after),)
-
-
-Cleaning = Cleaner
-"""Its name in the first release."""

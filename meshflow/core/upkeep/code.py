@@ -36,12 +36,12 @@ _MAX_TOGETHER_BYTES = 4 * 1024 * 1024
 """Larger snapshots are sent before their record, so that messages stay small."""
 
 
-def note(snapshot: str, wall_at: float) -> UpdateRun:
+def mark_used(snapshot: str, wall_at: float) -> UpdateRun:
     """The request that notes that a snapshot is in use. The answer tells whether the snapshot exists."""
     return UpdateRun(RunId(snapshot), 0, ended_at=wall_at)
 
 
-def keep(snapshot: str, files: bytes, digests: bytes, wall_at: float) -> list[Request]:
+def save_requests(snapshot: str, files: bytes, digests: bytes, wall_at: float) -> list[Request]:
     """The requests that store a snapshot, in this order. Each may be repeated."""
     run = RunId(snapshot)
     record = RunRecord(run, "code", "", "", SNAPSHOTS, State.COMPLETED, created_at=wall_at, ended_at=wall_at)

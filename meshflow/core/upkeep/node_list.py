@@ -9,12 +9,12 @@ import math
 from collections.abc import Sequence
 
 from meshflow.ids import NodeId
-from meshflow.protocol.asks import Asks, Registering
+from meshflow.protocol.asks import NodeRegistration, PendingAsks
 from meshflow.protocol.effects import Effect
 from meshflow.protocol.member import Member
 from meshflow.protocol.requests import ForgetNode, ListNodes, RegisterNode
 
-_SCOUTS = 3
+_READERS = 3
 """The number of nodes of a mesh that read the list. These are the nodes with the lowest ids. So the cost does not grow
 with the mesh, and one of them may be down."""
 
@@ -28,48 +28,48 @@ _MAX_GONE = 256
 """The maximum number of names of former nodes, because nodes may come and go forever."""
 
 
-class Registry:
+class NodeRegistry:
     """Registers a node every `register_s` seconds, and learns `names`."""
 
-    def __init__(self, asks: Asks, names: dict[NodeId, str], register_s: float, now: float) -> None:
+    def __init__(self, asks: PendingAsks, names: dict[NodeId, str], register_s: float, now: float) -> None:
         self._asks = asks
         self._names = names
         self._register_s = register_s
         self._due_at = now
-        self._has_looked = False
+        self._has_read = False
 
     def flush(self, me: Member, alive: Sequence[Member], now: float, wall_at: float) -> list[Effect]:
         """Register if it is time, unless the last time was not answered yet."""
         if now < self._due_at:
             return []
         self._due_at = now + self._register_s
-        if self._asks.is_asking(Registering()):
+        if self._asks.is_pending(NodeRegistration()):
             return []
         entry = RegisterNode(me.id, me.address, wall_at, me.name)
-        within_s = _SEEN_WITHIN_S if self._has_looked else _NAMED_WITHIN_S
-        if self._has_looked and sum(member.id < me.id for member in alive) >= _SCOUTS:
-            return [self._asks.ask(Registering(), entry)]
-        self._has_looked = True
-        return [self._asks.ask(Registering(), entry, ListNodes(wall_at - within_s))]
+        within_s = _SEEN_WITHIN_S if self._has_read else _NAMED_WITHIN_S
+        if self._has_read and sum(member.id < me.id for member in alive) >= _READERS:
+            return [self._asks.ask(NodeRegistration(), entry)]
+        self._has_read = True
+        return [self._asks.ask(NodeRegistration(), entry, ListNodes(wall_at - within_s))]
 
     def answered(self, answers: Sequence[object], wall_at: float) -> list[str]:
         """The addresses of nodes that were seen recently."""
         listed = answers[-1] if isinstance(answers[-1], tuple) else ()
         nodes = [node for node in listed if isinstance(node, RegisterNode)]
-        recall(self._names, nodes)
+        add_stored_names(self._names, nodes)
         return [node.address for node in nodes if node.address and node.seen_at >= wall_at - _SEEN_WITHIN_S]
 
     def leave(self, me: NodeId) -> Effect:
         """The node leaves, and is not registered any more."""
         self._due_at = math.inf
-        return self._asks.ask(Registering(), ForgetNode(me))
+        return self._asks.ask(NodeRegistration(), ForgetNode(me))
 
     def deadline(self) -> float:
         """When `flush` is next due."""
         return self._due_at
 
 
-def remember(names: dict[NodeId, str], members: Sequence[Member]) -> None:
+def add_member_names(names: dict[NodeId, str], members: Sequence[Member]) -> None:
     """Add the names of `members`, and remove the oldest names of former nodes."""
     for member in members:
         names.pop(member.id, None)
@@ -78,7 +78,7 @@ def remember(names: dict[NodeId, str], members: Sequence[Member]) -> None:
         del names[gone]
 
 
-def recall(names: dict[NodeId, str], nodes: Sequence[RegisterNode]) -> None:
+def add_stored_names(names: dict[NodeId, str], nodes: Sequence[RegisterNode]) -> None:
     """Add the names of former nodes from the store. They are the first to be removed again."""
     latest = sorted(nodes, key=lambda node: node.seen_at)[-_MAX_GONE:]
     known = {node.node: node.name for node in latest if node.name and node.node not in names} | names

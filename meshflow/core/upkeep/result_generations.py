@@ -44,21 +44,21 @@ def is_generation(run: RunId) -> bool:
     return run.startswith(_PREFIX)
 
 
-def look_up(key: str, wall_at: float) -> tuple[GetBlob, GetBlob]:
+def lookup_requests(key: str, wall_at: float) -> tuple[GetBlob, GetBlob]:
     """The requests that look for the result with a key. The second one is for the previous generation."""
     return GetBlob(generation(wall_at), key), GetBlob(generation(wall_at - PERIOD_S), key)
 
 
-def keep(key: str, data: bytes, wall_at: float) -> tuple[CreateRun, PutBlob]:
+def save_requests(key: str, data: bytes, wall_at: float) -> tuple[CreateRun, PutBlob]:
     """The requests that save a result. They may be repeated."""
     run = generation(wall_at)
     ended = RunRecord(run, "cache", "", "", GENERATIONS, State.COMPLETED, created_at=wall_at, ended_at=wall_at)
     return CreateRun(ended, {}), PutBlob(run, key, data)
 
 
-def parts_name(key: str, chance: bytes) -> str:
+def parts_name(key: str, nonce: bytes) -> str:
     """The name for the parts of a result. Two processes may save different results under one key at the same time."""
-    return f"{key}/{chance.hex()}"
+    return f"{key}/{nonce.hex()}"
 
 
 def outdated(records: Sequence[object], wall_at: float, *, is_all: bool) -> list[RunId]:

@@ -8,7 +8,7 @@ import math
 from collections.abc import Sequence
 
 from meshflow.core.upkeep.cleaner import Cleaner, Rule
-from meshflow.protocol.asks import Asks, Removing
+from meshflow.protocol.asks import PendingAsks, StoreCleanup
 from meshflow.protocol.effects import Effect, Emit
 from meshflow.protocol.events import StoreCleaned
 from meshflow.protocol.member import Member
@@ -35,9 +35,9 @@ class RetentionSettings(Struct):
 
 class Retention:
     """Cleans the store according to the settings. `answered` gets the answers to the requests with the purpose
-    `Removing`."""
+    `StoreCleanup`."""
 
-    def __init__(self, asks: Asks, settings: RetentionSettings, now: float) -> None:
+    def __init__(self, asks: PendingAsks, settings: RetentionSettings, now: float) -> None:
         self._asks = asks
         self._settings = settings
         self._cleaning: Cleaner | None = None
@@ -59,7 +59,7 @@ class Retention:
         requests = self._cleaning.requests()
         if requests:
             self._due_at = math.inf  # until the answers have come
-            return [self._asks.ask(Removing(), *requests)]
+            return [self._asks.ask(StoreCleanup(), *requests)]
         done, self._cleaning = self._cleaning, None
         self._due_at = now + self._settings.clean_s
         if not done.run_count and not done.row_count:

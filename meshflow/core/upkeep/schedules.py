@@ -25,7 +25,7 @@ from meshflow.core.dispatch.placement import owner_of
 from meshflow.core.run.provenance import instant
 from meshflow.errors import MeshflowError
 from meshflow.ids import SCHEDULES, NodeId, RunId
-from meshflow.protocol.asks import Asks, AwaitingLast, ListingSchedules, Repeating
+from meshflow.protocol.asks import OverlapCheck, PendingAsks, ScheduledCreation, ScheduleScan
 from meshflow.protocol.effects import Effect, Emit, Send
 from meshflow.protocol.events import StoreProblem
 from meshflow.protocol.member import Member
@@ -34,11 +34,11 @@ from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CopyBlob, CopyDocument, CreateScheduled, ListRuns, LoadRun, SetFields
 from meshflow.protocol.structs import replace
 
-_LOOK_S = 5.0
+_SCAN_S = 5.0
 """Seconds between two reads of all schedules. If a schedule is created less than this before its first time, its first
 run may start late by up to this time."""
 
-_PATIENCE_S = 5.0
+_FALLBACK_S = 5.0
 """If the responsible node has not created a run after this time, all other nodes create it."""
 
 _LATE_S = 60
@@ -84,12 +84,12 @@ def as_schedule(record: RunRecord, schedule: Schedule) -> RunRecord:
 class Schedules:
     """Manages all schedules, together with other nodes. `calendar` None: this node does not take part."""
 
-    def __init__(self, me: NodeId, asks: Asks, calendar: Calendar | None, now: float) -> None:
+    def __init__(self, me: NodeId, asks: PendingAsks, calendar: Calendar | None, now: float) -> None:
         self._me = me
         self._asks = asks
         self._calendar = calendar
         self._due_at = math.inf if calendar is None else now
-        self._staying: Sequence[NodeId] = ()
+        self._candidates: Sequence[NodeId] = ()
         """The members that create runs."""
         self._next: dict[RunId, tuple[int, float]] = {}
         """For each schedule, the time up to which it was processed, and its next time."""
@@ -102,8 +102,8 @@ class Schedules:
         if now < self._due_at:
             return []
         self._due_at = math.inf  # until the answer has come
-        self._staying = [member.id for member in alive if not member.is_draining]
-        return [] if me.is_draining else [self._asks.ask(ListingSchedules(), ListRuns(parent=SCHEDULES))]
+        self._candidates = [member.id for member in alive if not member.is_draining]
+        return [] if me.is_draining else [self._asks.ask(ScheduleScan(), ListRuns(parent=SCHEDULES))]
 
     def deadline(self) -> float:
         """When `flush` is next due."""
@@ -111,25 +111,25 @@ class Schedules:
 
     def answered(
         self,
-        purpose: ListingSchedules | AwaitingLast | Repeating,
+        purpose: ScheduleScan | OverlapCheck | ScheduledCreation,
         answers: Sequence[object],
         now: float,
         wall_at: float,
     ) -> list[Effect]:
         """The store has answered the request for `purpose`."""
         match purpose:
-            case ListingSchedules():
+            case ScheduleScan():
                 return self._listed(answers[0], now, wall_at)
-            case AwaitingLast(schedule=schedule):
+            case OverlapCheck(schedule=schedule):
                 record, last = self._waiting.pop(schedule), answers[0]
-                goes_on = isinstance(last, RunRecord) and not last.state.is_final
-                return [] if goes_on else self._make(record, wall_at)
-            case Repeating(run=run):
+                is_running = isinstance(last, RunRecord) and not last.state.is_final
+                return [] if is_running else self._create_run(record, wall_at)
+            case ScheduledCreation(run=run):
                 self._due_at = now  # for the next time, which may have come too
                 return [Send(self._me, RunOpen(run))] if answers[-1] is True else []
 
     def _listed(self, records: object, now: float, wall_at: float) -> list[Effect]:
-        self._due_at = now + _LOOK_S
+        self._due_at = now + _SCAN_S
         effects: list[Effect] = []
         known, self._next = self._next, {}
         for record in records if isinstance(records, tuple) else ():
@@ -137,16 +137,16 @@ class Schedules:
                 continue
             try:
                 next_at = self._next_time(record, record.schedule, known.get(record.run), wall_at)
-                patience_s = 0.0 if owner_of(record.run, self._staying) == self._me else _PATIENCE_S
-                if next_at + patience_s > wall_at:
-                    self._due_at = min(self._due_at, now + next_at + patience_s - wall_at)
+                fallback_s = 0.0 if owner_of(record.run, self._candidates) == self._me else _FALLBACK_S
+                if next_at + fallback_s > wall_at:
+                    self._due_at = min(self._due_at, now + next_at + fallback_s - wall_at)
                 else:
                     effects += self._consider(record, record.schedule, wall_at)
             except MeshflowError as problem:
-                effects += self._tell(record, problem)
+                effects += self._report_problem(record, problem)
         return effects
 
-    def _tell(self, record: RunRecord, problem: MeshflowError) -> list[Effect]:
+    def _report_problem(self, record: RunRecord, problem: MeshflowError) -> list[Effect]:
         if record.run in self._unreadable:
             return []
         self._unreadable[record.run] = None
@@ -166,13 +166,13 @@ class Schedules:
     def _consider(self, record: RunRecord, schedule: Schedule, wall_at: float) -> list[Effect]:
         """Process a schedule whose next time has come."""
         if schedule.overlaps:
-            return self._make(record, wall_at)
+            return self._create_run(record, wall_at)
         if record.run in self._waiting:
             return []
         self._waiting[record.run] = record
-        return [self._asks.ask(AwaitingLast(record.run), LoadRun(last_run(record)))]
+        return [self._asks.ask(OverlapCheck(record.run), LoadRun(last_run(record)))]
 
-    def _make(self, record: RunRecord, wall_at: float) -> list[Effect]:
+    def _create_run(self, record: RunRecord, wall_at: float) -> list[Effect]:
         """Create the run for the last time that has come. If each time needs a run, create the run for the first
         one."""
         schedule = record.schedule
@@ -183,10 +183,10 @@ class Schedules:
         if not times:
             return []
         run = run_for(record.run, times[0])
-        purpose = Repeating(record.run, run)
-        if self._asks.is_asking(purpose):
+        purpose = ScheduledCreation(record.run, run)
+        if self._asks.is_pending(purpose):
             return []
-        made = RunRecord(
+        created = RunRecord(
             run=run,
             name=record.name,
             workflow=record.workflow,
@@ -206,7 +206,7 @@ class Schedules:
                 *(CopyBlob(run, record.run, key) for key in ("workflow", *(f"dag/{name}" for name in schedule.dags))),
                 CopyDocument(run, record.run),
                 SetFields(run, "meta", meta),
-                CreateScheduled(made, record.run, times[0]),
+                CreateScheduled(created, record.run, times[0]),
             )
         ]
 

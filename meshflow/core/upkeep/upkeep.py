@@ -5,15 +5,22 @@ from collections.abc import Sequence
 
 from meshflow.core.membership.membership import Membership
 from meshflow.core.node_settings import NodeSettings
-from meshflow.core.upkeep.node_list import Registry
+from meshflow.core.upkeep.node_list import NodeRegistry
 from meshflow.core.upkeep.retention import Retention
 from meshflow.core.upkeep.schedules import Calendar, Schedules
 from meshflow.core.wall_clock import WallClock
 from meshflow.ids import NodeId
-from meshflow.protocol.asks import Asks, AwaitingLast, ListingSchedules, Registering, Removing, Repeating
+from meshflow.protocol.asks import (
+    NodeRegistration,
+    OverlapCheck,
+    PendingAsks,
+    ScheduledCreation,
+    ScheduleScan,
+    StoreCleanup,
+)
 from meshflow.protocol.effects import Effect
 
-UpkeepPurpose = Registering | Removing | ListingSchedules | AwaitingLast | Repeating
+UpkeepPurpose = NodeRegistration | StoreCleanup | ScheduleScan | OverlapCheck | ScheduledCreation
 
 
 class Upkeep:
@@ -22,7 +29,7 @@ class Upkeep:
     def __init__(
         self,
         membership: Membership,
-        asks: Asks,
+        asks: PendingAsks,
         names: dict[NodeId, str],
         settings: NodeSettings,
         calendar: Calendar | None,
@@ -31,7 +38,7 @@ class Upkeep:
     ) -> None:
         self._membership = membership
         self._wall = wall
-        self._registry = Registry(asks, names, settings.register_s, now)
+        self._registry = NodeRegistry(asks, names, settings.register_s, now)
         self._retention = Retention(asks, settings.retention, now)
         self._schedules = Schedules(membership.me.id, asks, calendar, now)
 
@@ -50,9 +57,9 @@ class Upkeep:
         contact."""
         wall_at = self._wall.at(now)
         match purpose:
-            case Registering():
+            case NodeRegistration():
                 return [], self._registry.answered(answers, wall_at)
-            case Removing():
+            case StoreCleanup():
                 self._retention.answered(answers, now)
                 return [], []
             case _:

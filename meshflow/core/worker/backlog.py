@@ -117,7 +117,3 @@ def size_of(report: Report) -> int:
     if isinstance(report, Completed):
         return sum(map(len, report.values))
     return len(report.chunk.data) if isinstance(report, Output) else 0
-
-
-Kept = Backlog
-"""Its name in the first release."""

@@ -23,14 +23,14 @@ _FRESH_S = 5.0
 _ASK_S = 0.3
 """Seconds between two questions to a client. The first question may still go to a connection that has ended."""
 
-_MAX_QUESTIONS = 5
+_MAX_PROBES = 5
 """The number of questions before a client counts as gone. Together with the pauses, this takes longer than a client
 needs to connect again (`reconnect_s` of the transport)."""
 
 
-class _Doubt(Struct, frozen=False):
+class _LivenessCheck(Struct, frozen=False):
     ask_at: float
-    question_count: int = 0
+    probe_count: int = 0
     is_unreachable: bool = False
     """Whether the last question could not be sent."""
 
@@ -39,22 +39,22 @@ class Callers:
     """The clients whose calls may be on this node, and the time of the last message from each."""
 
     def __init__(self) -> None:
-        self._heard_at: dict[NodeId, float] = {}
-        self._doubts: dict[NodeId, _Doubt] = {}
+        self._contact_at: dict[NodeId, float] = {}
+        self._checks: dict[NodeId, _LivenessCheck] = {}
         self._calls: dict[NodeId, tuple[float, tuple[OpenCalls, ...]]] = {}
 
     def __contains__(self, client: NodeId) -> bool:
-        return client in self._heard_at
+        return client in self._contact_at
 
-    def came(self, client: NodeId, now: float) -> None:
+    def add(self, client: NodeId, now: float) -> None:
         """A client offers calls."""
-        self._heard_at[client] = now
+        self._contact_at[client] = now
 
-    def heard(self, sender: NodeId, now: float) -> None:
+    def note_contact(self, sender: NodeId, now: float) -> None:
         """Note that a client has sent a message."""
-        if sender in self._heard_at:
-            self._heard_at[sender] = now
-            self._doubts.pop(sender, None)
+        if sender in self._contact_at:
+            self._contact_at[sender] = now
+            self._checks.pop(sender, None)
 
     def reported(self, client: NodeId, calls: tuple[OpenCalls, ...], now: float) -> None:
         """A client says which calls it has."""
@@ -65,47 +65,47 @@ class Callers:
         """The calls that clients have reported lately."""
         return tuple([each for at, calls in self._calls.values() if now - at < _FRESH_S for each in calls])
 
-    def left(self, client: NodeId) -> None:
+    def remove(self, client: NodeId) -> None:
         """A client has left in an orderly way."""
-        self._heard_at.pop(client, None)
+        self._contact_at.pop(client, None)
         self._calls.pop(client, None)
-        self._doubts.pop(client, None)
+        self._checks.pop(client, None)
 
-    def somebody_left(self, now: float) -> None:
+    def connection_lost(self, now: float) -> None:
         """An incoming connection has broken. It is unknown to which client it belonged."""
-        for client in self._heard_at:
-            self._doubts.setdefault(client, _Doubt(now))
+        for client in self._contact_at:
+            self._checks.setdefault(client, _LivenessCheck(now))
 
-    def unreached(self, peer: NodeId) -> None:
+    def send_failed(self, peer: NodeId) -> None:
         """A message to a peer could not be sent, because it is not connected."""
-        doubt = self._doubts.get(peer)
-        if doubt is not None:
-            doubt.is_unreachable = True
+        check = self._checks.get(peer)
+        if check is not None:
+            check.is_unreachable = True
 
     def gone(self, now: float) -> list[NodeId]:
         """The clients that have been silent or unreachable for too long. Each is returned once."""
-        asked = {client: doubt for client, doubt in self._doubts.items() if doubt.question_count == _MAX_QUESTIONS}
-        over = {client: doubt.is_unreachable for client, doubt in asked.items() if now >= doubt.ask_at}
-        gone = [client for client, at in self._heard_at.items() if now - at >= SILENT_S or over.get(client, False)]
+        asked = {client: check for client, check in self._checks.items() if check.probe_count == _MAX_PROBES}
+        over = {client: check.is_unreachable for client, check in asked.items() if now >= check.ask_at}
+        gone = [client for client, at in self._contact_at.items() if now - at >= SILENT_S or over.get(client, False)]
         for client in over:
-            del self._doubts[client]
+            del self._checks[client]
         for client in gone:
-            self.left(client)
+            self.remove(client)
         return gone
 
-    def to_ask(self, now: float) -> list[NodeId]:
+    def to_probe(self, now: float) -> list[NodeId]:
         """The clients that must be told now which calls this node has, so that they answer."""
-        due = [client for client, doubt in self._doubts.items() if now >= doubt.ask_at]
+        due = [client for client, check in self._checks.items() if now >= check.ask_at]
         for client in due:
-            doubt = self._doubts[client]
-            doubt.ask_at = now + _ASK_S
-            doubt.question_count += 1
-            doubt.is_unreachable = False
+            check = self._checks[client]
+            check.ask_at = now + _ASK_S
+            check.probe_count += 1
+            check.is_unreachable = False
         return due
 
     def deadline(self) -> float:
-        """The next time at which `gone` or `to_ask` may return a client; infinity: never."""
-        if not self._heard_at:
+        """The next time at which `gone` or `to_probe` may return a client; infinity: never."""
+        if not self._contact_at:
             return math.inf
-        silent_at = min(self._heard_at.values()) + SILENT_S
-        return min(silent_at, min((doubt.ask_at for doubt in self._doubts.values()), default=math.inf))
+        silent_at = min(self._contact_at.values()) + SILENT_S
+        return min(silent_at, min((check.ask_at for check in self._checks.values()), default=math.inf))

@@ -54,10 +54,10 @@ class Credit:
     def __init__(self, linger_s: float) -> None:
         self._linger_s = linger_s
         self._owners: dict[NodeId, _Owner] = {}
-        self._hungry: dict[NodeId, _Owner] = {}
-        self._lent: dict[NodeId, _Owner] = {}
+        self._demanding: dict[NodeId, _Owner] = {}
+        self._unused: dict[NodeId, _Owner] = {}
         """The owners with unused credit."""
-        self._untold: dict[NodeId, _Owner] = {}
+        self._unsent: dict[NodeId, _Owner] = {}
         """The owners to which their totals must be sent."""
         self._busy: dict[NodeId, None] = {}
         """Owners with more waiting jobs than the nodes with room have accepted, according to the latest news."""
@@ -65,19 +65,19 @@ class Credit:
         """The part of the unused credit that was granted beyond the free slots, at most."""
         self._turn = 0
         self._last: NodeId | None = None
-        self._ripe_at = math.inf
+        self._withdraw_at = math.inf
 
     def offered(self, owner: NodeId, share: int) -> None:
         """The owner has `share` jobs for each node. If it already had credit for them, it has not received this, or its
         message was lost, so the totals are sent again. With 0 it has no more jobs, and its remaining credit goes to
         others at once."""
         entry = self._owners.setdefault(owner, _Owner())
-        self._hear(owner, share)
+        self._note_backlog(owner, share)
         self._note_share(owner, entry, share)
         if not entry.share:
             entry.granted_at = -math.inf
         elif entry.outstanding:
-            self._untold[owner] = entry
+            self._unsent[owner] = entry
             entry.granted_at = math.inf
 
     def arrived(self, owner: NodeId, count: int, share: int) -> None:
@@ -85,11 +85,11 @@ class Credit:
         entry = self._owners.get(owner)
         if entry is not None:
             entry.received += count
-            self._hear(owner, share)
+            self._note_backlog(owner, share)
             self._note_share(owner, entry, share)
             self._last = owner
             if not entry.outstanding:
-                self._lent.pop(owner, None)
+                self._unused.pop(owner, None)
 
     @property
     def has_backlog(self) -> bool:
@@ -101,7 +101,7 @@ class Credit:
         """Whether another owner than this one has waiting jobs."""
         return len(self._busy) > (owner in self._busy)
 
-    def _hear(self, owner: NodeId, share: int) -> None:
+    def _note_backlog(self, owner: NodeId, share: int) -> None:
         if share > 0:
             self._busy[owner] = None
         else:
@@ -110,9 +110,9 @@ class Credit:
     def _note_share(self, owner: NodeId, entry: _Owner, share: int) -> None:
         entry.share = max(0, share)
         if entry.share:
-            self._hungry.setdefault(owner, entry)
+            self._demanding.setdefault(owner, entry)
         else:
-            self._hungry.pop(owner, None)
+            self._demanding.pop(owner, None)
             entry.passed_count = 0
 
     def may_wait(self, owner: NodeId, count: int = 1) -> bool:
@@ -124,7 +124,7 @@ class Credit:
 
     def gone(self, owner: NodeId) -> None:
         """The owner is dead or has left; its credit is void."""
-        for entries in (self._owners, self._hungry, self._lent, self._untold, self._busy):
+        for entries in (self._owners, self._demanding, self._unused, self._unsent, self._busy):
             entries.pop(owner, None)
         if self._last == owner:
             self._last = None
@@ -134,42 +134,44 @@ class Credit:
         entry = self._owners.get(owner)
         if entry is None:
             return 0, 0
-        self._untold.pop(owner, None)
+        self._unsent.pop(owner, None)
         return entry.granted, entry.received
 
-    def untold(self) -> Iterator[NodeId]:
+    def unsent(self) -> Iterator[NodeId]:
         """Owners whose totals have changed since they were last sent."""
-        return iter(self._untold)
+        return iter(self._unsent)
 
     def grant(self, free: int, ahead: int, now: float) -> None:
         """Grant credit for `free` slots, and for `ahead` jobs beyond them. `free` is negative if jobs wait for a slot.
         Unused credit counts as used."""
-        for entry in self._lent.values():
+        for entry in self._unused.values():
             entry.granted_at = min(entry.granted_at, now)
-        for entry in self._untold.values():
+        for entry in self._unsent.values():
             entry.granted_at = now  # owners cannot use credit that was not sent yet, because messages are collected
-        self._share_out(free, ahead, now)
-        has_unserved = any(owner not in self._lent for owner in self._hungry)
-        lent_at = [entry.granted_at for entry in self._lent.values()] if has_unserved else []
-        self._ripe_at = min(lent_at) + self._linger_s if lent_at else math.inf
+        self._allot(free, ahead, now)
+        has_unserved = any(owner not in self._unused for owner in self._demanding)
+        granted_at = [entry.granted_at for entry in self._unused.values()] if has_unserved else []
+        self._withdraw_at = min(granted_at) + self._linger_s if granted_at else math.inf
 
-    def _share_out(self, free: int, ahead: int, now: float) -> None:
-        lent = sum(entry.outstanding for entry in self._lent.values())
-        unserved = sum(entry.share for owner, entry in self._hungry.items() if owner not in self._lent)
-        if unserved and lent:
-            lent -= self._withdraw(min(unserved, free + ahead) - (free - lent), now)
-        self._ahead = max(0, min(self._ahead, lent))
-        spare = free - lent
-        if self._hungry:
+    def _allot(self, free: int, ahead: int, now: float) -> None:
+        unused = sum(entry.outstanding for entry in self._unused.values())
+        unserved = sum(entry.share for owner, entry in self._demanding.items() if owner not in self._unused)
+        if unserved and unused:
+            unused -= self._withdraw(min(unserved, free + ahead) - (free - unused), now)
+        self._ahead = max(0, min(self._ahead, unused))
+        spare = free - unused
+        if self._demanding:
             more = ahead + min(0, spare)
-            self._deal(max(0, spare), more if 4 * more >= ahead else 0, now)  # A smaller amount is not worth a message.
+            self._distribute(
+                max(0, spare), more if 4 * more >= ahead else 0, now
+            )  # A smaller amount is not worth a message.
         elif self._last is not None and spare > 0:
             last = self._owners.get(self._last)
             if last is not None:
-                self._give(self._last, last, spare, now)
+                self._add_credit(self._last, last, spare, now)
 
-    def _deal(self, spare: int, ahead: int, now: float) -> None:
-        line = sorted(self._hungry.items(), key=lambda item: (item[0] in self._lent, item[1].turn))
+    def _distribute(self, spare: int, ahead: int, now: float) -> None:
+        line = sorted(self._demanding.items(), key=lambda item: (item[0] in self._unused, item[1].turn))
         share, odd = divmod(spare, len(line))
         for index, (owner, entry) in enumerate(line):
             count = share
@@ -182,31 +184,31 @@ class Credit:
             ahead -= more
             self._ahead += more
             if count + more:
-                self._give(owner, entry, count + more, now)
-        for entry in self._hungry.values() if len(self._hungry) < len(line) else ():
+                self._add_credit(owner, entry, count + more, now)
+        for entry in self._demanding.values() if len(self._demanding) < len(line) else ():
             entry.passed_count += 1
 
     def _withdraw(self, count: int, now: float) -> int:
         """Withdraw up to `count` of the credit that owners have not used for `linger_s`. They have no work, even if
         they have sent offers."""
-        taken = 0
-        for owner, entry in list(self._lent.items()):
-            if taken < count and entry.granted_at + self._linger_s <= now:
-                less = min(entry.outstanding, count - taken)
-                taken += less
+        withdrawn = 0
+        for owner, entry in list(self._unused.items()):
+            if withdrawn < count and entry.granted_at + self._linger_s <= now:
+                less = min(entry.outstanding, count - withdrawn)
+                withdrawn += less
                 entry.granted -= less
-                self._untold[owner] = entry
+                self._unsent[owner] = entry
                 self._note_share(owner, entry, 0)
                 if not entry.outstanding:
-                    del self._lent[owner]
-        return taken
+                    del self._unused[owner]
+        return withdrawn
 
-    def _give(self, owner: NodeId, entry: _Owner, count: int, now: float) -> None:
+    def _add_credit(self, owner: NodeId, entry: _Owner, count: int, now: float) -> None:
         entry.granted = max(entry.granted, entry.received) + count
         entry.granted_at = now
-        self._lent[owner] = self._untold[owner] = entry
+        self._unused[owner] = self._unsent[owner] = entry
         self._note_share(owner, entry, 0)
 
     def deadline(self) -> float:
         """The time at which `grant` may be able to grant more without any input."""
-        return self._ripe_at
+        return self._withdraw_at

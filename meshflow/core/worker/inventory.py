@@ -6,7 +6,7 @@ other node has it. The other blobs were copied for tasks that ran here.
 Invariants:
 1. A blob that was made here stays until the owner of its run says that it is no longer needed (BlobsDone), or until the
    run has ended.
-2. This message may be lost. So every `look_s`, the store is asked about the runs whose blobs are here.
+2. This message may be lost. So every `check_s`, the store is asked about the runs whose blobs are here.
 3. Before a node leaves, it saves the blobs that were made here and may still be needed in the store.
 """
 
@@ -14,24 +14,24 @@ import math
 from collections.abc import Sequence
 
 from meshflow.ids import NodeId, RunId
-from meshflow.protocol.asks import Asks, Locating
+from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.blob_messages import BlobsDone, BlobsKept, BlobsWanted
-from meshflow.protocol.effects import DropBlobs, Effect, KeepBlobs, Send
+from meshflow.protocol.effects import DropBlobs, Effect, SaveBlobs, Send
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import LoadRun
 
 
 class Inventory:
-    """The blobs on one node. `look_s`: seconds between two checks of the record of a run."""
+    """The blobs on one node. `check_s`: seconds between two checks of the record of a run."""
 
-    def __init__(self, asks: Asks, look_s: float) -> None:
+    def __init__(self, asks: PendingAsks, check_s: float) -> None:
         self._asks = asks
-        self._look_s = look_s
-        self._made: dict[RunId, dict[str, None]] = {}
+        self._check_s = check_s
+        self._created: dict[RunId, dict[str, None]] = {}
         """The blobs that only this node has."""
-        self._look_at: dict[RunId, float] = {}
+        self._check_at: dict[RunId, float] = {}
         """The time of the next check for each run with blobs on this node."""
-        self._keeping: dict[int, tuple[NodeId | None, RunId, tuple[str, ...]]] = {}
+        self._saving: dict[int, tuple[NodeId | None, RunId, tuple[str, ...]]] = {}
         """The blobs that are being saved in the store, and who has requested this; None: this node itself, because it
         is leaving."""
         self._last_number = 0
@@ -41,66 +41,62 @@ class Inventory:
     @property
     def is_safe(self) -> bool:
         """Whether nothing is lost if this node leaves."""
-        return not self._made and not self._keeping
+        return not self._created and not self._saving
 
     def handle(self, sender: NodeId, message: BlobsDone | BlobsWanted) -> list[Effect]:
         """Process a message of an owner or a client about blobs."""
         if isinstance(message, BlobsWanted):
-            return self._keep(sender, message.run, message.keys)
+            return self._save(sender, message.run, message.keys)
         return self._drop(message.run, message.keys)
 
-    def made(self, run: RunId, key: str, now: float) -> None:
+    def note_created(self, run: RunId, key: str, now: float) -> None:
         """The result of a task stays on this node."""
-        self._made.setdefault(run, {})[key] = None
-        self.fetched(run, now)
+        self._created.setdefault(run, {})[key] = None
+        self.note_fetched(run, now)
 
-    def fetched(self, run: RunId, now: float) -> None:
+    def note_fetched(self, run: RunId, now: float) -> None:
         """This node has a copy of a blob of that dag run."""
-        self._look_at[run] = now + self._look_s
+        self._check_at[run] = now + self._check_s
 
     def _drop(self, run: RunId, keys: Sequence[str]) -> list[Effect]:
-        made = self._made.get(run, {})
-        for key in keys or list(made):
-            made.pop(key, None)
-        if not made:
-            self._made.pop(run, None)
+        created = self._created.get(run, {})
+        for key in keys or list(created):
+            created.pop(key, None)
+        if not created:
+            self._created.pop(run, None)
         if not keys:
-            self._look_at.pop(run, None)
+            self._check_at.pop(run, None)
         return [DropBlobs(run, tuple(keys))]
 
-    def _keep(self, sender: NodeId | None, run: RunId, keys: Sequence[str]) -> list[Effect]:
+    def _save(self, sender: NodeId | None, run: RunId, keys: Sequence[str]) -> list[Effect]:
         self._last_number += 1
-        self._keeping[self._last_number] = (sender, run, tuple(keys))
-        return [KeepBlobs(run, tuple(keys), self._last_number)]
+        self._saving[self._last_number] = (sender, run, tuple(keys))
+        return [SaveBlobs(run, tuple(keys), self._last_number)]
 
-    def kept(self, number: int) -> list[Effect]:
-        """The effect KeepBlobs with this number was performed."""
-        sender, run, keys = self._keeping.pop(number)
+    def note_saved(self, number: int) -> list[Effect]:
+        """The effect SaveBlobs with this number was performed."""
+        sender, run, keys = self._saving.pop(number)
         return [] if sender is None else [Send(sender, BlobsKept(run, keys))]
 
     def located(self, run: RunId, record: RunRecord | None) -> list[Effect]:
         """The record of a run from the store. If the run has ended or no longer exists, its blobs are not needed."""
         is_over = record is None or record.state.is_final
-        return self._drop(run, ()) if is_over and run in self._look_at else []
+        return self._drop(run, ()) if is_over and run in self._check_at else []
 
     def flush(self, now: float) -> list[Effect]:
         """Check the runs that are due. If this node is leaving, save its blobs."""
         effects: list[Effect] = []
         if self.is_leaving:
-            made, self._made = self._made, {}
-            effects += [effect for run, keys in made.items() for effect in self._keep(None, run, tuple(keys))]
-        for run in [run for run, at in self._look_at.items() if now >= at]:
-            self._look_at[run] = now + self._look_s
-            if not self._asks.is_asking(Locating(run)):
-                effects.append(self._asks.ask(Locating(run), LoadRun(run)))
+            created, self._created = self._created, {}
+            effects += [effect for run, keys in created.items() for effect in self._save(None, run, tuple(keys))]
+        for run in [run for run, at in self._check_at.items() if now >= at]:
+            self._check_at[run] = now + self._check_s
+            if not self._asks.is_pending(OwnerLookup(run)):
+                effects.append(self._asks.ask(OwnerLookup(run), LoadRun(run)))
         return effects
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
-        if self.is_leaving and self._made:
+        if self.is_leaving and self._created:
             return -math.inf
-        return min(self._look_at.values(), default=math.inf)
-
-
-Shelved = Inventory
-"""Its name in the first release."""
+        return min(self._check_at.values(), default=math.inf)

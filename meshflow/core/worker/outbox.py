@@ -19,9 +19,9 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.messages import Output, Report
 from meshflow.protocol.structs import Struct, field
 
-LITTLE, PATIENCE = 24, 3
-"""If there are fewer reports than `LITTLE`, they wait `PATIENCE` times as long, because a message is hardly worth it.
-In a mesh with many nodes, each node has only few reports."""
+FEW_REPORTS, FEW_REPORTS_DELAY = 24, 3
+"""If there are fewer reports than `FEW_REPORTS`, they wait `FEW_REPORTS_DELAY` times as long, because a message is
+hardly worth it. In a mesh with many nodes, each node has only few reports."""
 
 _MAX_REPORTS_A_MESSAGE = 512
 _MAX_UNACKNOWLEDGED_BYTES = 8 * 1024 * 1024
@@ -40,7 +40,7 @@ class Outbox(Struct, frozen=False):
     first: int
     """The number of the oldest stored report, or of the next one if there is none."""
     resend_s: float = 1.0
-    kept: Backlog = field(default_factory=Backlog)
+    backlog: Backlog = field(default_factory=Backlog)
     """The place where the reports wait."""
     _reports: list[Report | Spooled] = field(default_factory=list)
     _sizes: list[int] = field(default_factory=list)
@@ -79,18 +79,18 @@ class Outbox(Struct, frozen=False):
     def add(self, report: Report) -> None:
         """Add a report."""
         size_bytes = size_of(report)
-        self._reports.append(self.kept.put(report, size_bytes))
+        self._reports.append(self.backlog.put(report, size_bytes))
         self._sizes.append(size_bytes)
 
     def drop(self) -> None:
         """Remove all reports, because nobody needs them any more."""
         self.acknowledge(self.next)
 
-    def turn_to(self, owner: NodeId, epoch: int) -> None:
+    def redirect(self, owner: NodeId, epoch: int) -> None:
         """The run has another owner, which must receive all reports."""
         self.owner, self.epoch = owner, epoch
         self._sent = self._sent_bytes = 0
-        self._become_trusted()
+        self._reset_backoff()
 
     def acknowledge(self, upto: int) -> None:
         """The log contains the reports with numbers below `upto`."""
@@ -99,13 +99,13 @@ class Outbox(Struct, frozen=False):
             return
         self._sent_bytes -= sum(self._sizes[: min(count, self._sent)])
         for item, size_bytes in zip(self._reports[:count], self._sizes, strict=False):
-            self.kept.drop(item, size_bytes)
+            self.backlog.drop(item, size_bytes)
         del self._reports[:count], self._sizes[:count]
         self.first += count
         self._sent = max(0, self._sent - count)
-        self._become_trusted()
+        self._reset_backoff()
 
-    def _become_trusted(self) -> None:
+    def _reset_backoff(self) -> None:
         self._sent_at = self._stalled_at = math.inf
         self._pause = 1
 
@@ -139,7 +139,7 @@ class Outbox(Struct, frozen=False):
                 break
             self._sent_bytes += size_bytes
             self._sent += 1
-        return self.first + start, tuple(self.kept.get(item) for item in self._reports[start : self._sent])
+        return self.first + start, tuple(self.backlog.get(item) for item in self._reports[start : self._sent])
 
     @property
     def _resend_at(self) -> float:
@@ -161,10 +161,10 @@ def _is_output(item: Report | Spooled) -> bool:
 
 
 class Outboxes:
-    """All outboxes of a node, one for each run with unacknowledged reports. `kept` is where reports wait."""
+    """All outboxes of a node, one for each run with unacknowledged reports. `backlog` is where reports wait."""
 
-    def __init__(self, kept: Backlog) -> None:
-        self._kept = kept
+    def __init__(self, backlog: Backlog) -> None:
+        self._backlog = backlog
         self._by_run: dict[RunId, Outbox] = {}
         self._next_report = 1
 
@@ -182,7 +182,7 @@ class Outboxes:
         run = report.attempt.run
         outbox = self._by_run.get(run)
         if outbox is None:
-            outbox = self._by_run[run] = Outbox(run, owner, epoch, self._next_report, kept=self._kept)
+            outbox = self._by_run[run] = Outbox(run, owner, epoch, self._next_report, backlog=self._backlog)
         outbox.add(report)
         # The next outbox of a run continues with higher numbers, so that a number never names two reports.
         self._next_report = max(self._next_report, outbox.next)
@@ -195,10 +195,10 @@ class Outboxes:
             if outbox.is_empty:
                 del self._by_run[run]
 
-    def turn_to(self, run: RunId, owner: NodeId, epoch: int) -> None:
+    def redirect(self, run: RunId, owner: NodeId, epoch: int) -> None:
         """The run has a new owner, which must receive all unacknowledged reports."""
         if run in self._by_run:
-            self._by_run[run].turn_to(owner, epoch)
+            self._by_run[run].redirect(owner, epoch)
 
     def drop(self, run: RunId) -> None:
         """Remove all reports about this run, because nobody needs them any more."""

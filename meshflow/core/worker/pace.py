@@ -21,7 +21,7 @@ BYTES_PER_S = 200e6
 megabytes."""
 
 
-def usual_s(began_at: float, ended_at: Sequence[float]) -> float:
+def median_s(began_at: float, ended_at: Sequence[float]) -> float:
     """The usual duration of successive tasks, in seconds. This is the median: if many processes share a CPU, one of
     these tasks may have waited for it longer than all others took together."""
     times = (began_at, *ended_at)
@@ -46,7 +46,7 @@ class Pace:
         self._kind = "task"
         self._averages_s: dict[str, float] = {}
 
-    def turn_to(self, kind: str) -> None:
+    def set_kind(self, kind: str) -> None:
         """The next jobs are of this kind."""
         self._kind = kind
 
@@ -55,7 +55,7 @@ class Pace:
         """Whether the duration of this kind was measured."""
         return self._kind in self._averages_s
 
-    def took(self, seconds: float, own_s: float = 0.0, count: int = 1, kind: str = "task") -> None:
+    def note_duration(self, seconds: float, own_s: float = 0.0, count: int = 1, kind: str = "task") -> None:
         """Note the duration of `count` jobs. `own_s` is the duration in their process. It is used if it is shorter,
         because most of `seconds` may be time without a CPU. It may be nonsense, because clocks are changed."""
         if 0.0 < own_s < seconds:
@@ -64,11 +64,11 @@ class Pace:
         most_s = _MAX_GROWTH * max(average_s, _SHORTEST_S)
         self._averages_s[kind] = average_s + (1 - (1 - _WEIGHT) ** count) * (min(seconds, most_s) - average_s)
 
-    def made(self, size_bytes: int) -> None:
+    def note_result_size(self, size_bytes: int) -> None:
         """A task has returned a value of this size that stays on the node."""
         self._averages_s["task"] = max(self._averages_s.get("task", 0.0), size_bytes / BYTES_PER_S)
 
-    def is_at_least(self, seconds: float) -> None:
+    def raise_estimate(self, seconds: float) -> None:
         """The running job takes at least this long."""
         self._averages_s[self._kind] = max(self._averages_s.get(self._kind, 0.0), seconds)
 

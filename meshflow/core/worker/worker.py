@@ -14,29 +14,25 @@ Invariants:
 6. Large results count as work (`pace.py`). So the node holds few jobs that make them, and their successors go first.
 
 `credit.py` decides how much credit each owner gets.
-
-Runs whose owner a node does not know but needs. It asks the store regularly.
-
-Pickled code from owners, kept by digest for later jobs. Code that was not used for longest is removed first.
 """
 
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 
-from meshflow.core.worker.assignments import NOBODY, Assignment, Assignments
 from meshflow.core.worker.backlog import Backlog, Spool
 from meshflow.core.worker.callers import Callers
 from meshflow.core.worker.credit import Credit
-from meshflow.core.worker.lent_slots import Calls
-from meshflow.core.worker.outbox import LITTLE, PATIENCE, Outbox, Outboxes
-from meshflow.core.worker.pace import Pace, kind_of, usual_s
+from meshflow.core.worker.held_jobs import NO_OWNER, HeldJob, HeldJobs
+from meshflow.core.worker.outbox import FEW_REPORTS, FEW_REPORTS_DELAY, Outbox, Outboxes
+from meshflow.core.worker.pace import Pace, kind_of, median_s
 from meshflow.core.worker.recent import Recent
+from meshflow.core.worker.signals import PendingSignals
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.ids import NodeId, RunId, calls_of, is_calls
-from meshflow.protocol.asks import Asks, Locating
+from meshflow.protocol.asks import OwnerLookup, PendingAsks
 from meshflow.protocol.attempts import Attempt
-from meshflow.protocol.effects import Effect, Kill, Recall, Resize, Send, Start, TellStopping
+from meshflow.protocol.effects import Effect, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
     Completed,
@@ -54,78 +50,9 @@ from meshflow.protocol.records import RunRecord, State, Value
 from meshflow.protocol.requests import LoadRun, WriteOutput
 from meshflow.protocol.structs import replace
 
-_MAX_COUNT = 256
+_MAX_CODES = 256
 """Owners send code again if it is missing. So a node that runs new code all the time need not fill `max_bytes` with
 it."""
-
-
-class Codes:
-    """Stores up to `max_bytes` of code, and `_MAX_COUNT` codes. The latest codes are always kept, even if they are
-    larger."""
-
-    def __init__(self, max_bytes: int) -> None:
-        self._max_bytes = max_bytes
-        self._codes: OrderedDict[str, bytes] = OrderedDict()
-        self._size_bytes = 0
-
-    def keep(self, codes: dict[str, bytes]) -> None:
-        """Add these codes."""
-        for digest, code in codes.items():
-            self._size_bytes += len(code) - len(self._codes.pop(digest, b""))
-            self._codes[digest] = code
-        while len(self._codes) > len(codes) and (self._size_bytes > self._max_bytes or len(self._codes) > _MAX_COUNT):
-            _, dropped = self._codes.popitem(last=False)
-            self._size_bytes -= len(dropped)
-
-    def find(self, digests: Sequence[str]) -> dict[str, bytes] | None:
-        """`{digest: code}` for all these digests; None if one is missing."""
-        found: dict[str, bytes] = {}
-        for digest in digests:
-            if digest not in self._codes:
-                return None
-            self._codes.move_to_end(digest)
-            found[digest] = self._codes[digest]
-        return found
-
-
-class Searches:
-    """Searches for the owners of runs. `pause_s`: seconds between two requests to the store for the same run."""
-
-    def __init__(self, asks: Asks, pause_s: float) -> None:
-        self._asks = asks
-        self._pause_s = pause_s
-        self._due_at: dict[RunId, float] = {}
-
-    def __len__(self) -> int:
-        return len(self._due_at)
-
-    def begin(self, run: RunId, at: float) -> None:
-        """Look for the owner from then on, unless a search is already running."""
-        self._due_at.setdefault(run, at)
-
-    def put_off(self, run: RunId, now: float) -> None:
-        """Continue the search after a pause, because the owner is about to send a message."""
-        self._due_at[run] = now + self._pause_s
-
-    def end(self, run: RunId) -> None:
-        """End the search, because the owner is known or there is none."""
-        self._due_at.pop(run, None)
-
-    def due(self, now: float, is_wanted: Callable[[RunId], bool]) -> list[Effect]:
-        """The requests to the store that are due now, for runs whose owner is still needed."""
-        effects: list[Effect] = []
-        for run in [run for run, at in self._due_at.items() if now >= at]:
-            if not is_wanted(run):
-                del self._due_at[run]
-                continue
-            self._due_at[run] = now + self._pause_s
-            if not is_calls(run) and not self._asks.is_asking(Locating(run)):
-                effects.append(self._asks.ask(Locating(run), LoadRun(run)))
-        return effects
-
-    def deadline(self) -> float:
-        """The next time at which `due` returns something."""
-        return min(self._due_at.values(), default=math.inf)
 
 
 _MAX_ENDED = 4096
@@ -136,7 +63,7 @@ _PACK_S = 0.01
 """Work in a pack, in seconds. A larger value reduces the cost of each of many short tasks. With a smaller one, a free
 slot more often finds jobs that were not passed to other slots."""
 
-_PATIENCE = 10
+_BUSY_FACTOR = 10
 """A job waits for a slot this number of times longer if other nodes are busy, too."""
 
 _MAX_EPOCHS = 4096
@@ -147,34 +74,34 @@ owner."""
 class Worker:
     """The part of a node that fetches and runs jobs."""
 
-    def __init__(self, settings: WorkerSettings, asks: Asks, spool: Spool | None = None) -> None:
+    def __init__(self, settings: WorkerSettings, asks: PendingAsks, spool: Spool | None = None) -> None:
         self.settings = settings
         self.is_draining, self.done_count = False, 0
         self._credit = Credit(settings.linger_s)
-        self._held = Assignments()
+        self._held = HeldJobs()
         self._leases: dict[Attempt, NodeId] = {}
         """The leases whose clients were not told that others wait."""
         self._is_overfull = False
         """Whether a large result has shown that the jobs on this node may be too many."""
-        self._told_slots = settings.slots
+        self._announced_slots = settings.slots
         """The number of slots that the shell knows."""
         self._recall_at = math.inf
         """The time at which jobs that were started in advance have waited for too long."""
-        self._calls = Calls()
-        self.kept = Backlog(spool, settings.max_kept_bytes)
+        self._signals = PendingSignals()
+        self.backlog = Backlog(spool, settings.max_backlog_bytes)
         """The storage for waiting reports and values, with a common limit for their memory."""
-        self._outboxes = Outboxes(self.kept)
+        self._outboxes = Outboxes(self.backlog)
         self._ended: Recent[Attempt, None] = Recent(_MAX_ENDED)
         """Attempts that recently ran here or were returned. If their job arrives a second time, it is recognized."""
         self._epochs: Recent[RunId, int] = Recent(_MAX_EPOCHS)
-        self._codes = Codes(settings.max_code_bytes)
+        self._codes = CodeCache(settings.max_code_bytes)
         self._pace = Pace(settings.horizon_s, settings.max_prefetch)
         self._ended_at = -math.inf
         """The time at which the last task ended."""
-        self._told_at = -math.inf
+        self._sent_at = -math.inf
         """The time at which reports and credit were last sent."""
         self._holding_at = math.inf
-        self._searches = Searches(asks, settings.locate_s)
+        self._lookups = OwnerLookups(asks, settings.locate_s)
         self.callers = Callers()
         """The clients whose calls may be on this node. The node reports their messages here."""
 
@@ -184,13 +111,13 @@ class Worker:
     def running(self) -> list[tuple[Attempt, str, float]]:
         """The attempts in task processes: the attempt, the name of its task, and the time of its start. For a pack,
         only the running one. Short jobs also wait in the processes; these are the latest, and are left out."""
-        return self._held.running()[: self._slots + self._calls.lent_count]
+        return self._held.running()[: self._slots + self._signals.lent_count]
 
     def is_idle(self, *, is_last: bool = False) -> bool:
         """Whether this node has no jobs, and nothing to send. The last node that accepts tasks also counts as idle if
         all its own tasks wait for other tasks, because these can run on no other node."""
-        is_over = not self._held and self._calls.is_empty
-        return not self._outboxes and (is_over or (is_last and len(self._held) == self._calls.lent_count))
+        is_over = not self._held and self._signals.is_empty
+        return not self._outboxes and (is_over or (is_last and len(self._held) == self._signals.lent_count))
 
     def offered(self, sender: NodeId, share: int) -> None:
         """An owner offers `share` jobs for each node."""
@@ -199,7 +126,7 @@ class Worker:
     def work(self, sender: NodeId, work: Work, now: float) -> None:
         """Jobs have arrived. A job that is already here is a repeated one and changes nothing."""
         self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog)
-        self._codes.keep(work.codes)
+        self._codes.add(work.codes)
         for job in work.jobs:
             attempt = job.attempt
             if attempt in self._ended or attempt.epoch < self._epochs.get(attempt.run, 0):
@@ -207,7 +134,7 @@ class Worker:
             if not job.is_sound or self._held.has_any(job.attempts):
                 continue
             self._epochs.note(attempt.run, attempt.epoch)
-            self._pace.turn_to(kind_of(job))
+            self._pace.set_kind(kind_of(job))
             codes = self._codes.find(job.payloads)
             if self.is_draining or codes is None:
                 for each in job.attempts:
@@ -217,7 +144,7 @@ class Worker:
             for part in job.parts(self._pace.jobs_in(_PACK_S)) if isinstance(job, PackJob) else (job,):
                 held = self._held.add(part, codes, sender, now)
                 if len(self._held) > self._slots and not self._credit.may_wait(sender, part.width):
-                    self._give_back(held)  # at once: a slot of another node may be free
+                    self._return_job(held)  # at once: a slot of another node may be free
 
     def cancel(self, attempts: Sequence[Attempt]) -> list[Effect]:
         """End these attempts for their owner. Those that have not started are returned, and running ones are killed."""
@@ -228,18 +155,20 @@ class Worker:
                 held.is_cancelled = True
                 effects.append(Kill(attempt, "cancelled", self.settings.kill_grace_s))
             elif held is not None:
-                self._give_back(held)
+                self._return_job(held)
         return effects
 
     def stopping(self, run: RunId) -> list[Effect]:
         """A dag run was asked to stop. Tell its running tasks."""
-        return [TellStopping(attempt) for attempt, held in self._held.items() if held.is_started and attempt.run == run]
+        return [
+            NotifyStopping(attempt) for attempt, held in self._held.items() if held.is_started and attempt.run == run
+        ]
 
     def owned(self, sender: NodeId, run: RunId, epoch: int) -> list[Effect]:
         """`sender` manages the run in `epoch`: everything about the run is sent to it from now on, beginning with the
         attempts on this node."""
         if epoch >= self._epochs.get(run, 0):
-            self._turn_to(run, sender, epoch)
+            self._redirect(run, sender, epoch)
         return [self.holding(sender, run)]
 
     def holding(self, owner: NodeId, answers: RunId | None = None) -> Send:
@@ -254,23 +183,23 @@ class Worker:
         orphans = [attempt.run for attempt, held in self._held.items() if held.owner == peer]
         orphans += [outbox.run for outbox in self._outboxes if outbox.owner == peer]
         for run in orphans:
-            self._searches.put_off(run, now)
+            self._lookups.postpone(run, now)
 
     def caller_gone(self, client: NodeId) -> list[Effect]:
         """A client is gone: end its calls, and drop their results."""
         self._credit.gone(client)
         for attempt, held in self._held.items():
             if attempt.run == calls_of(client):
-                held.owner = NOBODY
+                held.owner = NO_OWNER
         return self.located(calls_of(client), None)
 
-    def doubt(self, run: RunId, now: float) -> None:
+    def check_owner(self, run: RunId, now: float) -> None:
         """A node reports that it does not manage `run`. If this node has attempts of it, ask the store who the owner
         is."""
-        if self._is_about(run):
-            self._searches.begin(run, now)
+        if self._has_work_of(run):
+            self._lookups.begin(run, now)
 
-    def _is_about(self, run: RunId) -> bool:
+    def _has_work_of(self, run: RunId) -> bool:
         return run in self._outboxes or any(attempt.run == run for attempt in self._held)
 
     # --- what task processes say ---
@@ -290,26 +219,26 @@ class Worker:
         if report.rows is not None and isinstance(held.job, TaskJob) and any(item.count for item in held.job.inputs):
             report = replace(report, follows=True)
         if report.value.holder:
-            self._pace.made(report.value.size_bytes)
+            self._pace.note_result_size(report.value.size_bytes)
             self._is_overfull = True
         self._report(report, held.owner)
 
     def completed(self, report: Completed, now: float) -> None:
         """Attempts of a pack have completed."""
-        if held := self._end(report.attempts, usual_s(report.started_at[0], report.ended_at), now):
+        if held := self._end(report.attempts, median_s(report.started_at[0], report.ended_at), now):
             self._report(report, held.owner)
 
-    def _end(self, attempts: Sequence[Attempt], own_s: float, now: float) -> Assignment | None:
+    def _end(self, attempts: Sequence[Attempt], own_s: float, now: float) -> HeldJob | None:
         """Attempts of a job have ended. `own_s` is the duration of each in its process. Returns the data of the job;
         None: the attempts are not on this node."""
         ended = self._held.end(attempts)
         if not ended:
             return None
         self._ended.note(attempts[0], None)  # A repeated pack is recognized by its first attempt.
-        self._calls.ended(*attempts)
+        self._signals.ended(*attempts)
         self.done_count += len(ended)
         self._ended_at = now
-        self._pace.took((now - ended[0].since) / ended[0].turn, own_s, len(ended), kind_of(ended[0].job))
+        self._pace.note_duration((now - ended[0].since) / ended[0].turn, own_s, len(ended), kind_of(ended[0].job))
         return ended[0]
 
     def returned(self, attempt: Attempt, lacks: tuple[str, ...] = (), begun_count: int = 0) -> None:
@@ -327,11 +256,11 @@ class Worker:
     ) -> None:
         """Process a request of a task to its run."""
         if attempt in self._held:
-            self._calls.add(attempt, call, action, arguments, data)
+            self._signals.add(attempt, call, action, arguments, data)
 
     def signal_answered(self, answer: SignalAnswer) -> list[Effect]:
         """The run has answered. A repeated answer changes nothing."""
-        return self._calls.answered(answer)
+        return self._signals.answered(answer)
 
     # --- delivering ---
 
@@ -344,58 +273,58 @@ class Worker:
         are removed."""
         if record is not None and not record.state.is_final:
             if record.owner is not None and record.epoch >= self._epochs.get(run, 0):
-                self._turn_to(run, record.owner, record.epoch)
+                self._redirect(run, record.owner, record.epoch)
             return []
         self._outboxes.drop(run)
-        self._searches.end(run)
-        self._calls.run_ended(run)
+        self._lookups.end(run)
+        self._signals.run_ended(run)
         return self.cancel([attempt for attempt in self._held if attempt.run == run])
 
     def flush(self, now: float) -> list[Effect]:
         """Start jobs in free slots, and send the collected reports, credit and signals. Called after every batch of
         input."""
-        effects = self._ask_callers(now) if now >= self.callers.deadline() else []
+        effects = self._probe_callers(now) if now >= self.callers.deadline() else []
         if self._is_overfull:
-            effects += self._make_way()
+            effects += self._shed_jobs()
         effects += [*self._fill(now), *self._return_surplus(now)]
         if not self.is_draining:
             self._credit.grant(self._slots - len(self._held), self._prefetch(now), now)
         if self._leases:
-            effects += self._hurry_leases()
+            effects += self._shorten_leases()
         if now >= self._gathers_until:
-            effects.extend(self._tell(now))
-        calls = [(self._held.get(call.attempt), call.signal) for call in self._calls.due(now)]
+            effects.extend(self._send_updates(now))
+        calls = [(self._held.get(call.attempt), call.signal) for call in self._signals.due(now)]
         effects.extend(Send(held.owner, signal) for held, signal in calls if held is not None)
-        effects.extend(self._searches.due(now, self._is_about))
+        effects.extend(self._lookups.due(now, self._has_work_of))
         if now >= self._holding_at or self._holding_at == math.inf:
-            effects.extend(self._tell_holding(now))
+            effects.extend(self._send_holding(now))
         return effects
 
     def deadline(self) -> float:
         """When `flush` is next due without any input."""
-        due = min(self._holding_at, self._credit.deadline(), self._calls.deadline())
-        due = min(due, self._recall_at, self._searches.deadline(), self.callers.deadline())
+        due = min(self._holding_at, self._credit.deadline(), self._signals.deadline())
+        due = min(due, self._recall_at, self._lookups.deadline(), self.callers.deadline())
         gathers_until = self._gathers_until
         for outbox in self._outboxes:
             due = min(due, max(outbox.deadline(), gathers_until))
-        if any(self._credit.untold()):
+        if any(self._credit.unsent()):
             due = min(due, gathers_until)
         return min(due, self._stuck_at)
 
     # --- inside ---
 
-    def _ask_callers(self, now: float) -> list[Effect]:
+    def _probe_callers(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         for client in self.callers.gone(now):
             # If the client is still alive, it must not use credit that is void.
             effects += [*self.caller_gone(client), Send(client, Demand(0, 0))]
-        return effects + [self.holding(client) for client in self.callers.to_ask(now)]
+        return effects + [self.holding(client) for client in self.callers.to_probe(now)]
 
     def _report(self, report: Report, owner: NodeId) -> None:
-        if owner != NOBODY:
+        if owner != NO_OWNER:
             self._outboxes.add(report, owner, self._epochs.get(report.attempt.run, 0))
 
-    def _give_back(self, held: Assignment) -> None:
+    def _return_job(self, held: HeldJob) -> None:
         """Return a job that waits here."""
         for attempt in self._held.remove(held):
             self._note_returned(held.job, attempt)
@@ -407,22 +336,22 @@ class Worker:
         if attempt in job.attempts[: job.width]:
             self._ended.note(attempt, None)
 
-    def give_back_all(self) -> list[Effect]:
+    def return_all(self) -> list[Effect]:
         """Return every job that has not started, and accept no more (drain)."""
         self.is_draining = True
         while held := self._held.first:
-            self._give_back(held)
+            self._return_job(held)
         return self._recall()
 
     @property
     def _slots(self) -> int:
-        return self.settings.slots + self._calls.lent_count
+        return self.settings.slots + self._signals.lent_count
 
     def _fill(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
         slots = self._slots
-        if slots != self._told_slots:
-            self._told_slots = slots
+        if slots != self._announced_slots:
+            self._announced_slots = slots
             effects.append(Resize(slots))
         room = slots + self._pace.jobs_in(self.settings.ahead_s * slots)
         while self._held.waiting_count and self._held.started_count < room:
@@ -436,20 +365,20 @@ class Worker:
             self._recall_at = now + self._stale_s
         return effects
 
-    def _hurry_leases(self) -> list[Effect]:
+    def _shorten_leases(self) -> list[Effect]:
         is_crowded = len(self._held) > self._slots
         leases = {lease: client for lease, client in self._leases.items() if lease in self._held}
         clients = {client: None for client in leases.values() if is_crowded or self._credit.others_wait(client)}
         self._leases = {lease: client for lease, client in leases.items() if client not in clients}
         return [Send(client, Demand(*self._credit.totals(client), others_wait=True)) for client in clients]
 
-    def _make_way(self) -> list[Effect]:
+    def _shed_jobs(self) -> list[Effect]:
         """Return the jobs that were accepted while tasks seemed short, although other nodes may be busy too. Their
         owner knows which of them can wait."""
         self._is_overfull = False
         most = 2 * (self._slots + self._pace.prefetch(self._slots))
         while len(self._held) > most and (last := self._held.last):
-            self._give_back(last)
+            self._return_job(last)
         return self._recall() if len(self._held) > most else []
 
     def _recall(self) -> list[Effect]:
@@ -463,22 +392,22 @@ class Worker:
         if self._held.waiting_count and self._pace.is_measured and not self._credit.has_backlog:
             most = 2 * self._prefetch(now)
             while self._held.waiting_count > most and (last := self._held.last):
-                self._give_back(last)
+                self._return_job(last)
         while now >= self._stuck_at and (first := self._held.first):
-            self._pace.is_at_least(stale_s)  # the measured duration is wrong for the running tasks
-            self._give_back(first)
+            self._pace.raise_estimate(stale_s)  # the measured duration is wrong for the running tasks
+            self._return_job(first)
         if now < self._recall_at:
             return []
         self._recall_at = now + stale_s
         if self._held.old_count(now - stale_s) <= self._slots:
             return []
-        self._pace.is_at_least(stale_s)
+        self._pace.raise_estimate(stale_s)
         return self._recall()
 
     @property
     def _stale_s(self) -> float:
         """The time after which a waiting job should run elsewhere. It is much longer if no other node is idle."""
-        return self.settings.stale_s * (_PATIENCE if self._credit.has_backlog else 1)
+        return self.settings.stale_s * (_BUSY_FACTOR if self._credit.has_backlog else 1)
 
     @property
     def _stuck_at(self) -> float:
@@ -503,39 +432,109 @@ class Worker:
         ahead_count = len(self._held) - self._slots
         if not 4 * ahead_count > self._pace.prefetch(self.settings.slots) > 0:
             return -math.inf
-        told = [outbox.owner for outbox in self._outboxes]
-        is_little = sum(outbox.unsent_count for outbox in self._outboxes) < LITTLE
-        is_patient = is_little and all(owner in told for owner in self._credit.untold())
-        return self._told_at + (PATIENCE if is_patient else 1) * self.settings.gather_s
+        recipients = [outbox.owner for outbox in self._outboxes]
+        are_few = sum(outbox.unsent_count for outbox in self._outboxes) < FEW_REPORTS
+        may_delay = are_few and all(owner in recipients for owner in self._credit.unsent())
+        return self._sent_at + (FEW_REPORTS_DELAY if may_delay else 1) * self.settings.gather_s
 
-    def _tell(self, now: float) -> list[Effect]:
+    def _send_updates(self, now: float) -> list[Effect]:
         effects = [effect for outbox in self._outboxes for effect in self._deliver(outbox, now)]
-        effects += [Send(owner, Demand(*self._credit.totals(owner))) for owner in list(self._credit.untold())]
+        effects += [Send(owner, Demand(*self._credit.totals(owner))) for owner in list(self._credit.unsent())]
         if effects:
-            self._told_at = now
+            self._sent_at = now
         return effects
 
     def _deliver(self, outbox: Outbox, now: float) -> list[Effect]:
         if outbox.stalled_s(now) > self.settings.locate_s:
-            self._searches.begin(outbox.run, now)
+            self._lookups.begin(outbox.run, now)
         return [
             Send(outbox.owner, Reports(outbox.run, first, outbox.first, reports, *self._credit.totals(outbox.owner)))
             for first, reports in outbox.due(now)
         ]
 
-    def _tell_holding(self, now: float) -> list[Effect]:
+    def _send_holding(self, now: float) -> list[Effect]:
         if not self._held and not self._outboxes:
             self._holding_at = math.inf
             return []
-        told = {} if self._holding_at == math.inf else self._held.by_owner(self._outboxes)  # Not at once.
+        recipients = {} if self._holding_at == math.inf else self._held.by_owner(self._outboxes)  # Not at once.
         self._holding_at = now + self.settings.holding_s
-        return [Send(owner, Holding(attempts, *self._credit.totals(owner))) for owner, attempts in told.items()]
+        return [Send(owner, Holding(attempts, *self._credit.totals(owner))) for owner, attempts in recipients.items()]
 
-    def _turn_to(self, run: RunId, owner: NodeId, epoch: int) -> None:
+    def _redirect(self, run: RunId, owner: NodeId, epoch: int) -> None:
         self._epochs.note(run, max(epoch, self._epochs.get(run, 0)))
-        self._searches.end(run)
+        self._lookups.end(run)
         for attempt, held in self._held.items():
             if attempt.run == run:
                 held.owner = owner
-        self._calls.send_again(run)
-        self._outboxes.turn_to(run, owner, epoch)
+        self._signals.resend(run)
+        self._outboxes.redirect(run, owner, epoch)
+
+
+class CodeCache:
+    """Pickled code from owners, by digest: up to `max_bytes`, and `_MAX_CODES` codes. The code that was not used for
+    longest is removed first. The latest codes are always kept, even if they are larger."""
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._codes: OrderedDict[str, bytes] = OrderedDict()
+        self._size_bytes = 0
+
+    def add(self, codes: dict[str, bytes]) -> None:
+        """Add these codes."""
+        for digest, code in codes.items():
+            self._size_bytes += len(code) - len(self._codes.pop(digest, b""))
+            self._codes[digest] = code
+        while len(self._codes) > len(codes) and (self._size_bytes > self._max_bytes or len(self._codes) > _MAX_CODES):
+            _, dropped = self._codes.popitem(last=False)
+            self._size_bytes -= len(dropped)
+
+    def find(self, digests: Sequence[str]) -> dict[str, bytes] | None:
+        """`{digest: code}` for all these digests; None if one is missing."""
+        found: dict[str, bytes] = {}
+        for digest in digests:
+            if digest not in self._codes:
+                return None
+            self._codes.move_to_end(digest)
+            found[digest] = self._codes[digest]
+        return found
+
+
+class OwnerLookups:
+    """Asks the store regularly for the owners of runs that this node needs and does not know. `pause_s`: seconds
+    between two requests for the same run."""
+
+    def __init__(self, asks: PendingAsks, pause_s: float) -> None:
+        self._asks = asks
+        self._pause_s = pause_s
+        self._due_at: dict[RunId, float] = {}
+
+    def __len__(self) -> int:
+        return len(self._due_at)
+
+    def begin(self, run: RunId, at: float) -> None:
+        """Look for the owner from then on, unless a search is already running."""
+        self._due_at.setdefault(run, at)
+
+    def postpone(self, run: RunId, now: float) -> None:
+        """Continue the search after a pause, because the owner is about to send a message."""
+        self._due_at[run] = now + self._pause_s
+
+    def end(self, run: RunId) -> None:
+        """End the search, because the owner is known or there is none."""
+        self._due_at.pop(run, None)
+
+    def due(self, now: float, is_wanted: Callable[[RunId], bool]) -> list[Effect]:
+        """The requests to the store that are due now, for runs whose owner is still needed."""
+        effects: list[Effect] = []
+        for run in [run for run, at in self._due_at.items() if now >= at]:
+            if not is_wanted(run):
+                del self._due_at[run]
+                continue
+            self._due_at[run] = now + self._pause_s
+            if not is_calls(run) and not self._asks.is_pending(OwnerLookup(run)):
+                effects.append(self._asks.ask(OwnerLookup(run), LoadRun(run)))
+        return effects
+
+    def deadline(self) -> float:
+        """The next time at which `due` returns something."""
+        return min(self._due_at.values(), default=math.inf)

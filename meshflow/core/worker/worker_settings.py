@@ -29,12 +29,12 @@ class WorkerSettings(Struct):
     """Seconds between Holding messages."""
     locate_s: float = 3.0
     """Seconds without an acknowledgement after which the store is asked who owns the run."""
-    look_s: float = 60.0
+    check_s: float = 60.0
     """Seconds after which the store is asked whether a run has ended, if this node still has large values of it."""
     kill_grace_s: float = 3.0
     """Seconds between SIGTERM and SIGKILL for a cancelled attempt."""
     max_code_bytes: int = 64 * 1024 * 1024
     """The maximum size of pickled code that is kept for reuse."""
-    max_kept_bytes: int = 64 * 1024 * 1024
+    max_backlog_bytes: int = 64 * 1024 * 1024
     """The maximum size of results and output that wait in memory for an owner's log, or for the store. Further ones
     wait on the disk of the node."""

@@ -19,7 +19,7 @@ from meshflow.keyspace.engine import OWN, Engine
 from meshflow.keyspace.replies import CommandError, Wait
 from meshflow.keyspace.resp import write
 from meshflow.keyspace.table import COMMANDS, Command, find_command
-from meshflow.protocol.keyspace_messages import Answered, Asked, Layout
+from meshflow.protocol.keyspace_messages import ClientReply, ClientRequest, Layout
 
 _MAX_TOGETHER = 256
 """The maximum number of requests of one client that are sent together."""
@@ -33,7 +33,7 @@ class _Pending:
     __slots__ = ("asked", "count", "gives_last", "is_old")
 
     def __init__(self) -> None:
-        self.asked: Asked | None = None
+        self.asked: ClientRequest | None = None
         """The sent message; None: it has not been sent, because there is no leader."""
         self.count = 1
         """The number of requests that are answered together."""
@@ -50,7 +50,7 @@ class Front:
         send: called with the requests for the leader.
     """
 
-    def __init__(self, engine: Engine, send: Callable[[Asked], None]) -> None:
+    def __init__(self, engine: Engine, send: Callable[[ClientRequest], None]) -> None:
         self.layout = Layout()
         self.refusal = ""
         """The reason why no requests can be run now; empty: they can."""
@@ -140,7 +140,7 @@ class Front:
         self._last_number += 1
         self._known.add(client)
         user = "" if client.user is None or client.user.may_all else client.user.described()
-        pending.asked = Asked(
+        pending.asked = ClientRequest(
             client.number,
             self._last_number,
             0,
@@ -168,7 +168,7 @@ class Front:
 
     # --- answers ---
 
-    def answered(self, answered: Answered) -> None:
+    def answered(self, answered: ClientReply) -> None:
         """Process an answer of the leader."""
         client = self._engine.clients.get(answered.session)
         pending = self._pending.get(client) if client is not None else None

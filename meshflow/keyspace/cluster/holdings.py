@@ -15,7 +15,7 @@ from meshflow.keyspace.cluster.sessions import Answer, Sessions
 from meshflow.keyspace.cluster.shard import Incoming, Shard, as_messages, take_keys
 from meshflow.keyspace.dumps import load
 from meshflow.keyspace.engine import Engine
-from meshflow.protocol.keyspace_messages import Followed, Holding, Layout, ShardData, ShardEntries, ShardMark
+from meshflow.protocol.keyspace_messages import Followed, Layout, ShardData, ShardEntries, ShardHolders, ShardMark
 
 
 class Copy:
@@ -103,7 +103,7 @@ class Holdings:
             self.copy = Copy()
         return False
 
-    def _lead(self, holding: Holding, wanted: Collection[NodeId], *, may_restore: bool) -> bool:
+    def _lead(self, holding: ShardHolders, wanted: Collection[NodeId], *, may_restore: bool) -> bool:
         if self.led is not None and self.led.leader.shard.mark.term == holding.term:
             self.led.leader.is_paused = self._is_closed
             self.led.leader.keep({*holding.nodes, *wanted})

@@ -12,13 +12,13 @@ from collections.abc import Collection, Sequence
 
 from meshflow.core.dispatch.placement import ranked
 from meshflow.ids import NodeId
-from meshflow.protocol.keyspace_messages import Holding, Keeper, Layout
+from meshflow.protocol.keyspace_messages import Keeper, Layout, ShardHolders
 from meshflow.protocol.structs import replace
 
 
 def first(keeper: Keeper) -> Layout:
     """The first layout of a new keyspace."""
-    return Layout(1, (keeper,), (Holding(1, (keeper.node,)),))
+    return Layout(1, (keeper,), (ShardHolders(1, (keeper.node,)),))
 
 
 def is_spread(layout: Layout) -> bool:
@@ -57,13 +57,13 @@ def changed(layout: Layout, gone: Collection[NodeId], new: Sequence[Keeper]) -> 
     after = replace(layout, number=layout.number + 1, keepers=keepers, is_gathering=False)
     left = tuple(node for node in holders(layout) if node not in gone)
     if left and left[0] == holders(layout)[0]:
-        return replace(after, shards=(Holding(layout.shards[0].term, left),))
+        return replace(after, shards=(ShardHolders(layout.shards[0].term, left),))
     leader = left[:1] or wanted(replace(after, shards=()), 0)
-    return replace(after, shards=(Holding(after.number, leader),))
+    return replace(after, shards=(ShardHolders(after.number, leader),))
 
 
 def moved(layout: Layout, nodes: tuple[NodeId, ...]) -> Layout:
     """The layout after the keys have moved to these keepers, which all have the same data."""
     number, before = layout.number + 1, layout.shards[0]
     term = before.term if before.nodes[0] == nodes[0] else number
-    return replace(layout, number=number, shards=(Holding(term, nodes),))
+    return replace(layout, number=number, shards=(ShardHolders(term, nodes),))

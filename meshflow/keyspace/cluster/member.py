@@ -25,11 +25,11 @@ from meshflow.protocol.effects import Effect
 from meshflow.protocol.keyspace_messages import (
     Answers,
     Ask,
-    Asked,
     AskLayout,
+    ClientRequest,
     Decided,
     Delivered,
-    Ending,
+    DeliveryState,
     Follow,
     Followed,
     Keeper,
@@ -53,7 +53,7 @@ class Endings:
         self._holdings = holdings
         self._fronting = fronting
         self._outgoing = outgoing
-        self._gone: dict[Ending, int] = {}
+        self._gone: dict[DeliveryState, int] = {}
         """The clients that have left recently, with the Unix time in milliseconds."""
 
     def got_all(self, client: Client, now_ms: int) -> None:
@@ -80,7 +80,7 @@ class Endings:
             self._end(layout, ending)
 
     def _tell(self, client: Client, now_ms: int, *, has_got_all: bool, is_gone: bool) -> None:
-        led, ending = self._holdings.led, Ending(client.number, 0, has_got_all, is_gone)
+        led, ending = self._holdings.led, DeliveryState(client.number, 0, has_got_all, is_gone)
         if led is not None:
             led.hand(self._me, client.number, client)
             led.end(self._me, ending, now_ms)
@@ -89,7 +89,7 @@ class Endings:
                 self._gone[ending] = now_ms
             self._end(self._fronting.layout, ending)
 
-    def _end(self, layout: Layout, ending: Ending) -> None:
+    def _end(self, layout: Layout, ending: DeliveryState) -> None:
         for leader in holders(layout)[:1]:
             self._outgoing.end(leader, ending)
 
@@ -264,7 +264,7 @@ class ClusterMember:
             case ShardData():
                 if self._is_led_by(sender) and (followed := self.holdings.copy.take(message)) is not None:
                     self._tell(sender, followed)
-            case Followed(marks=marks, lacking=lacking):
+            case Followed(marks=marks, missing=lacking):
                 led = self.holdings.led
                 if led is not None:
                     for _, mark in marks:
@@ -442,6 +442,6 @@ class ClusterMember:
         for node, part in led.leader.news(self._now) if led is not None else ():
             self._tell(node, Follow((part,)))
 
-    def _ask(self, asked: Asked) -> None:
+    def _ask(self, asked: ClientRequest) -> None:
         """Send a request to the leader."""
         self._outgoing.ask(holders(self._layout)[0], asked)

@@ -4,7 +4,15 @@ from collections import defaultdict, deque
 
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Effect, Send
-from meshflow.protocol.keyspace_messages import Answered, Answers, Ask, Asked, Delivered, Ending, KeyspaceMessage
+from meshflow.protocol.keyspace_messages import (
+    Answers,
+    Ask,
+    ClientReply,
+    ClientRequest,
+    Delivered,
+    DeliveryState,
+    KeyspaceMessage,
+)
 
 
 class Outbox:
@@ -15,9 +23,9 @@ class Outbox:
         """The messages of this keeper to itself. The code that processes them empties this list."""
         self._me = me
         self._out: list[Effect] = []
-        self._asks: defaultdict[NodeId, list[Asked]] = defaultdict(list)
-        self._answers: defaultdict[NodeId, list[Answered]] = defaultdict(list)
-        self._endings: defaultdict[NodeId, list[Ending]] = defaultdict(list)
+        self._asks: defaultdict[NodeId, list[ClientRequest]] = defaultdict(list)
+        self._answers: defaultdict[NodeId, list[ClientReply]] = defaultdict(list)
+        self._endings: defaultdict[NodeId, list[DeliveryState]] = defaultdict(list)
 
     def tell(self, node: NodeId, message: KeyspaceMessage) -> None:
         """Send a message."""
@@ -26,15 +34,15 @@ class Outbox:
         else:
             self._out.append(Send(node, message))
 
-    def ask(self, node: NodeId, asked: Asked) -> None:
+    def ask(self, node: NodeId, asked: ClientRequest) -> None:
         """Send a request to a leader."""
         self._asks[node].append(asked)
 
-    def answer(self, node: NodeId, answered: Answered) -> None:
+    def answer(self, node: NodeId, answered: ClientReply) -> None:
         """Send an answer to the keeper of the client."""
         self._answers[node].append(answered)
 
-    def end(self, node: NodeId, ending: Ending) -> None:
+    def end(self, node: NodeId, ending: DeliveryState) -> None:
         """Report to a leader that a client has received its answers, or has left. The leader gets this before the
         requests of the same turn."""
         self._endings[node].append(ending)

@@ -17,9 +17,16 @@ from meshflow.keyspace.cluster.shard import Session
 from meshflow.keyspace.listeners import UNWATCHED
 from meshflow.keyspace.replies import CommandError
 from meshflow.keyspace.resp import write
-from meshflow.protocol.keyspace_messages import Answered, Asked, Ending, Entry, Given, Handed
+from meshflow.protocol.keyspace_messages import (
+    CachedReply,
+    ClientReply,
+    ClientRequest,
+    DeliveryState,
+    Entry,
+    PendingDelivery,
+)
 
-Answer = Callable[[NodeId, Answered], None]
+Answer = Callable[[NodeId, ClientReply], None]
 
 FORGET_WATCHED = [b"UNWATCH"]
 """This request is sent before the requests of a client that no longer watches keys. It has no answer."""
@@ -38,12 +45,12 @@ class Sessions:
         self._clients: dict[Session, Client] = {}
         self._numbers: dict[Client, tuple[Session, int]] = {}
         """The session of each client, and the number of its last request."""
-        self._given: dict[Session, Given] = {}
+        self._given: dict[Session, CachedReply] = {}
         """The answers that the shard stores at the end of this turn."""
-        self._handed: list[Handed] = []
-        self._answers: list[tuple[NodeId, Answered]] = []
+        self._handed: list[PendingDelivery] = []
+        self._answers: list[tuple[NodeId, ClientReply]] = []
 
-    def ask(self, front: NodeId, asked: Asked, now_ms: int) -> None:
+    def ask(self, front: NodeId, asked: ClientRequest, now_ms: int) -> None:
         """Run the request of a client. The answer may come much later."""
         engine, session = self.leader.shard.engine, (front, asked.session)
         # After a pause of this process, or a wait for a layout, a request and its repetition may arrive in the same
@@ -51,12 +58,12 @@ class Sessions:
         given = self._given.get(session) or self.leader.shard.given.get(session)
         if given is not None and given.number >= asked.number:
             if given.number == asked.number:
-                self._answers.append((front, Answered(asked.session, asked.number, given.replies)))
+                self._answers.append((front, ClientReply(asked.session, asked.number, given.replies)))
             return
         if asked.term and asked.term != self.leader.shard.mark.term:
             # The client watches keys, and only the last leader may have known that they were changed.
             replies = (write(CommandError(UNWATCHED), asked.protocol),)
-            self._answers.append((front, Answered(asked.session, asked.number, replies)))
+            self._answers.append((front, ClientReply(asked.session, asked.number, replies)))
             return
         client = self._clients.get(session)
         if client is None:
@@ -78,7 +85,7 @@ class Sessions:
         engine.run(client, requests, now_ms)
         self._collect(client, has_changed=len(engine.log) > log_length)
 
-    def end(self, front: NodeId, ending: Ending, now_ms: int) -> None:
+    def end(self, front: NodeId, ending: DeliveryState, now_ms: int) -> None:
         """A client has received its answers, or has disconnected."""
         session = front, ending.session
         if ending.is_gone:
@@ -88,7 +95,7 @@ class Sessions:
             if ending.is_gone and not ending.has_got_all:
                 self._put_back(handed, now_ms)
             is_over = ending.is_gone or ending.has_got_all
-            self._note(Handed(front, ending.session, () if is_over else handed.requests, not is_over))
+            self._note(PendingDelivery(front, ending.session, () if is_over else handed.requests, not is_over))
 
     def _forget(self, session: Session) -> None:
         client = self._clients.pop(session, None)
@@ -97,7 +104,7 @@ class Sessions:
             del self._numbers[client]
             self.leader.shard.engine.disconnect(client)
         if session in self.leader.shard.given or session in self._given:
-            self._given[session] = Given(*session, 0, ())  # All holders drop the answer to this client.
+            self._given[session] = CachedReply(*session, 0, ())  # All holders drop the answer to this client.
 
     def front_died(self, front: NodeId, now_ms: int) -> None:
         """A keeper has died, and so all its clients are gone. Values that may not have reached them are put back. If a
@@ -108,7 +115,7 @@ class Sessions:
             self._forget(session)  # Remove all of them first, so that none of them gets the values that are put back.
         for session in sessions:
             has_got_all = session in shard.handed and shard.handed[session].has_arrived
-            self.end(front, Ending(session[1], 0, has_got_all, is_gone=True), now_ms)
+            self.end(front, DeliveryState(session[1], 0, has_got_all, is_gone=True), now_ms)
 
     def fronts(self) -> Iterable[NodeId]:
         """The keepers whose clients are known here."""
@@ -144,9 +151,9 @@ class Sessions:
         requests = self.leader.shard.engine.handed.pop(client, None)
         if requests:
             before = self.leader.shard.handed.get((front, session))
-            self._note(Handed(front, session, (*(before.requests if before else ()), *requests)))
+            self._note(PendingDelivery(front, session, (*(before.requests if before else ()), *requests)))
 
-    def _note(self, handed: Handed) -> None:
+    def _note(self, handed: PendingDelivery) -> None:
         self._handed.append(handed)
         self.leader.shard.hand(handed)
 
@@ -159,7 +166,7 @@ class Sessions:
         if self._was_given(client):
             return False
         refusal = write(CommandError("ERR the node that ran this script is gone; it was not run again"), 2)
-        self.leader.add(Entry((), (Given(front, session, number, (refusal,)),)))
+        self.leader.add(Entry((), (CachedReply(front, session, number, (refusal,)),)))
         return True
 
     def _was_given(self, client: Client) -> bool:
@@ -177,11 +184,11 @@ class Sessions:
         replies = tuple(client.output)
         client.output.clear()
         if has_changed or self._was_given(client):
-            self._given[front, session] = Given(front, session, number, replies)
+            self._given[front, session] = CachedReply(front, session, number, replies)
         self.hand(front, session, client)
-        self._answers.append((front, Answered(session, number, replies)))
+        self._answers.append((front, ClientReply(session, number, replies)))
 
-    def _put_back(self, handed: Handed, now_ms: int) -> None:
+    def _put_back(self, handed: PendingDelivery, now_ms: int) -> None:
         engine = self.leader.shard.engine
         nobody = engine.connect()
         for database, request in reversed(handed.requests):

@@ -7,7 +7,7 @@ from meshflow.ids import NodeId
 from meshflow.keyspace.database import Keyspace
 from meshflow.keyspace.dumps import dump, load
 from meshflow.keyspace.engine import Engine
-from meshflow.protocol.keyspace_messages import Entry, Given, Handed, Mark, ShardData
+from meshflow.protocol.keyspace_messages import CachedReply, Entry, Mark, PendingDelivery, ShardData
 
 Session = tuple[NodeId, int]
 """A client: the keeper that it is connected to, and its number there."""
@@ -19,9 +19,9 @@ class Shard:
     def __init__(self, engine: Engine, mark: Mark | None = None) -> None:
         self.engine = engine
         self.mark = mark or Mark()
-        self.given: dict[Session, Given] = {}
+        self.given: dict[Session, CachedReply] = {}
         """The last answer to each client that belongs to a change."""
-        self.handed: dict[Session, Handed] = {}
+        self.handed: dict[Session, PendingDelivery] = {}
         """The values that were removed for clients, and that they may not have received."""
 
     def follow(self, entry: Entry) -> None:
@@ -41,7 +41,7 @@ class Shard:
             self.hand(handed)
         self.mark = Mark(self.mark.term, self.mark.position + 1)
 
-    def hand(self, handed: Handed) -> None:
+    def hand(self, handed: PendingDelivery) -> None:
         """Note the values that a client was given, or that it has received them."""
         if handed.requests:
             self.handed[handed.front, handed.session] = handed

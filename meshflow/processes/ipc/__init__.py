@@ -1,1 +1,1 @@
-"""What a node, its templates and its task processes send each other."""
+"""What a node, its fork servers and its task processes send each other."""

@@ -1,4 +1,5 @@
-"""The messages between a node and its template (see `template.py`): records of a fixed size over a stream socket."""
+"""The messages between a node and its fork server (see `runner/fork_server.py`): records of a fixed size over a stream
+socket."""
 
 import struct
 from enum import IntEnum
@@ -6,11 +7,11 @@ from typing import NamedTuple
 
 
 class Endpoints(NamedTuple):
-    """The descriptors of a task process, which come with the order to fork it."""
+    """The descriptors of a task process, which come with the command to fork it."""
 
     jobs: int
     """The process's end of the job queue."""
-    talk: int
+    channel: int
     """The process's end of the socket for messages in both directions."""
     stdout: int
     stderr: int
@@ -18,18 +19,18 @@ class Endpoints(NamedTuple):
     """The page on which the process shows its progress in a batch of calls."""
 
 
-class Birth(NamedTuple):
-    """The data that a new task process gets from its template."""
+class ProcessSetup(NamedTuple):
+    """The data that a new task process gets from its fork server."""
 
     endpoints: Endpoints
-    template: int
-    """The process id of the template."""
+    fork_server: int
+    """The process id of the fork server."""
     mark: str
     """The mark of the programs that the process starts."""
 
 
 class Imports(NamedTuple):
-    """What a new template must import."""
+    """What a new fork server must import."""
 
     modules: tuple[str, ...]
     variables: dict[bytes, bytes | None]
@@ -40,12 +41,12 @@ class Imports(NamedTuple):
     """Whether these are the modules of `node.preload`."""
 
 
-FIRST_TEMPLATE = 1 << 31
-"""Templates have numbers from here on, task processes have lower ones."""
+FIRST_SERVER = 1 << 31
+"""Fork servers have numbers from here on, task processes have lower ones."""
 
 
-class Order(IntEnum):
-    """A message from the node to its template."""
+class Command(IntEnum):
+    """A message from the node to its fork server."""
 
     SPAWN = 0
     """Fork the process; comes with its `Endpoints`."""
@@ -55,15 +56,15 @@ class Order(IntEnum):
     """Send SIGKILL to the process. Its child processes are killed after its death."""
     RETIRE = 3
     """The process will end normally. Programs that its tasks have left running may continue."""
-    FORK_TEMPLATE = 4
-    """Fork another template; comes with its control socket, and a file with its `Imports`. For all other orders and
-    reports, it is a process like those of tasks."""
-    LEAVE = 5
-    """End this template, which has no processes. The number means nothing."""
+    FORK_SERVER = 4
+    """Fork another fork server; comes with its control socket, and a file with its `Imports`. For all other commands
+    and reports, it is a process like those of tasks."""
+    EXIT = 5
+    """End this fork server, which has no processes. The number means nothing."""
 
 
 class Report(IntEnum):
-    """A message from the template to its node."""
+    """A message from the fork server to its node."""
 
     SPAWNED = 0
     """The detail is the process id."""
@@ -75,7 +76,7 @@ class Report(IntEnum):
     """As `EXITED`, if the kernel has killed the process for lack of memory. The detail is its peak in MiB."""
 
 
-ORDER = struct.Struct("=BI")
-"""An order, and the number of its process. The node assigns these numbers, and never uses one twice."""
+COMMAND = struct.Struct("=BI")
+"""A command, and the number of its process. The node assigns these numbers, and never uses one twice."""
 REPORT = struct.Struct("=BIi")
 """A report, the number of its process, and the detail."""

@@ -4,7 +4,7 @@ Two sockets connect them, so that a task process needs no second thread to liste
 
 - the job queue (`system/packet_queue.py`) carries `RunTask` to the process, one in each packet. The process reads it
   only between tasks. Large values go both ways as files in memory;
-- the *talk* socket carries all messages of the process, and `Answered` and `StopAsked` to the process, which matter
+- the *talk* socket carries all messages of the process, and `Reply` and `StopRequest` to the process, which matter
   only to a running task.
 
 A frame is a msgpack array with the number of its kind and the array of its fields. User data in it is opaque. The
@@ -18,7 +18,7 @@ from typing import get_args
 import msgpack
 
 from meshflow.errors import PeerError
-from meshflow.protocol.fields import from_plain, known
+from meshflow.protocol.fields import from_plain, register
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.structs import Struct, field, replace
@@ -40,13 +40,13 @@ class RunTask(Struct):
     """The job. All its values are inline, or in files that are sent with it."""
     codes: dict[str, bytes]
     """`{digest: code}` for the code that the job needs and the process does not have."""
-    is_forgetting: bool
+    drops_code: bool
     """Whether the process must drop all earlier code."""
     places: dict[str, tuple[int, int]] | None = None
     """`{blob: (number of the file, offset)}` for the values that are not inline; None: all are inline."""
 
 
-class Answered(Struct):
+class Reply(Struct):
     """The answer to a call."""
 
     call: int
@@ -54,7 +54,7 @@ class Answered(Struct):
     """An encoded `StoreAnswers` with one answer."""
 
 
-class StopAsked(Struct):
+class StopRequest(Struct):
     """The dag run of task `number` was asked to stop."""
 
     number: int
@@ -95,14 +95,14 @@ class TasksCompleted(Struct):
     """The ends, in the format of `pack_results.py`."""
 
 
-class NotBegun(Struct):
+class NotStarted(Struct):
     """A task has not started: its code came with a job that the node took back while the process accepted this one, or
     the node wants no more tasks of the pack started."""
 
     number: int
 
 
-class Signalled(Struct):
+class SignalRequest(Struct):
     """A task has sent a request to its run."""
 
     number: int
@@ -113,7 +113,7 @@ class Signalled(Struct):
     data: bytes | None
 
 
-class StoreAsked(Struct):
+class StoreCall(Struct):
     """A task has sent a request to the store."""
 
     number: int
@@ -122,18 +122,20 @@ class StoreAsked(Struct):
     """An encoded `Request`."""
 
 
-class Imported(Struct):
+class ImportReport(Struct):
     """The running job has imported these installed modules (`processes/runner/import_log.py`)."""
 
     modules: tuple[str, ...]
-    is_spoiled: bool
+    is_tainted: bool
     """Whether it had changed its environment before."""
     stamps: tuple[tuple[str, int], ...] = ()
     """In a warm run: the state of the files of new modules that are not part of its snapshot
     (`system/file_stamps.py`)."""
 
 
-Frame = RunTask | Answered | StopAsked | TaskEnded | Signalled | StoreAsked | TasksCompleted | NotBegun | Imported
+Frame = (
+    RunTask | Reply | StopRequest | TaskEnded | SignalRequest | StoreCall | TasksCompleted | NotStarted | ImportReport
+)
 
 _KINDS: tuple[type, ...] = get_args(Frame)
 _NUMBERS = {kind: number for number, kind in enumerate(_KINDS)}
@@ -144,7 +146,7 @@ _NO_BYTES, _MANY_BYTES = b"\xc4\x00", b"\xc6"
 
 _FIRST_BYTES = 4096
 
-_RENEW_BYTES = 1024 * 1024
+_RESET_BYTES = 1024 * 1024
 """After this amount of data, an empty reader starts with a new buffer. The old one may have grown with a large frame,
 and would keep its size."""
 
@@ -172,11 +174,11 @@ def unpack_job(packet: bytes) -> RunTask:
     return frame
 
 
-def placed(files: Mapping[str, MemoryFile]) -> tuple[dict[str, tuple[int, int]], list[int]]:
+def locate_files(files: Mapping[str, MemoryFile]) -> tuple[dict[str, tuple[int, int]], list[int]]:
     """The place of each value, in the form of `RunTask`, and the descriptors. Several values may be in one file."""
-    filenos = list(dict.fromkeys(parcel.fileno for parcel in files.values()))
+    filenos = list(dict.fromkeys(memory_file.fileno for memory_file in files.values()))
     which = {fileno: place for place, fileno in enumerate(filenos)}
-    return {blob: (which[parcel.fileno], parcel.offset) for blob, parcel in files.items()}, filenos
+    return {blob: (which[memory_file.fileno], memory_file.offset) for blob, memory_file in files.items()}, filenos
 
 
 class FrameReader:
@@ -185,7 +187,7 @@ class FrameReader:
     def __init__(self, max_frame_bytes: int) -> None:
         """`max_frame_bytes` limits the memory for an incomplete frame."""
         self._max_frame_bytes = max_frame_bytes
-        self._renew()
+        self._reset()
 
     def feed(self, data: bytes) -> Iterator[Frame]:
         """The frames that `data` completes.
@@ -202,10 +204,10 @@ class FrameReader:
         # MemoryError: a header may announce more elements than fit into memory, before any of them is read.
         except (ValueError, TypeError, OverflowError, RecursionError, MemoryError, msgpack.UnpackException) as problem:
             raise PeerError(f"not a frame: {type(problem).__name__} {problem}") from None
-        if self._fed_bytes > _RENEW_BYTES and self._cut_bytes == self._fed_bytes:
-            self._renew()
+        if self._fed_bytes > _RESET_BYTES and self._cut_bytes == self._fed_bytes:
+            self._reset()
 
-    def _renew(self) -> None:
+    def _reset(self) -> None:
         # The buffer grows as needed. By default it begins with a megabyte.
         first_bytes = min(_FIRST_BYTES, self._max_frame_bytes)
         self._unpacker = msgpack.Unpacker(
@@ -219,6 +221,6 @@ class FrameReader:
 def _frame(plain: object) -> Frame:
     match plain:
         case [int(number), row] if 0 <= number < len(_KINDS):
-            frame: Frame = from_plain(known(_KINDS[number]), row)
+            frame: Frame = from_plain(register(_KINDS[number]), row)
             return frame
     raise ValueError("expected an array of the number of a kind and the fields of a frame")

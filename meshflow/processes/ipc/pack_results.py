@@ -15,7 +15,7 @@ import struct
 
 from meshflow.errors import PeerError
 from meshflow.processes.ipc.frames import TasksCompleted
-from meshflow.system.shared_progress import BITS, NOTED, Progress
+from meshflow.system.shared_progress import BITS, BUFFERED, Progress
 
 MAX_VALUE_BYTES = 4096
 """Larger values are not noted, so that there is room for others."""
@@ -32,11 +32,11 @@ End = tuple[bytes, float, float]
 """The end of a task in a pack: its value, its start and its end, in wall clock times."""
 
 
-class Notes:
+class ResultBuffer:
     """The notes of a task process that were not sent yet."""
 
     def __init__(self, progress: Progress) -> None:
-        self._cells, self._room = progress.cells, progress.notes
+        self._cells, self._buffer = progress.cells, progress.buffer
         self._number = 0
         self._size = 0
         self._since = 0.0
@@ -44,33 +44,33 @@ class Notes:
     def add(self, number: int, value: bytes, started_at: float, ended_at: float) -> bool:
         """Note the end of task `number`. The numbers since the last `clear` must be consecutive. Returns whether the
         notes must be sent now."""
-        size, room = self._size, self._room
+        size, buffer = self._size, self._buffer
         if not size:
             self._number, self._since = number, started_at
-        _HEAD.pack_into(room, size, started_at, ended_at, len(value))
+        _HEAD.pack_into(buffer, size, started_at, ended_at, len(value))
         size += _HEAD.size
         self._size = end = size + len(value)
-        room[size:end] = value
-        self._cells[NOTED] = (self._number << BITS) + end
-        return ended_at - self._since > _WAIT_S or end + _HEAD.size + MAX_VALUE_BYTES > len(room)
+        buffer[size:end] = value
+        self._cells[BUFFERED] = (self._number << BITS) + end
+        return ended_at - self._since > _WAIT_S or end + _HEAD.size + MAX_VALUE_BYTES > len(buffer)
 
     def frame(self) -> TasksCompleted | None:
         """The frame with the notes; None: there are none."""
-        return TasksCompleted(self._number, bytes(self._room[: self._size])) if self._size else None
+        return TasksCompleted(self._number, bytes(self._buffer[: self._size])) if self._size else None
 
     def clear(self) -> None:
         """Remove the notes, because they were sent."""
-        self._cells[NOTED] = self._size = 0
+        self._cells[BUFFERED] = self._size = 0
 
 
-def look(progress: Progress) -> TasksCompleted | None:
+def read_buffered(progress: Progress) -> TasksCompleted | None:
     """Read the notes of a process. None: there are none, or the process is sending them just now."""
-    number, size = divmod(progress.cells[NOTED], 1 << BITS)
-    data = bytes(progress.notes[:size])
-    return TasksCompleted(number, data) if data and progress.cells[NOTED] >> BITS == number else None
+    number, size = divmod(progress.cells[BUFFERED], 1 << BITS)
+    data = bytes(progress.buffer[:size])
+    return TasksCompleted(number, data) if data and progress.cells[BUFFERED] >> BITS == number else None
 
 
-def ends(completed: TasksCompleted) -> list[End]:
+def parse_ends(completed: TasksCompleted) -> list[End]:
     """The ends of these tasks.
 
     Raises:

@@ -1,1 +1,1 @@
-"""What runs in templates and task processes. Only these processes of a node unpickle."""
+"""What runs in fork servers and task processes. Only these processes of a node unpickle."""

@@ -31,13 +31,13 @@ from meshflow.protocol.records import State, TaskEnded, Usage, Value
 from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.tasks.step import Step
 
 CACHED = "cached"
 """The beginning of the reason of a task that did not run, because its result was in the cache."""
 
-_OF_THE_KEY = (Kind.INPUT, Kind.INPUTS)
+_KEY_KINDS = (Kind.INPUT, Kind.INPUTS)
 """The key of a step has its input files."""
 
 
@@ -55,7 +55,7 @@ class Outcome(Struct):
     usage: Usage | None = None
     rows_file: MemoryFile | None = None
     """The file of which large rows are parts."""
-    earlier: bytes = b""
+    earlier_results: bytes = b""
     """For a batch of calls whose `value` is only the last result: the results before it."""
     dependencies: bytes = b""
     """The record of the attempt."""
@@ -77,7 +77,7 @@ class CacheEntry:
                 random_streams.identity() if any(not each.seed for each in random_streams.of_code) else ""
             )  # for replicates
             self._key = fingerprint and f"task/{digest_of((fingerprint, own, task.inputs_of(data, store)))}"
-        self._inputs = _of_the_key(observer.events)
+        self._inputs = _key_inputs(observer.events)
 
     def find(self, data: MultiTaskData) -> Outcome | None:
         """The kept result, after its saved files were put into their places. None if there is none that still holds, or
@@ -85,60 +85,62 @@ class CacheEntry:
         with suppress(MeshflowError, OSError):
             if not self._key or (found := self._client.cached(self._key)) is None:
                 return None
-            head = parts.head_in(found)
-            kept = wire.decode(Finished, found if head is None else head.note)
-            recorded = [each for each in dependencies.decode(kept.dependencies).dependencies if not _of_the_key([each])]
-            if not _hold(self._client, self._job, recorded):
+            head = parts.parse_head(found)
+            cached = wire.decode(Finished, found if head is None else head.note)
+            recorded = [
+                each for each in dependencies.decode(cached.dependencies).dependencies if not _key_inputs([each])
+            ]
+            if not _still_hold(self._client, self._job, recorded):
                 return None
-            value = kept.value.inline if head is None else _read(self._client, head)
-            if value is None or not _put_back(recorded):
+            value = cached.value.inline if head is None else _read(self._client, head)
+            if value is None or not _restore_files(recorded):
                 return None
             if isinstance(self._task, Step) and self._task.has_own_inputs:
                 value = dump_data(self._task.with_result(data, load_data(value)))
-            asked = [each for each in observer.events if each.kind is Kind.GET]
-            record = record_of(list(dict.fromkeys([*recorded, *self._inputs, *asked])))
-            reason = f"{CACHED}: from run {workflow_of(kept.attempt.run)}"
-            return Outcome(kept.state, reason, value, kept.limit, dependencies=record)
+            reads = [each for each in observer.events if each.kind is Kind.GET]
+            record = record_of(list(dict.fromkeys([*recorded, *self._inputs, *reads])))
+            reason = f"{CACHED}: from run {workflow_of(cached.attempt.run)}"
+            return Outcome(cached.state, reason, value, cached.limit, dependencies=record)
         return None
 
-    def keep(self, outcome: Outcome) -> None:
+    def save(self, outcome: Outcome) -> None:
         """Store the result of the attempt, unless it has not completed, has changed the run, or has had other input
         files than those in its key."""
         recorded = dependencies.decode(outcome.dependencies).dependencies
-        had = {each.name: each for each in self._inputs}
+        key_inputs = {each.name: each for each in self._inputs}
         if not self._key or outcome.state is not State.COMPLETED or self._client.has_effects:
             return
         if any(each.kind is Kind.UNKNOWN for each in recorded) or any(
-            had.get(each.name) != each for each in _of_the_key(recorded)
+            key_inputs.get(each.name) != each for each in _key_inputs(recorded)
         ):
             return
         value = outcome.value
-        bare = Finished(self._job.attempt, outcome.state, Value(), outcome.limit, "", 0.0, 0.0)
-        bare = replace(bare, dependencies=outcome.dependencies)
+        header = Finished(self._job.attempt, outcome.state, Value(), outcome.limit, "", 0.0, 0.0)
+        header = replace(header, dependencies=outcome.dependencies)
         with suppress(MeshflowError, OSError):
             if len(value) + len(outcome.dependencies) <= MAX_RESULT_BYTES - MARGIN_BYTES:
                 whole = Value(value.flatten() if isinstance(value, MemoryFile) else value)
-                self._client.keep(self._key, wire.encode(replace(bare, value=whole)))
+                self._client.save_cached(self._key, wire.encode(replace(header, value=whole)))
             else:
-                parcel = value if isinstance(value, MemoryFile) else filed([value])
-                head = parts.Head(parts_name(self._key, os.urandom(8)), len(parcel), wire.encode(bare))
-                perform_steps(self._client.cache, parts.write(CACHE, self._key, head, parcel.read))
+                memory_file = value if isinstance(value, MemoryFile) else write_memory_file([value])
+                head = parts.Head(parts_name(self._key, os.urandom(8)), len(memory_file), wire.encode(header))
+                perform_steps(self._client.cache, parts.write(CACHE, self._key, head, memory_file.read))
 
 
-def _hold(client: TaskClient, job: DagJob, recorded: Sequence[Dependency]) -> bool:
+def _still_hold(client: TaskClient, job: DagJob, recorded: Sequence[Dependency]) -> bool:
     for each in recorded:
         if each.kind is Kind.GET:
             answer = client.ask(GetField(workflow_of(job.attempt.run), "data", each.name))
-            if dependencies.getting(each.name, answer) != each:
+            if dependencies.get_dependency(each.name, answer) != each:
                 return False
     return hold_here(recorded, Code.entered())
 
 
-def _of_the_key(found: Iterable[Dependency]) -> list[Dependency]:
-    return [each for each in found if each.kind in _OF_THE_KEY]
+def _key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
+    return [each for each in found if each.kind in _KEY_KINDS]
 
 
-def _put_back(recorded: Iterable[Dependency]) -> bool:
+def _restore_files(recorded: Iterable[Dependency]) -> bool:
     saved = [each for each in recorded if each.kind is Kind.SAVED]
     if not saved:
         return True
@@ -148,11 +150,11 @@ def _put_back(recorded: Iterable[Dependency]) -> bool:
 
 
 def _read(client: TaskClient, head: parts.Head) -> MemoryFile | None:
-    parcel = filed([])
-    return parcel if perform_steps(client.cache, parts.read(CACHE, head, parcel.append)) else None
+    memory_file = write_memory_file([])
+    return memory_file if perform_steps(client.cache, parts.read(CACHE, head, memory_file.append)) else None
 
 
-def reused(client: TaskClient, job: InstanceJob, row: tuple[object, ...]) -> Outcome | None:
+def find_reused(client: TaskClient, job: InstanceJob, row: tuple[object, ...]) -> Outcome | None:
     """The result that an instance with this row had in the run that is retried; None if there is none that holds."""
     run = job.attempt.run
     with suppress(Exception):  # A user's __reduce__ may raise anything.
@@ -160,10 +162,10 @@ def reused(client: TaskClient, job: InstanceJob, row: tuple[object, ...]) -> Out
         if isinstance(found, bytes):
             end = wire.decode(TaskEnded, found)
             recorded = dependencies.decode(end.dependencies).dependencies
-            if not _hold(client, job, recorded) or not _put_back(recorded):
+            if not _still_hold(client, job, recorded) or not _restore_files(recorded):
                 return None
             value = client.ask(GetBlob(workflow_of(run), end.value.blob)) if end.value.blob else end.value.inline
             if isinstance(value, bytes):
-                large = filed([value]) if end.value.blob else value
+                large = write_memory_file([value]) if end.value.blob else value
                 return Outcome(end.state, end.reason, large, end.limit, dependencies=end.dependencies)
     return None

@@ -10,7 +10,7 @@ _checked: tuple[Path, object] | None = None
 """The folder as it was when it was last found to be private."""
 
 
-def remember() -> None:
+def precheck() -> None:
     """Check the folder now, so that forked processes need not. If there is a problem, they will report it."""
     with suppress(BadFolder, OSError):
         path()

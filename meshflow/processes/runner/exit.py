@@ -2,7 +2,7 @@
 effect.
 
 Normally, Python destroys all modules at the end. In a forked process, this copies most of the memory that is shared
-with the template, and takes several times as long as a short task. So only objects of the user's code are destroyed:
+with the fork server, and takes several times as long as a short task. So only objects of the user's code are destroyed:
 exit handlers are called, and these objects are finalized. If something is still open after that, Python's normal way is
 used.
 """
@@ -18,7 +18,7 @@ from itertools import islice
 from meshflow.interpreter import loaded_modules
 from meshflow.system import process_tree
 
-ALONE = 93
+NO_CHILDREN = 93
 """The exit code of a process that has left no running programs, so that nobody must search for them."""
 
 _HARMLESS = ("pipe:", "anon_inode:", "/memfd:", "/dev/null")
@@ -28,7 +28,7 @@ _SOCKETS = 2
 """The number of sockets to the node."""
 
 
-def leave(module_count: int) -> None:
+def exit_quickly(module_count: int) -> None:
     """End this process at once, if this is safe. Otherwise this returns, and the process must end like any other
     program. The caller must no longer need any data of the tasks. `module_count` is the number of modules that were
     imported before the tasks."""
@@ -43,7 +43,7 @@ def leave(module_count: int) -> None:
         with suppress(OSError, ValueError, AttributeError):  # A task may have closed or replaced them.
             stream.flush()
     if not process_tree.has_children() and not _has_open_files():
-        os._exit(ALONE)
+        os._exit(NO_CHILDREN)
 
 
 def is_installed(module: str) -> bool:

@@ -11,7 +11,7 @@ from types import ModuleType
 
 from meshflow.interpreter import process_environment
 from meshflow.interpreter.loaded_modules import is_installed, spec_of
-from meshflow.processes.ipc.frames import Imported
+from meshflow.processes.ipc.frames import ImportReport
 from meshflow.protocol.profile import profile_of
 from meshflow.sources import importer
 from meshflow.system.file_stamps import Stamp, stamp
@@ -27,7 +27,8 @@ class ImportLog(MetaPathFinder):
         self.profile = b""
         """That of the running job."""
         self.imports: dict[str, bool] = {}
-        """The modules that were looked for since the last `take`, and whether the environment was as expected."""
+        """The modules that were looked for since the last `take_report`, and whether the environment was as
+        expected."""
         self._variables = dict(process_environment.environment())
         self._stamped = {*sys.modules}
         self._folders = tuple(f"{entry}/" for entry in sys.path)
@@ -44,13 +45,13 @@ class ImportLog(MetaPathFinder):
                 process_environment.of_packages.get(name, False) == now.get(name) for name in foreign
             )
 
-    def take(self) -> Imported | None:
+    def take_report(self) -> ImportReport | None:
         """The report of the imports since the last call; None: there is nothing to learn."""
         imports, self.imports = self.imports, {}
         names = [name for name in imports if self._is_installed(name)]
         packages = [name for name in names if name.partition(".")[0] not in sys.stdlib_module_names]
         stamps = self._new_stamps() if profile_of(self.profile).warm else ()
-        return Imported(tuple(names), not all(map(imports.get, packages)), stamps) if names or stamps else None
+        return ImportReport(tuple(names), not all(map(imports.get, packages)), stamps) if names or stamps else None
 
     def _new_stamps(self) -> tuple[Stamp, ...]:
         """The files that must not change while the process is warm: of packages the top one, of other code all."""
@@ -66,6 +67,6 @@ class ImportLog(MetaPathFinder):
         )
 
     def _is_installed(self, name: str) -> bool:
-        """Whether a module was imported from where a template would find it."""
+        """Whether a module was imported from where a fork server would find it."""
         origin = getattr(spec_of(sys.modules.get(name)), "origin", None)
         return isinstance(origin, str) and origin.startswith(self._folders) and is_installed(origin)

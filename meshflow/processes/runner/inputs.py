@@ -39,7 +39,7 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
     return compose(inputs, task_name=name)
 
 
-def give_row(task: MappedTask, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
+def bind_row(task: MappedTask, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
     """Turn a mapped task into the instance of a job."""
     elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in job.elements}
     task.become(job.name, row_of(job.row, files), elements)

@@ -21,7 +21,7 @@ from itertools import starmap
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import ANSWER_S
-from meshflow.core.worker.lent_slots import LEND_SLOT, WANT_SLOT
+from meshflow.core.worker.signals import LEND_SLOT, WANT_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import RunId
@@ -31,21 +31,21 @@ from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import files
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
-    Answered,
     Frame,
     FrameReader,
-    Imported,
-    NotBegun,
+    ImportReport,
+    NotStarted,
+    Reply,
     RunTask,
-    Signalled,
-    StopAsked,
-    StoreAsked,
+    SignalRequest,
+    StopRequest,
+    StoreCall,
     TaskEnded,
     pack,
     pieces,
     unpack_job,
 )
-from meshflow.processes.ipc.pack_results import Notes
+from meshflow.processes.ipc.pack_results import ResultBuffer
 from meshflow.processes.runner import code_folder
 from meshflow.protocol import dependencies, wire
 from meshflow.protocol.client_messages import StoreAnswers
@@ -61,7 +61,7 @@ from meshflow.system.shared_progress import Progress
 _MAX_FRAME_BYTES = 2**32 - 1
 """The limit of msgpack. The node creates the frames, and has already checked its own limits."""
 
-_REST_S = 1.0
+_IDLE_S = 1.0
 """After this idle time, a process releases the memory files that it keeps for reuse."""
 
 _CODE_S = 3600.0
@@ -86,10 +86,10 @@ class _Call(Struct, frozen=False):
 class NodeLink:
     """The two sockets of a task process."""
 
-    def __init__(self, jobs: socket.socket, talk: socket.socket, progress: Progress) -> None:
+    def __init__(self, jobs: socket.socket, channel: socket.socket, progress: Progress) -> None:
         self._jobs = jobs
-        self._talk = talk
-        self._notes = Notes(progress)
+        self._channel = channel
+        self._results = ResultBuffer(progress)
         self._pid = os.getpid()
         self._lock = threading.Lock()
         """Protects the following attributes, which a task's threads and the reader share."""
@@ -112,32 +112,33 @@ class NodeLink:
         importer.provider = importer.Provider(self._fetch_code, code_folder.path, observer.paused)
         manager_proxies.runs_tasks = True
         while True:
-            if files and not select.select([self._jobs], [], [], _REST_S)[0]:
+            if files and not select.select([self._jobs], [], [], _IDLE_S)[0]:
                 files.clear()
             packet = packet_queue.take_packet(self._jobs)
             if packet is None:
                 return
             frame = unpack_job(packet[1])
             self.begin(frame.number)
-            yield frame, _parcels(frame, packet[2]) if packet[2] else {}
+            yield frame, _memory_files(frame, packet[2]) if packet[2] else {}
 
     def complete(self, value: bytes, started_at: float, ended_at: float) -> None:
-        """Note that the running task of a pack completed; the next one begins with `begin`, or `tell_noted` follows."""
+        """Note that the running task of a pack completed; the next one begins with `begin`, or `flush_results`
+        follows."""
         with self._lock:
-            is_time = self._notes.add(self._number, value, started_at, ended_at)
+            must_flush = self._results.add(self._number, value, started_at, ended_at)
             self._number = 0
-            if is_time:
-                self._say()
+            if must_flush:
+                self._send()
 
-    def tell_noted(self) -> None:
+    def flush_results(self) -> None:
         """Send the notes that the node has not received."""
         with self._lock:
-            self._say()
+            self._send()
 
-    def tell_imported(self, imported: Imported) -> None:
+    def report_imports(self, imported: ImportReport) -> None:
         """Tell the node of the imports of the running job."""
         with self._lock:
-            self._say(imported)
+            self._send(imported)
 
     def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> None:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""
@@ -154,32 +155,32 @@ class NodeLink:
                     ended = replace(ended, state=State.FAILED, rows=None, reason=f"its rows cannot be kept: {problem}")
         with self._lock:
             self._number = 0
-            self._say(ended)
+            self._send(ended)
 
     def refuse(self, number: int) -> None:
         """Tell the node that this task does not begin."""
         with self._lock:
             self._number = 0
-            self._say(NotBegun(number))
+            self._send(NotStarted(number))
 
-    def wait_for_hang_up(self) -> None:
+    def wait_for_close(self) -> None:
         """Accept no more tasks. Returns when the node has closed the connection."""
         poll = select.poll()
-        poll.register(self._talk, 0)  # The end of a connection is always reported.
+        poll.register(self._channel, 0)  # The end of a connection is always reported.
         poll.poll()
 
-    def ask(self, number: int, make: type[Signalled] | type[StoreAsked], *fields: object) -> StoreAnswers:
+    def ask(self, number: int, make: type[SignalRequest] | type[StoreCall], *fields: object) -> StoreAnswers:
         """Send a request of task `number`, and wait for the answer.
 
         Raises:
             RequestFailed: the task has ended, the process was forked by the task, or the node is gone.
         """
-        with self._asking(number):
+        with self._request_lock(number):
             self._start_reader()
             self._call_count += 1
             number_of_call = self._call_count
             call = self._calls[number_of_call] = _Call()
-            self._say(make(number, number_of_call, *fields))  # type: ignore[arg-type]
+            self._send(make(number, number_of_call, *fields))  # type: ignore[arg-type]
         call.is_answered.wait()
         if call.answers is None:
             raise RequestFailed("there will be no answer: the task or its node ended in the meantime")
@@ -192,18 +193,18 @@ class NodeLink:
         Raises:
             RequestFailed: as `ask`.
         """
-        with self._asking(number):
+        with self._request_lock(number):
             self._call_count += 1
             number_of_call = self._call_count
             call = self._calls[number_of_call] = _Call()
-            self._say(StoreAsked(number, number_of_call, wire.encode(request)))
+            self._send(StoreCall(number, number_of_call, wire.encode(request)))
         until = time.monotonic() + timeout_s
         if self._reader is not None:
             call.is_answered.wait(timeout_s)
         while self._reader is None and call.answers is None and (rest_s := until - time.monotonic()) > 0:
-            if not select.select([self._talk], [], [], rest_s)[0] or not (data := self._talk.recv(READ_BYTES)):
+            if not select.select([self._channel], [], [], rest_s)[0] or not (data := self._channel.recv(READ_BYTES)):
                 break
-            self._take(data)
+            self._feed(data)
         with self._lock:
             self._calls.pop(number_of_call, None)
         return None if call.answers is None or call.answers.error else call.answers.answers[0]
@@ -213,15 +214,15 @@ class NodeLink:
         answer = self.ask_for_cached(self._number, GetBlob(RunId(snapshot), FILES), _CODE_S)
         return answer if isinstance(answer, bytes) else None
 
-    def tell(self, number: int, request: StoreRequest) -> None:
+    def send_store_request(self, number: int, request: StoreRequest) -> None:
         """Send a request to the store, without waiting for an answer.
 
         Raises:
             RequestFailed: as `ask`.
         """
-        with self._asking(number):
+        with self._request_lock(number):
             self._call_count += 1
-            self._say(StoreAsked(number, self._call_count, wire.encode(request)))
+            self._send(StoreCall(number, self._call_count, wire.encode(request)))
 
     def lend_slot(self, is_lent: bool) -> None:
         """Tell the node to give the slot of the running task to other tasks, or ask for it back. A forked process has
@@ -232,7 +233,7 @@ class NodeLink:
             if self._number:
                 self._call_count += 1
                 action = LEND_SLOT if is_lent else WANT_SLOT
-                self._say(Signalled(self._number, self._call_count, action, wire.encode_value({}), None))
+                self._send(SignalRequest(self._number, self._call_count, action, wire.encode_value({}), None))
 
     @property
     def is_stopping(self) -> bool:
@@ -246,21 +247,21 @@ class NodeLink:
         Raises:
             RequestFailed: as `ask`.
         """
-        with self._asking(number):
+        with self._request_lock(number):
             self._start_reader()
             return self._stop_reader
 
-    def _say(self, frame: Frame | None = None) -> None:
+    def _send(self, frame: Frame | None = None) -> None:
         """Send a frame, after the notes that were not sent yet."""
-        noted = self._notes.frame()
+        buffered = self._results.frame()
         head, *rest = (b"",) if frame is None else pieces(frame)
-        if head := head if noted is None else pack(noted) + head:
+        if head := head if buffered is None else pack(buffered) + head:
             for piece in (head, *rest):
-                self._talk.sendall(piece)
-            self._notes.clear()
+                self._channel.sendall(piece)
+            self._results.clear()
 
     @contextmanager
-    def _asking(self, number: int) -> Iterator[None]:
+    def _request_lock(self, number: int) -> Iterator[None]:
         # This check comes before the lock, because a fork may have copied the lock while it was held.
         if os.getpid() != self._pid:
             raise RequestFailed("a process forked by a task cannot use the task's signal and store; let the task do it")
@@ -302,27 +303,27 @@ class NodeLink:
 
     def _read_answers(self) -> None:
         with suppress(OSError):
-            while data := self._talk.recv(READ_BYTES):
-                self._take(data)
+            while data := self._channel.recv(READ_BYTES):
+                self._feed(data)
         with self._lock:
             for call in self._calls.values():
                 call.is_answered.set()
 
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         if self._frames is None:
             self._frames = FrameReader(_MAX_FRAME_BYTES)
         for frame in self._frames.feed(data):
             with self._lock:
-                self._hear(frame)
+                self._dispatch(frame)
 
-    def _hear(self, frame: Frame) -> None:
+    def _dispatch(self, frame: Frame) -> None:
         match frame:
-            case Answered(call=number, answers=answers):
+            case Reply(call=number, answers=answers):
                 call = self._calls.pop(number, None)
                 if call is not None:
                     call.answers = wire.decode(StoreAnswers, answers)
                     call.is_answered.set()
-            case StopAsked(number=number):
+            case StopRequest(number=number):
                 if number == self._number:
                     self._stop()
                 elif number > self._number:
@@ -331,7 +332,7 @@ class NodeLink:
                 raise AssertionError(f"a node does not say {frame!r} here")
 
 
-def _parcels(frame: RunTask, filenos: Sequence[int]) -> dict[str, MemoryFile]:
+def _memory_files(frame: RunTask, filenos: Sequence[int]) -> dict[str, MemoryFile]:
     """The values in files, by the keys of their blobs."""
     places = frame.places or {}
     sizes = {value.blob: value.size_bytes for value in frame.job.blobs}
@@ -376,11 +377,11 @@ class TaskClient:
         if request.action == "start_dag" and (record := observer.since_last()):
             arguments["dependencies"] = record
         pickled = None if data is None else datasets.dump_inline(data)
-        answered = self._link.ask(self._number, Signalled, request.action, wire.encode_value(arguments), pickled)
-        if answered.error:
-            refusal = {"error": answered.error, "kind": _REFUSAL_KINDS.get(request.action)}
+        reply = self._link.ask(self._number, SignalRequest, request.action, wire.encode_value(arguments), pickled)
+        if reply.error:
+            refusal = {"error": reply.error, "kind": _REFUSAL_KINDS.get(request.action)}
             return Response(False, request.uid, payload=refusal)
-        result = answered.answers[0]
+        result = reply.answers[0]
         return Response(True, request.uid, payload=result if isinstance(result, dict) else None)
 
     def stop_fileno(self) -> int:
@@ -407,18 +408,18 @@ class TaskClient:
         """The cache as a store, for results in parts."""
         return CacheStore(self._link, self._number)
 
-    def keep(self, key: str, data: bytes) -> None:
+    def save_cached(self, key: str, data: bytes) -> None:
         """Store a result in the cache, if that is possible now.
 
         Raises:
             RequestFailed: the task has ended, the process was forked by the task, or the node is gone.
         """
-        self._link.tell(self._number, PutBlob(CACHE, key, data))
+        self._link.send_store_request(self._number, PutBlob(CACHE, key, data))
 
     def perform(self, request: StoreRequest) -> Answer:
         """As `ask`, for a request of the task, which becomes a dependency."""
         if isinstance(request, GetField) and request.section == "data":
-            observer.add(dependencies.getting(request.key, found := self.ask(request)))
+            observer.add(dependencies.get_dependency(request.key, found := self.ask(request)))
             return found
         self._has_written = self._has_written or not isinstance(request, PutBlob)
         answer: Answer = True  # A request without an answer may have been performed.
@@ -426,9 +427,9 @@ class TaskClient:
             return (answer := self.ask(request))
         finally:
             if isinstance(request, SetFields) and request.section == "data" and answer is True:
-                observer.add(*starmap(dependencies.setting, request.items.items()))
+                observer.add(*starmap(dependencies.set_dependency, request.items.items()))
             elif isinstance(request, ExtendField) and request.section == "data" and answer is True:
-                observer.add(dependencies.pushing(request.key, request.values))
+                observer.add(dependencies.push_dependency(request.key, request.values))
 
     def ask(self, request: StoreRequest) -> Answer:
         """Send one request to the store, and return the answer.
@@ -436,7 +437,7 @@ class TaskClient:
         Raises:
             StoreUnavailable: the store did not answer.
         """
-        answered = self._link.ask(self._number, StoreAsked, wire.encode(request, is_sound=True))
-        if answered.error:
-            raise StoreUnavailable(answered.error)
-        return answered.answers[0]
+        reply = self._link.ask(self._number, StoreCall, wire.encode(request, is_sound=True))
+        if reply.error:
+            raise StoreUnavailable(reply.error)
+        return reply.answers[0]

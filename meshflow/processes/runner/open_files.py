@@ -39,13 +39,13 @@ class OpenFiles:
                 writer.flush()
         if self._count == _count():
             return True
-        is_fit = True
+        is_reusable = True
         if new := self._new():
             self._flush([*filter(_is_written, new)])  # The collector may close a file before its buffer.
             gc.collect()
-            is_fit = _unlock(self._new())
+            is_reusable = _unlock(self._new())
         self._known, self._count = {*_files().items()}, _count()
-        return is_fit
+        return is_reusable
 
     def _new(self) -> list[int]:
         return [int(fileno) for fileno, _ in _files().items() - self._known]
@@ -114,7 +114,7 @@ def _is_hdf5(fileno: int) -> bool:
 
 def _has_write_lock(fileno: int) -> bool:
     try:
-        with open(f"{_DESCRIPTORS}info/{fileno}", "rb") as told:
-            return any(line.startswith(b"lock:") and b" WRITE " in line for line in told)
+        with open(f"{_DESCRIPTORS}info/{fileno}", "rb") as info:
+            return any(line.startswith(b"lock:") and b" WRITE " in line for line in info)
     except OSError:
         return False

@@ -1,10 +1,10 @@
-"""In a new template: imports installed modules for all task processes that will be forked from it.
+"""In a new fork server: imports installed modules for all task processes that will be forked from it.
 
 A fork copies neither threads nor child processes, and shares open files with its siblings. So a module whose import
 leaves any of these is *refused*, and so is one that fails, or that imports code which the user may edit. An import
-cannot be undone: the template then ends, and its node makes another one without this module.
+cannot be undone: the fork server then ends, and its node makes another one without this module.
 
-Invariant: after `renew`, a forked process draws other random numbers than its siblings.
+Invariant: after `reseed`, a forked process draws other random numbers than its siblings.
 """
 
 import atexit
@@ -21,6 +21,8 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
+from functools import cache, wraps
+from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from typing import Any, NoReturn
 
@@ -28,9 +30,14 @@ from meshflow.interpreter.loaded_modules import is_installed, spec_of
 from meshflow.system import process_tree
 from meshflow.system.file_stamps import CHANGING, Stamp, stamp
 
+_METADATA = (".dist-info", ".egg-info", ".egg")
+
+
 _HARMLESS_THREADS = ("jemalloc_bg_thd", "polars-ooc-clea")
 """Threads that only tidy up, by the names that the kernel shows. pyarrow and polars start them."""
+
 _HARMLESS_FILES = ("/dev/null", "/dev/urandom", "/dev/random")
+
 _NO_SETTINGS = ("/proc/", "/sys/", "/dev/")
 
 _THREAD_END_S, _THREAD_POLL_S = 0.2, 0.002
@@ -38,19 +45,19 @@ _THREAD_END_S, _THREAD_POLL_S = 0.2, 0.002
 
 _EXIT_S = 2
 
-_CHOSEN_SEEDS = 1 << 96
+_MIN_RANDOM_SEED = 1 << 96
 """NumPy takes 128 bits from the system for a generator without a seed. People choose smaller numbers."""
 
 _generators: list[Any] = []
 """The random generators that modules have created without a seed."""
 
 
-class Refused(Exception):
-    """This process cannot be a template, because of the last import."""
+class ImportRefused(Exception):
+    """This process cannot be a fork server, because of the last import."""
 
 
-class Preloading:
-    """The imports of one template."""
+class Preloader:
+    """The imports of one fork server."""
 
     def __init__(self) -> None:
         self._began_ns = time.time_ns()
@@ -78,11 +85,11 @@ class Preloading:
         if not _is_installed(spec):
             return "it is not an installed package, and runs bring their own version of such code"
         try:
-            with self._watched():
+            with self._observe_import():
                 importlib.import_module(name)
         except BaseException as problem:  # An import may raise anything.
             if not (isinstance(problem, ModuleNotFoundError) and problem.name == name):
-                raise Refused(f"{type(problem).__name__}: {problem}") from None
+                raise ImportRefused(f"{type(problem).__name__}: {problem}") from None
             self._check()
             return str(problem)
         self._check()
@@ -94,9 +101,9 @@ class Preloading:
         files = {name: file for name, module in self._new().items() if (file := _file_of(module))}
         settings = [path for path in self._read if not path.startswith(_NO_SETTINGS) and not is_installed(path)]
         if files and (bit_generator := getattr(sys.modules.get("numpy.random"), "BitGenerator", None)):
-            made = [each for each in gc.get_objects() if issubclass(type(each), bit_generator)]
-            seeds = [getattr(getattr(each, "seed_seq", None), "entropy", None) for each in made]
-            _generators.extend(each for each, seed in zip(made, seeds, strict=True) if _is_by_chance(seed))
+            generators = [each for each in gc.get_objects() if issubclass(type(each), bit_generator)]
+            seeds = [getattr(getattr(each, "seed_seq", None), "entropy", None) for each in generators]
+            _generators.extend(each for each, seed in zip(generators, seeds, strict=True) if _is_random_seed(seed))
         folders = [stamp(entry) for entry in sys.path if is_installed(os.path.join(entry, ""))]
         stamps = {name: stamp(file, self._began_ns) for name, file in files.items()}
         few = [each for name, each in stamps.items() if each[1] == CHANGING or _is_package(name)]
@@ -112,19 +119,19 @@ class Preloading:
         self._checked |= names
         for name in names:
             if (file := _file_of(sys.modules.get(name))) and not is_installed(file):
-                raise Refused(f"it imports {file}, which is not installed")
-        if threads := _lasting_threads():
-            raise Refused(f"it starts a thread ({threads[0]}), which a forked process would lack")
+                raise ImportRefused(f"it imports {file}, which is not installed")
+        if threads := _persistent_threads():
+            raise ImportRefused(f"it starts a thread ({threads[0]}), which a forked process would lack")
         if process_tree.has_children():
-            raise Refused("it starts another process")
+            raise ImportRefused("it starts another process")
         for _, file in _open_files().items() - self._open_files.items():
             if file not in _HARMLESS_FILES:
-                raise Refused(f"it keeps {file} open, which all runs would share")
+                raise ImportRefused(f"it keeps {file} open, which all runs would share")
         for folder in filter(os.path.exists, self._folders):
-            raise Refused(f"it makes the folder {folder}, which all runs would share")
+            raise ImportRefused(f"it makes the folder {folder}, which all runs would share")
 
     @contextmanager
-    def _watched(self) -> Iterator[None]:
+    def _observe_import(self) -> Iterator[None]:
         """Note what an import does besides importing."""
 
         def opened(file: object = None, mode: str = "r", *_: object, **__: object) -> None:
@@ -137,14 +144,50 @@ class Preloading:
 
         with ExitStack() as watches:
             for holder, name in ((builtins, "open"), (io, "open"), (os.path, "exists"), (os.path, "isfile")):
-                watches.enter_context(_watching(holder, name, before=opened))
-            watches.enter_context(_watching(random.Random, "seed", before=seeded))
-            watches.enter_context(_watching(tempfile, "mkdtemp", after=self._folders.append))
+                watches.enter_context(_intercept(holder, name, before=opened))
+            watches.enter_context(_intercept(random.Random, "seed", before=seeded))
+            watches.enter_context(_intercept(tempfile, "mkdtemp", after=self._folders.append))
             yield
 
 
+@cache
+def cache_entry_points() -> None:
+    """From now on, `importlib.metadata.entry_points` answers from memory while the same packages are installed.
+
+    Many libraries look for plugins when they are first used: scikit-learn through narwhals, xarray, matplotlib, jax.
+    For each such question Python reads a file of every installed package, which takes longer than a small run.
+    """
+    from importlib import metadata
+
+    read = metadata.entry_points
+    with suppress(Exception):  # The metadata of any package may be broken.
+        locations, known = _package_locations(), read()
+
+        @wraps(read)
+        def entry_points(**selection: Any) -> Any:
+            return known.select(**selection) if selection and _package_locations() == locations else read(**selection)
+
+        metadata.entry_points = entry_points
+
+
+def _package_locations() -> list[object]:
+    """The finders and folders that provide packages, in a form that changes when one is installed or removed."""
+    locations: list[object] = [each for each in sys.meta_path if hasattr(each, "find_distributions")]
+    for entry in sys.path if PathFinder in locations else ():
+        with suppress(OSError):
+            if _may_have_packages(path := entry or "."):
+                locations.append((entry, os.stat(path).st_ctime_ns))
+    return locations
+
+
+def _may_have_packages(path: str) -> bool:
+    return (
+        is_installed(f"{path}/") or os.path.isfile(path) or any(each.endswith(_METADATA) for each in os.listdir(path))
+    )
+
+
 @contextmanager
-def _watching(
+def _intercept(
     holder: object, name: str, before: Callable[..., None] | None = None, after: Callable[[Any], None] | None = None
 ) -> Iterator[None]:
     """In this block, `before` gets the arguments of each call of a function, and `after` its result."""
@@ -169,7 +212,7 @@ def _watching(
 
 
 @contextmanager
-def as_in_run(variables: Mapping[bytes, bytes | None], folder: bytes) -> Iterator[None]:
+def run_environment(variables: Mapping[bytes, bytes | None], folder: bytes) -> Iterator[None]:
     """In this block, the process has the variables and the folder of a run, and its output is dropped. The variables
     that imports set stay."""
     before = {name: os.environb.get(name) for name in variables}
@@ -180,8 +223,8 @@ def as_in_run(variables: Mapping[bytes, bytes | None], folder: bytes) -> Iterato
             os.chdir(folder)
         with open(os.devnull, "wb") as nothing:
             for fileno in (1, 2):
-                undo.callback(os.close, kept := os.dup(fileno))
-                undo.callback(os.dup2, kept, fileno)
+                undo.callback(os.close, saved := os.dup(fileno))
+                undo.callback(os.dup2, saved, fileno)
                 os.dup2(nothing.fileno(), fileno)
         for stream in (sys.stdout, sys.stderr):
             undo.callback(stream.flush)
@@ -200,24 +243,24 @@ def _set(variables: Iterable[tuple[bytes, bytes | None]]) -> None:
 
 def import_all(names: Sequence[str]) -> None:
     """Import these modules into this process. If one cannot be used, its output says why."""
-    preloading = Preloading()
+    preloader = Preloader()
     for name in names:
         try:
-            reason = preloading.add(name)
-        except Refused as refusal:
+            reason = preloader.add(name)
+        except ImportRefused as refusal:
             reason = str(refusal)
         if reason:
             print(f"node.preload: {name!r} is left out: {reason}", file=sys.stderr, flush=True)
 
 
-def give_up() -> NoReturn:
-    """End a template that was refused. Exit handlers remove what the imports have made."""
+def abort() -> NoReturn:
+    """End a fork server that was refused. Exit handlers remove what the imports have made."""
     signal.alarm(_EXIT_S)
     atexit._run_exitfuncs()
     os._exit(1)
 
 
-def renew() -> None:
+def reseed() -> None:
     """In a new task process: it must not draw the same random numbers as the others. `random` sees to that itself."""
     for generator in _generators:
         if isinstance(generator, random.Random):
@@ -232,8 +275,8 @@ def _is_package(name: str) -> bool:
     return "." not in name and name not in sys.stdlib_module_names
 
 
-def _is_by_chance(seed: object) -> bool:
-    return isinstance(seed, int) and seed >= _CHOSEN_SEEDS
+def _is_random_seed(seed: object) -> bool:
+    return isinstance(seed, int) and seed >= _MIN_RANDOM_SEED
 
 
 def _is_installed(spec: Any) -> bool:
@@ -256,7 +299,7 @@ def _open_files() -> dict[str, str]:
     return found
 
 
-def _lasting_threads() -> list[str]:
+def _persistent_threads() -> list[str]:
     """The names of other threads that matter, and that do not end for a fork, as those of OpenBLAS do."""
     if others := [each.name for each in threading.enumerate() if each is not threading.main_thread()]:
         return others

@@ -32,8 +32,8 @@ ever requested. Nothing else that can be read as quickly distinguishes open file
 
 _MARK = MARK.encode()
 
-_HEARD_POLL_S = 0.0002
-_HEARD_S = 2.0
+_DRAIN_POLL_S = 0.0002
+_DRAIN_S = 2.0
 """If the node has not read the output after this time, it has a problem, or a remaining thread of a task prints without
 end."""
 
@@ -50,10 +50,10 @@ def are_pipes_empty() -> bool:
     return not (_ioctl(1, FIONREAD, _unread_at) or _unread.value or _ioctl(2, FIONREAD, _unread_at) or _unread.value)
 
 
-_PRINTED = "meshflow.printed"
+_ERROR_HANDLER = "meshflow.printed"
 
 
-def _printed(problem: UnicodeError) -> tuple[str | bytes, int]:
+def _encode_error(problem: UnicodeError) -> tuple[str | bytes, int]:
     """The output for a character that UTF-8 cannot encode. If it stands for a byte, as in file names, this byte is
     printed."""
     if isinstance(problem, UnicodeEncodeError) and "\udc80" <= (sign := problem.object[problem.start]) <= "\udcff":
@@ -61,10 +61,10 @@ def _printed(problem: UnicodeError) -> tuple[str | bytes, int]:
     return codecs.backslashreplace_errors(problem)
 
 
-codecs.register_error(_PRINTED, _printed)
+codecs.register_error(_ERROR_HANDLER, _encode_error)
 
 
-class Surroundings:
+class ProcessState:
     """The environment that the tasks of one process share and may change. The state before the first task is
     remembered."""
 
@@ -79,7 +79,7 @@ class Surroundings:
         self.begin()
 
     def begin(self) -> None:
-        """Read the values that differ between task processes. The template has read the others for all processes."""
+        """Read the values that differ between task processes. The fork server has read the others for all processes."""
         if _MARK in _environment():
             self._environment[_MARK] = _environment()[_MARK]
         # `signal.getsignal` would convert the handlers to members of an enumeration, which takes as long as all the
@@ -88,7 +88,7 @@ class Surroundings:
         for fileno in _PIPES:
             fcntl.fcntl(fileno, fcntl.F_SETSIG, _MARKS + fileno)
 
-    def keep_path(self) -> None:
+    def save_path(self) -> None:
         """From now on, this module path is the initial state, because the code of a run adds its own folders."""
         if sys.path != self._path:
             self._path = list(sys.path)
@@ -105,18 +105,18 @@ class Surroundings:
             except (OSError, ValueError, AttributeError):  # A task may have closed or replaced them.
                 continue
 
-    def is_heard(self) -> bool:
+    def wait_for_output(self) -> bool:
         """Wait until the node has read the output. False: this is impossible, because the pipes are not in their
         places, or the output does not end."""
         if _fcntl(1, fcntl.F_GETSIG) != _MARKS + 1 or _fcntl(2, fcntl.F_GETSIG) != _MARKS + 2:
             return False
         if are_pipes_empty():
             return True
-        give_up_at = time.monotonic() + _HEARD_S
+        give_up_at = time.monotonic() + _DRAIN_S
         while not are_pipes_empty():
             if time.monotonic() > give_up_at:
                 return False
-            time.sleep(_HEARD_POLL_S)
+            time.sleep(_DRAIN_POLL_S)
         return True
 
     def restore(self) -> None:
@@ -149,7 +149,7 @@ class Surroundings:
         self._stdout, self._stderr = (
             # The streams are written line by line, so that output is visible while the task runs. The descriptors
             # outlive the streams.
-            open(fileno, "w", buffering=1, encoding="utf-8", errors=_PRINTED, closefd=False)  # noqa: SIM115
+            open(fileno, "w", buffering=1, encoding="utf-8", errors=_ERROR_HANDLER, closefd=False)  # noqa: SIM115
             for fileno in _PIPES
         )
         sys.stdout = sys.__stdout__ = self._stdout  # type: ignore[misc]

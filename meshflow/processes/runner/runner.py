@@ -29,7 +29,7 @@ from types import FrameType, TracebackType
 from typing import NoReturn, assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
-# template.
+# fork server.
 import meshflow.tasks.bash_task
 import meshflow.tasks.python_task  # noqa: F401
 from meshflow.core import spans
@@ -46,18 +46,18 @@ from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import buffers, class_states, random_streams
-from meshflow.processes.ipc.fork_requests import Birth
+from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
 from meshflow.processes.runner import cache_client, calls, exit
 from meshflow.processes.runner.cache_client import CacheEntry, Outcome
 from meshflow.processes.runner.calls import Callees, outcome_of_calls
 from meshflow.processes.runner.import_log import ImportLog
-from meshflow.processes.runner.inputs import give_row, input_of, rows_of
+from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
 from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
-from meshflow.processes.runner.reset import Surroundings
-from meshflow.processes.runner.taint import Traces
+from meshflow.processes.runner.reset import ProcessState
+from meshflow.processes.runner.taint import Taint
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -76,7 +76,7 @@ from meshflow.sources import importer
 from meshflow.system import process_tree
 from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import MemoryFile
-from meshflow.system.shared_progress import BEGUN, BITS, HALT, Progress
+from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
 from meshflow.tasks.function_task import MappedTask
 
@@ -111,38 +111,38 @@ node_link: NodeLink | None = None
 """The connection to the node, in a process that runs tasks."""
 
 
-def run_tasks(birth: Birth, runner: "TaskRunner", rehearsal: bytes, pages: HotPages | None = None) -> None:
-    """Run tasks until the node closes the connection, with the `runner` of the template. If there is time, run its
-    `rehearsal` first, and copy the `pages` that tasks will need."""
+def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, pages: HotPages | None = None) -> None:
+    """Run tasks until the node closes the connection, with the `runner` of the fork server. If there is time, run its
+    `warm_up_packet` first, and copy the `pages` that tasks will need."""
     global is_task_process, node_link
     is_task_process = True
-    endpoints = birth.endpoints
+    endpoints = setup.endpoints
     try:
         _signal.signal(_signal.SIGTERM, _raise_terminated)  # `signal.signal` checks many objects.
-        os.register_at_fork(after_in_child=_end_as_others)
+        os.register_at_fork(after_in_child=_reset_sigterm)
         os.setsid()
-        process_tree.hear_of_parents_end(birth.template)
+        process_tree.exit_with_parent(setup.fork_server)
         process_tree.adopt_orphans()
-        process_tree.offer_to_oom_killer()
-        process_tree.mark(birth.mark)
+        process_tree.raise_oom_score()
+        process_tree.mark(setup.mark)
         for pipe, fileno in ((endpoints.stdout, 1), (endpoints.stderr, 2)):
             os.dup2(pipe, fileno)
             os.close(pipe)
         progress = Progress(endpoints.progress)
-        jobs, talk = socket.socket(fileno=endpoints.jobs), socket.socket(fileno=endpoints.talk)
-        link = node_link = NodeLink(jobs, talk, progress)
+        jobs, channel = socket.socket(fileno=endpoints.jobs), socket.socket(fileno=endpoints.channel)
+        link = node_link = NodeLink(jobs, channel, progress)
         module_count = len(sys.modules)
-        runner.join(link, progress)
+        runner.attach(link, progress)
         if not _is_readable(jobs):
-            runner.rehearse(rehearsal)
+            runner.warm_up(warm_up_packet)
             if pages is not None:
                 pages.copy(lambda: _is_readable(jobs))
         if runner.serve() and pages is not None:
-            pages.note()
-        runner.forget()
-        exit.leave(module_count)
+            pages.record()
+        runner.drop_code()
+        exit.exit_quickly(module_count)
     except Terminated:
-        _end_terminated()
+        _exit_terminated()
 
 
 def _is_readable(jobs: socket.socket) -> bool:
@@ -156,13 +156,13 @@ def _raise_terminated(number: int, frame: FrameType | None) -> NoReturn:
     raise Terminated
 
 
-def _end_as_others() -> None:
+def _reset_sigterm() -> None:
     """In a process that a task forks, SIGTERM has its default effect again, as `multiprocessing` expects."""
     if signal.getsignal(signal.SIGTERM) is _raise_terminated:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _end_terminated() -> NoReturn:
+def _exit_terminated() -> NoReturn:
     """Wait until all child processes have ended, which got the signal at the same time. Then end this process so that
     the exit status shows the reason."""
     for stream in (sys.stdout, sys.stderr):
@@ -185,8 +185,8 @@ class TaskRunner:
         self._bundles: dict[str, bundles.Bundle] = {}
         self._callees = Callees()
         observer.prepare()
-        self._surroundings = Surroundings()
-        self._traces = Traces()
+        self._state = ProcessState()
+        self._taint = Taint()
         self._open_files = OpenFiles()
         self._import_log = ImportLog()
         self._meter = Meter()
@@ -212,12 +212,12 @@ class TaskRunner:
 
         self._attempt = traced  # type: ignore[method-assign]
 
-    def join(self, link: NodeLink, progress: Progress) -> None:
+    def attach(self, link: NodeLink, progress: Progress) -> None:
         """From now on, run the tasks that arrive over this link, in this process."""
         self._link = link
         self._cells = progress.cells
         self._pid = os.getpid()
-        self._surroundings.begin()
+        self._state.begin()
 
     def serve(self) -> bool:
         """Run the arriving tasks until the node closes the connection. Returns whether there were any.
@@ -227,29 +227,29 @@ class TaskRunner:
         """
         frame = None
         for frame, files in self._link.tasks():
-            if not self._take(frame):
+            if not self._accept(frame):
                 self._link.refuse(frame.number)
                 continue
             self._meter, self._import_log.profile = Meter(), frame.job.profile
             is_last = self._run_job(frame.number, frame.job, files)
             del files  # Release large values before the next job.
             if is_last:
-                self._link.wait_for_hang_up()
+                self._link.wait_for_close()
                 break
-            self._surroundings.restore()
+            self._state.restore()
         return frame is not None
 
-    def rehearse(self, packet: bytes) -> None:
+    def warm_up(self, packet: bytes) -> None:
         """Run a task that does nothing, and forget it."""
         frame = unpack_job(packet)
-        self._take(frame)
+        self._accept(frame)
         assert isinstance(frame.job, TaskJob), frame
-        ended, _ = _ended(frame.number, *self._run(frame.job, frame.job.name, frame.number, {}))
+        ended, _ = _end_frame(frame.number, *self._run(frame.job, frame.job.name, frame.number, {}))
         pack(ended)
-        self._surroundings.restore()
-        self.forget()
+        self._state.restore()
+        self.drop_code()
 
-    def forget(self) -> None:
+    def drop_code(self) -> None:
         """Remove all data that came with the tasks so far."""
         self._codes.clear()
         self._bundles.clear()
@@ -279,7 +279,7 @@ class TaskRunner:
 
     def _report(self, number: int, end: _End) -> bool:
         """Send an end in a frame of its own. Returns whether the process can take no further job."""
-        ended, value = _ended(number, *end)
+        ended, value = _end_frame(number, *end)
         self._link.end(ended, value)
         return ended.is_last
 
@@ -288,9 +288,9 @@ class TaskRunner:
     def _run_pack(self, first: int, pack: PackJob) -> bool:
         """Run the tasks of a pack. They differ only in their names, so one job serves for all."""
         job, run, complete = pack.single(0), self._run, self._link.complete
-        for number, name in self._in_turn(first, pack):
+        for number, name in self._each_task(first, pack):
             outcome, started_at, ended_at, is_last = end = run(job, name, number, {})
-            if not is_last and (value := _noted(outcome)) is not None:
+            if not is_last and (value := _plain_value(outcome)) is not None:
                 complete(value, started_at, ended_at)
             elif self._report(number, end):
                 return True
@@ -301,11 +301,11 @@ class TaskRunner:
         `_MAX_CHAIN_S`."""
         job, last = chain.single(0), first + len(chain.more)
         began_at = time.time()  # Unlike other clocks, it also goes on while the host sleeps.
-        for number, name in self._in_turn(first, chain):
+        for number, name in self._each_task(first, chain):
             outcome, started_at, ended_at, is_last = end = self._run(job, name, number, {})
-            value = None if is_last else _noted(outcome)
-            may_go_on = not self._has_signalled and 0.0 <= ended_at - began_at < _MAX_CHAIN_S
-            if value is None or (number < last and not may_go_on):
+            value = None if is_last else _plain_value(outcome)
+            may_continue = not self._has_signalled and 0.0 <= ended_at - began_at < _MAX_CHAIN_S
+            if value is None or (number < last and not may_continue):
                 if number < last:
                     self._link.refuse(number + 1)  # The node must know this before it learns of the end.
                 return self._report(number, end)
@@ -314,20 +314,20 @@ class TaskRunner:
                 job = chain.after(job, number + 1 - first, Value(value, size_bytes=len(value)))
         return False
 
-    def _in_turn(self, first: int, job: GroupJob) -> Iterator[tuple[int, str]]:
+    def _each_task(self, first: int, job: GroupJob) -> Iterator[tuple[int, str]]:
         """The number and the name of each task when it begins, until the node wants no more of them started."""
-        cells, restore, begin = self._cells, self._surroundings.restore, self._link.begin
-        cells[BEGUN] = begun = (first << BITS) + 1
+        cells, restore, begin = self._cells, self._state.restore, self._link.begin
+        cells[STARTED] = begun = (first << BITS) + 1
         yield first, job.name
         for number, name in enumerate(job.more_names, first + 1):
-            cells[BEGUN] = begun = begun + 1
+            cells[STARTED] = begun = begun + 1
             if cells[HALT] == first:  # The order matters: see `system/shared_progress.py`.
                 self._link.refuse(number)
                 return
             restore()
             begin(number)
             yield number, name
-        self._link.tell_noted()
+        self._link.flush_results()
 
     # --- calls ---
 
@@ -343,7 +343,7 @@ class TaskRunner:
         return outcome, started_at, ended_at, self._clean_up(ended_at - started_at)
 
     def _lease(self, job: LeaseJob) -> Outcome:
-        calls.serve(job.socket, job.attempt.task, self._callees, self._surroundings.restore)
+        calls.serve(job.socket, job.attempt.task, self._callees, self._state.restore)
         return Outcome(_COMPLETED, "", b"", None)
 
     # --- tasks ---
@@ -360,7 +360,7 @@ class TaskRunner:
         took_s = ended_at - started_at
         if took_s > BUSY_S:
             outcome = replace(outcome, usage=self._meter.take(took_s))
-        is_last = self._clean_up(took_s) or self._traces.are_left()
+        is_last = self._clean_up(took_s) or self._taint.is_present()
         if took_s > _FILES_S or outcome.state is not _COMPLETED:
             if importer.entered is not None:
                 importer.entered.code = ()
@@ -379,18 +379,18 @@ class TaskRunner:
         may_have_forked = not 0.0 <= took_s < FORK_S
         if may_have_forked and os.getpid() != self._pid:
             sys.exit()  # A process that the task has forked may also come here. It must not report for this process.
-        if self._import_log.imports and (imported := self._import_log.take()):
-            self._link.tell_imported(imported)
-        self._surroundings.flush()
+        if self._import_log.imports and (imported := self._import_log.take_report()):
+            self._link.report_imports(imported)
+        self._state.flush()
         class_states.of_task.clear()
         return (
-            (may_have_forked and process_tree.has_children()) or not self._surroundings.is_heard() or observer.is_full
+            (may_have_forked and process_tree.has_children()) or not self._state.wait_for_output() or observer.is_full
         )
 
-    def _take(self, frame: RunTask) -> bool:
+    def _accept(self, frame: RunTask) -> bool:
         """Store the code of the frame. False: the code of its job is missing."""
-        if frame.is_forgetting:
-            self.forget()
+        if frame.drops_code:
+            self.drop_code()
         self._codes.update(frame.codes)
         self._workflow_id, self._dag_name = workflow_of(frame.job.attempt.run), dag_run_name(frame.job.attempt.run)
         known = (self._codes, self._bundles, self._callees)
@@ -403,19 +403,21 @@ class TaskRunner:
             observer.end()
             empty = datasets.dump_inline(no_items())
             return Outcome(_COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
-        client, data, entry, kept = TaskClient(self._link, number), input_of(job, name, files), None, None
+        client, data, entry, cached = TaskClient(self._link, number), input_of(job, name, files), None, None
         defined_as = name
         if type(job) is InstanceJob:
             defined_as = job.mapped
-            kept = (
-                cache_client.reused(client, job, task.row) if job.is_reusing and isinstance(task, MappedTask) else None
+            cached = (
+                cache_client.find_reused(client, job, task.row)
+                if job.is_reusing and isinstance(task, MappedTask)
+                else None
             )
-        if kept is None and task.job_options.cache:
+        if cached is None and task.job_options.cache:
             entry = CacheEntry(client, job, task, self._bundles[job.payload].fingerprint(defined_as, job.payload), data)
-            kept = None if name in job.forced or defined_as in job.forced else entry.find(data)
-        if kept is not None:
+            cached = None if name in job.forced or defined_as in job.forced else entry.find(data)
+        if cached is not None:
             observer.end()
-            return kept
+            return cached
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         observer.note_values((vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),))
         workflow_id, dag_name = self._workflow_id, self._dag_name
@@ -439,7 +441,7 @@ class TaskRunner:
             value.copy.finish()
         outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None, dependencies=record)
         if entry is not None:
-            entry.keep(outcome)
+            entry.save(outcome)
         return outcome
 
     def _load(self, job: SingleJob, name: str, files: _Files) -> BaseTask:
@@ -451,13 +453,13 @@ class TaskRunner:
         random_streams.begin(f"{self._dag_name}/{name}")
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.note_code(digest, bundle.take_code())
-        self._surroundings.keep_path()
+        self._state.save_path()
         if type(job) is InstanceJob and isinstance(task, MappedTask):
-            give_row(task, job, files)
+            bind_row(task, job, files)
         return task
 
 
-def _noted(outcome: Outcome) -> bytes | None:
+def _plain_value(outcome: Outcome) -> bytes | None:
     """The value of a completed task, if it is small and there is nothing else to report; otherwise None."""
     value = outcome.value
     if type(value) is not bytes or len(value) > MAX_VALUE_BYTES:
@@ -465,15 +467,15 @@ def _noted(outcome: Outcome) -> bytes | None:
     return value if outcome == Outcome(_COMPLETED, "", value, None) else None
 
 
-def _ended(
+def _end_frame(
     number: int, outcome: Outcome, started_at: float, ended_at: float, is_last: bool
 ) -> tuple[TaskEnded, MemoryFile | None]:
     """The report to the node about the end of a task, followed by its value if this is large."""
     value = outcome.value
-    small, large = (outcome.earlier, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
-    told = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
+    small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
+    first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels)
-    return TaskEnded(number, *told, 0, *more), large
+    return TaskEnded(number, *first, 0, *more), large
 
 
 def describe(exc: BaseException) -> str:

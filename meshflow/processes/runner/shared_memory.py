@@ -14,12 +14,12 @@ from meshflow.interpreter.import_hooks import when_imported
 _attaching = threading.local()
 
 
-def watch() -> None:
+def install() -> None:
     """Replace functions of the module when it is imported."""
-    when_imported("multiprocessing.shared_memory", _change)
+    when_imported("multiprocessing.shared_memory", _patch)
 
 
-def _change(module: Any) -> None:
+def _patch(module: Any) -> None:
     """Replace the functions of the module that create and track segments."""
     make = module.SharedMemory.__init__
 

@@ -82,14 +82,14 @@ def _is_by_task() -> bool:
     return frame is None and threading.current_thread() is not threading.main_thread()
 
 
-def _change_asyncio(asyncio: Any) -> None:
+def _patch_asyncio(asyncio: Any) -> None:
     """Undo changes of the event loop and its policy. After `asyncio.run`, there is no loop, and before Python 3.14 a
     task that asks for one would get an error instead of a new loop."""
     set_loop = asyncio.set_event_loop
     get_policy = getattr(asyncio, "get_event_loop_policy", lambda: None)  # Python 3.16 has no policies.
     set_policy = getattr(asyncio, "set_event_loop_policy", lambda _: None)
 
-    def put_back(policy: object) -> None:
+    def restore(policy: object) -> None:
         with warnings.catch_warnings(action="ignore"):
             set_policy(policy)
             with suppress(RuntimeError):
@@ -103,7 +103,7 @@ def _change_asyncio(asyncio: Any) -> None:
     def note() -> None:
         if asyncio not in settings.undo and _is_by_task():
             with warnings.catch_warnings(action="ignore"):
-                settings.undo[asyncio] = partial(put_back, get_policy())
+                settings.undo[asyncio] = partial(restore, get_policy())
 
     for module in (asyncio, asyncio.events):
         for name in ("set_event_loop", "set_event_loop_policy"):
@@ -115,24 +115,24 @@ def watch() -> None:
     """From now on, note changes of settings, and of values that take long to check."""
     settings.serve(_is_by_task)
     pickler.keep_classes()
-    when_imported("asyncio", _change_asyncio)
+    when_imported("asyncio", _patch_asyncio)
     for module, names in _SETTERS.items():
         for name in names:
             wrap(module, name, before=_note_call)
 
 
-class Traces:
+class Taint:
     """Remembers the state of the process before its first task."""
 
     def __init__(self) -> None:
         self._module_count = 0
-        self._looks: list[Callable[[], object]] = []
+        self._checks: list[Callable[[], object]] = []
         """The checks for the modules that were imported."""
         self._arguments = list(sys.argv)
         self._set_by_calls = _set_by_calls()
         self._task_count = 0
 
-    def are_left(self) -> bool:
+    def is_present(self) -> bool:
         """Whether the next task would notice changes by this one. This is called after every task, and most tasks take
         microseconds."""
         if module_state.current is not None:
@@ -143,14 +143,14 @@ class Traces:
             return True
         if len(sys.modules) != self._module_count:
             self._module_count = len(sys.modules)
-            self._looks = [differs for module, differs in _OF_MODULES.items() if module in sys.modules]
+            self._checks = [differs for module, differs in _MODULE_CHECKS.items() if module in sys.modules]
         self._task_count += 1
         return (
             (self._task_count % _FILES_EVERY == 0 and _are_many_open())
             or sys.argv != self._arguments
             or not logging.root.handlers
             or (threading.active_count() > 1 and any(map(_is_of_task, threading.enumerate())))
-            or (bool(self._looks) and any(map(operator.call, self._looks)))
+            or (bool(self._checks) and any(map(operator.call, self._checks)))
             or (bool(_calls) and self._have_calls_changed())
         )
 
@@ -187,8 +187,8 @@ def _is_of_task(thread: threading.Thread) -> bool:
     """Whether a task has started this thread. Many libraries have threads of their own."""
     if thread is threading.main_thread() or thread.name == _OWN_THREAD:
         return False
-    does = getattr(thread, "_target", None) or type(thread)
-    return not (thread.daemon and is_installed(getattr(does, "__module__", None) or ""))
+    target = getattr(thread, "_target", None) or type(thread)
+    return not (thread.daemon and is_installed(getattr(target, "__module__", None) or ""))
 
 
 def _close_figures() -> bool:
@@ -200,7 +200,7 @@ def _close_figures() -> bool:
     return bool(figures.figs)
 
 
-_OF_MODULES: dict[str, Callable[[], object]] = {
+_MODULE_CHECKS: dict[str, Callable[[], object]] = {
     "psutil": _note_call,
     "matplotlib._pylab_helpers": _close_figures,
 }

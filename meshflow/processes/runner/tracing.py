@@ -73,8 +73,8 @@ def _provider() -> "TracerProvider":
     return provider
 
 
-class _LateProvider(trace.TracerProvider):
-    """Stands for the provider of the SDK, which has a thread, and so must not exist in the template."""
+class _LazyProvider(trace.TracerProvider):
+    """Stands for the provider of the SDK, which has a thread, and so must not exist in the fork server."""
 
     def get_tracer(self, *arguments: Any, **keywords: Any) -> trace.Tracer:
         """A tracer that exports its spans."""
@@ -87,7 +87,7 @@ class _LateProvider(trace.TracerProvider):
 def install() -> None:
     """Let the tracers of tasks export their spans, if the SDK is installed. Otherwise tasks must set a provider."""
     if is_installed():
-        trace.set_tracer_provider(_LateProvider())
+        trace.set_tracer_provider(_LazyProvider())
 
 
 @contextmanager

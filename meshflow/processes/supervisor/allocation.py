@@ -2,8 +2,6 @@
 
 Jobs beyond the slots wait in the processes of their run, which start the next one without asking the node. If such a
 job must wait while another process is idle, it is moved there.
-
-A temporary lack of file descriptors, memory or processes on the host. Work that needs them waits and tries again.
 """
 
 import asyncio
@@ -14,11 +12,11 @@ from collections.abc import Callable, Sequence
 
 from meshflow.event_log import log_problem
 from meshflow.ids import RunId
-from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.pool import Pool
 from meshflow.processes.supervisor.task_process import TaskProcess
 
-_PASSING = (
+_TRANSIENT = (
     errno.EMFILE,
     errno.ENFILE,
     errno.ENOBUFS,
@@ -31,44 +29,11 @@ _PASSING = (
 _PAUSE_S = 1.0
 
 
-class Want:
-    """Whether no task processes can be started at the moment. `look_again` is called when this may have changed."""
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, look_again: Callable[[], None]) -> None:
-        self._loop = loop
-        self._look_again = look_again
-        self._timer: asyncio.TimerHandle | None = None
-
-    @property
-    def is_felt(self) -> bool:
-        """Whether there was such a shortage a moment ago."""
-        return self._timer is not None
-
-    def is_cause(self, problem: OSError) -> bool:
-        """Whether this error is temporary. If so, it is reported, and the failed action must be repeated at
-        `look_again`."""
-        if problem.errno not in _PASSING:
-            return False
-        if self._timer is None:
-            log_problem(f"tasks wait, because no task process can accept them: {problem}")
-            self._timer = self._loop.call_later(_PAUSE_S, self._end)
-        return True
-
-    def close(self) -> None:
-        """Cancel the next call of `look_again`."""
-        if self._timer is not None:
-            self._timer.cancel()
-
-    def _end(self) -> None:
-        self._timer = None
-        self._look_again()
-
-
 _MAX_QUEUED = 128
 """The maximum number of jobs behind the running one. The socket to a process always has room for them, and a process
 needs no more while a node is slow to answer."""
 
-_PATIENCE_S, _SHORT_S = 0.15, 0.03
+_SECOND_PROCESS_S, _SHORT_S = 0.15, 0.03
 """A process with large packages costs as much as several short tasks. So while the tasks of a run are short, it gets a
 second one only after this time."""
 
@@ -76,15 +41,15 @@ second one only after this time."""
 class Allocator:
     """The jobs, and the processes that run them."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, fleet: Pool, refuse: Callable[[Assigned, str], None]) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, pool: Pool, refuse: Callable[[Assignment, str], None]) -> None:
         """`refuse` is called with each job that cannot start, and the reason."""
-        self.waiting: deque[Assigned] = deque()
+        self.waiting: deque[Assignment] = deque()
         """The jobs that no process has."""
         self.busy: dict[int, TaskProcess] = {}
         """The processes with jobs, by their numbers."""
-        self.want = Want(loop, self.place)
+        self.shortage = Shortage(loop, self.place)
         self._loop = loop
-        self._fleet = fleet
+        self._pool = pool
         self._refuse = refuse
         self._slots: float = math.inf
         self._checked_run = ""
@@ -95,7 +60,7 @@ class Allocator:
     def close(self) -> None:
         """Assign no more jobs."""
         self._is_closed = True
-        self.want.close()
+        self.shortage.close()
 
     def resize(self, slots: int) -> None:
         """Set the maximum number of busy processes. Running tasks continue. Before the first call there is no limit."""
@@ -104,23 +69,23 @@ class Allocator:
             if 0 <= slots - len(self.busy) <= len(self.waiting):
                 break
             # Surplus processes get no more jobs. If there are more slots now, queued jobs may start elsewhere.
-            self.take_back(process)
+            self.recall(process)
         self.place()
 
-    def put_first(self, recalled: Sequence[Assigned]) -> None:
+    def requeue(self, recalled: Sequence[Assignment]) -> None:
         """Put recalled jobs at the front of the queue."""
         for each in reversed(recalled):
-            if reason := each.doomed.get(each.attempt):
+            if reason := each.pending_kills.get(each.attempt):
                 self._refuse(each, reason)
             else:
                 self.waiting.appendleft(each)
 
-    def take_back(self, process: TaskProcess, *refused: int) -> None:
+    def recall(self, process: TaskProcess, *refused: int) -> None:
         """Take back the jobs that a process has not started, so that any free process can run them."""
-        self.put_first(process.recall(*refused))
+        self.requeue(process.recall(*refused))
         self.release(process)
 
-    def settle(self, process: TaskProcess) -> list[Assigned]:
+    def settle(self, process: TaskProcess) -> list[Assignment]:
         """Take back the jobs that a process has not started, and read its messages."""
         self._is_settling = True
         try:
@@ -132,82 +97,117 @@ class Allocator:
 
     def release(self, process: TaskProcess) -> None:
         """Mark a process without jobs as idle."""
-        if process.assigned or self.busy.pop(process.number, None) is None or process.is_ending:
+        if process.assignments or self.busy.pop(process.number, None) is None or process.is_ending:
             return
-        self._fleet.put_back(process)
+        self._pool.release(process)
 
     def place(self) -> None:
         """Assign waiting jobs to processes. While a slot is free, also move jobs that wait behind others."""
         if self._is_closed or self._is_settling:
             return
         if not self.waiting and len(self.busy) < self._slots:
-            longest = max(self.busy.values(), key=lambda each: len(each.assigned), default=None)
-            if longest is not None and len(longest.assigned) > 1 and self._loop.time() >= longest.alone_until:
-                self.take_back(longest)
+            longest = max(self.busy.values(), key=lambda each: len(each.assignments), default=None)
+            if longest is not None and len(longest.assignments) > 1 and self._loop.time() >= longest.alone_until:
+                self.recall(longest)
         while self.waiting:
-            assigned, process = self.waiting[0], None
+            assignment, process = self.waiting[0], None
             try:
-                process = self._next_process(assigned)
+                process = self._next_process(assignment)
                 if process is None:
                     return
                 self.busy[process.number] = process
-                process.give(assigned)
+                process.give(assignment)
             except OSError as problem:
                 if process is not None:
                     self.release(process)
-                if self.want.is_cause(problem):
+                if self.shortage.note_error(problem):
                     return
-                lacking = "given the task" if process else "started"
-                self._refuse(assigned, f"the task process could not be {lacking}: {problem}")
+                step = "given the task" if process else "started"
+                self._refuse(assignment, f"the task process could not be {step}: {problem}")
             self.waiting.popleft()
 
-    def _patient(self, run: RunId) -> TaskProcess | None:
+    def _sole_process(self, run: RunId) -> TaskProcess | None:
         """The only process of a run, if its next job should wait there for a moment although a slot is free."""
         own = [process for process in self.busy.values() if process.run == run]
-        if len(own) != 1 or own[0].is_ending or len(own[0].assigned) > _MAX_QUEUED or not self._fleet.is_costly(own[0]):
+        if (
+            len(own) != 1
+            or own[0].is_ending
+            or len(own[0].assignments) > _MAX_QUEUED
+            or not self._pool.is_costly(own[0])
+        ):
             return None
         (process,) = own
         if not process.alone_until:
-            process.alone_until = self._loop.time() + _PATIENCE_S
-            process.timers.append(self._loop.call_later(_SHORT_S, self._look_at, process))
+            process.alone_until = self._loop.time() + _SECOND_PROCESS_S
+            process.timers.append(self._loop.call_later(_SHORT_S, self._check_delay, process))
         return process if self._loop.time() < process.alone_until else None
 
-    def _look_at(self, process: TaskProcess) -> None:
+    def _check_delay(self, process: TaskProcess) -> None:
         """End the patience if its time is over, or if the running task is not short."""
         now = self._loop.time()
         until = min(process.alone_until, (process.head.started_at if process.head else now) + _SHORT_S)
         if now < until:
-            process.timers.append(self._loop.call_at(until, self._look_at, process))
+            process.timers.append(self._loop.call_at(until, self._check_delay, process))
         else:
             process.alone_until = -math.inf
             self.place()
 
-    def _next_process(self, assigned: Assigned) -> TaskProcess | None:
+    def _next_process(self, assignment: Assignment) -> TaskProcess | None:
         """The process for the next job: an idle one, a new one, or the one of its tenant with the fewest jobs. None:
         this job and all behind it wait. Otherwise, a run with many jobs would keep other runs from starting.
 
         Raises:
             OSError: a new process cannot be created.
         """
-        run = assigned.tenant
-        if assigned.job.attempt.run != self._checked_run:
-            self._checked_run = assigned.job.attempt.run
-            self._fleet.check(run, assigned.profile)
+        run = assignment.tenant
+        if assignment.job.attempt.run != self._checked_run:
+            self._checked_run = assignment.job.attempt.run
+            self._pool.check(run, assignment.profile)
         if len(self.busy) < self._slots:
-            if (only := self._patient(run)) is not None:
+            if (only := self._sole_process(run)) is not None:
                 return only
-            is_possible = not self.want.is_felt or self._fleet.has_idle(run)
-            return self._fleet.take(run, assigned.profile) if is_possible else None
+            is_possible = not self.shortage.is_active or self._pool.has_idle(run)
+            return self._pool.acquire(run, assignment.profile) if is_possible else None
         if len(self.busy) > self._slots:
             return None
         next_process, count = None, _MAX_QUEUED + 1
         for process in self.busy.values():
-            if process.run != run or process.is_ending or self._fleet.is_worn(process):
+            if process.run != run or process.is_ending or self._pool.is_expired(process):
                 continue
-            if len(process.assigned) < count:
-                next_process, count = process, len(process.assigned)
+            if len(process.assignments) < count:
+                next_process, count = process, len(process.assignments)
         return next_process
 
 
-Placing = Allocator
-"""Its name in the first release."""
+class Shortage:
+    """A temporary lack of file descriptors, memory or processes on the host, during which jobs wait. `retry` is called
+    when it may be over."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, retry: Callable[[], None]) -> None:
+        self._loop = loop
+        self._retry = retry
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_active(self) -> bool:
+        """Whether there was such a shortage a moment ago."""
+        return self._timer is not None
+
+    def note_error(self, problem: OSError) -> bool:
+        """Whether this error is temporary. If so, it is reported, and the failed action must be repeated at
+        `retry`."""
+        if problem.errno not in _TRANSIENT:
+            return False
+        if self._timer is None:
+            log_problem(f"tasks wait, because no task process can accept them: {problem}")
+            self._timer = self._loop.call_later(_PAUSE_S, self._end)
+        return True
+
+    def close(self) -> None:
+        """Cancel the next call of `retry`."""
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _end(self) -> None:
+        self._timer = None
+        self._retry()

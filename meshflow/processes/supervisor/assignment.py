@@ -14,7 +14,7 @@ WARM = "warm:"
 """The beginning of a tenant that warm runs share."""
 
 
-class Assigned(Struct, frozen=False, eq=False):
+class Assignment(Struct, frozen=False, eq=False):
     """A job that was given to a task process, or is about to be."""
 
     job: Job
@@ -29,14 +29,14 @@ class Assigned(Struct, frozen=False, eq=False):
     """The number of its first task, from a count of all tasks of the process. The others have the following numbers."""
     new_codes: tuple[str, ...] = ()
     """The digests of the code that was sent with it."""
-    is_forgetting: bool = False
+    drops_code: bool = False
     may_repeat: bool = False
     """Whether it may run again after it has started. This is true for all jobs in packs."""
     process: int = 0
     """The number of its process; 0: it waits for one."""
     stopping: frozenset[Attempt] = frozenset()
     """The attempts that were asked to stop."""
-    doomed: Mapping[Attempt, str] = field(default_factory=dict)
+    pending_kills: Mapping[Attempt, str] = field(default_factory=dict)
     """The attempts that must end before they start, and the reasons. Other attempts of their pack are running."""
     death_count: int = 0
     """The number of processes that died when this was their next job, but had not started."""

@@ -13,7 +13,7 @@ Invariants:
 import time
 
 from meshflow.core.upkeep.code import FILES
-from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, keep, look_up
+from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, lookup_requests, save_requests
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
@@ -24,23 +24,23 @@ from meshflow.store.store_thread import Storage
 class ResultCache:
     """Searches for and stores results for the tasks of one node."""
 
-    def __init__(self, storage: Storage, executor: Supervisor) -> None:
+    def __init__(self, storage: Storage, supervisor: Supervisor) -> None:
         self._storage = storage
-        self._executor = executor
-        self._asked_bytes = 0
+        self._supervisor = supervisor
+        self._pending_bytes = 0
         """The size of the results that were sent to the store, without an answer yet."""
 
     def perform(self, attempt: Attempt, call: int, request: GetBlob | PutBlob) -> None:
         """Perform the request of a task process. A search for a result gets an answer: its bytes, or None. So does
         each blob of a result in parts, whose process waits for the store."""
-        if isinstance(request, PutBlob) and (parts.bytes_from(request.key) or parts.head_in(request.data)):
+        if isinstance(request, PutBlob) and (parts.bytes_from(request.key) or parts.parse_head(request.data)):
             self._storage.ask(
-                keep(request.key, request.data, time.time()),
-                lambda answers: self._executor.answer(attempt, call, answers[-1]),
-                refuse=lambda _: self._executor.answer(attempt, call, None),
+                save_requests(request.key, request.data, time.time()),
+                lambda answers: self._supervisor.answer(attempt, call, answers[-1]),
+                refuse=lambda _: self._supervisor.answer(attempt, call, None),
             )
         elif isinstance(request, PutBlob):
-            self._keep(request.key, request.data)
+            self._save(request.key, request.data)
         elif request.key == FILES:
             self._fetch(attempt, call, request)
         else:
@@ -50,26 +50,28 @@ class ResultCache:
         """Fetch the code of a run. Its tasks cannot start without it."""
 
         def reply(answers: list[Answer]) -> None:
-            self._executor.answer(attempt, call, answers[0])
+            self._supervisor.answer(attempt, call, answers[0])
 
         self._storage.ask([request], reply)
 
     def _find(self, attempt: Attempt, call: int, key: str) -> None:
         def reply(answers: list[Answer]) -> None:
             now, before = (answer if isinstance(answer, bytes) else None for answer in answers)
-            self._executor.answer(attempt, call, before if now is None else now)
+            self._supervisor.answer(attempt, call, before if now is None else now)
             if now is None and before is not None:
-                self._keep(key, before)
+                self._save(key, before)
 
-        self._storage.ask(look_up(key, time.time()), reply, refuse=lambda _: self._executor.answer(attempt, call, None))
+        self._storage.ask(
+            lookup_requests(key, time.time()), reply, refuse=lambda _: self._supervisor.answer(attempt, call, None)
+        )
 
-    def _keep(self, key: str, data: bytes) -> None:
+    def _save(self, key: str, data: bytes) -> None:
         size_bytes = len(data)
-        if self._asked_bytes + size_bytes > MAX_RESULT_BYTES:
+        if self._pending_bytes + size_bytes > MAX_RESULT_BYTES:
             return
-        self._asked_bytes += size_bytes
+        self._pending_bytes += size_bytes
 
         def done(_: object) -> None:
-            self._asked_bytes -= size_bytes
+            self._pending_bytes -= size_bytes
 
-        self._storage.ask(keep(key, data, time.time()), done, refuse=done)
+        self._storage.ask(save_requests(key, data, time.time()), done, refuse=done)

@@ -86,7 +86,7 @@ class Capture:
             # This does not wait until the pipe is empty, because a process that the task has left may write forever.
             left_bytes = unread_bytes(stream.fileno)
             while left_bytes > 0:
-                left_bytes -= self._take(stream, os.read(stream.fileno, min(left_bytes, CHUNK_BYTES)))
+                left_bytes -= self._append(stream, os.read(stream.fileno, min(left_bytes, CHUNK_BYTES)))
         self._flush()
         if self._held:
             self._release()
@@ -115,11 +115,11 @@ class Capture:
         except BlockingIOError:
             return
         if data:
-            self._take(stream, data)
+            self._append(stream, data)
         else:
             self._close(stream)
 
-    def _take(self, stream: "_Stream", data: bytes) -> int:
+    def _append(self, stream: "_Stream", data: bytes) -> int:
         """Add the bytes to the output of the job. Returns their number."""
         if self._attempt is None:
             return len(data)

@@ -1,13 +1,13 @@
-"""The node's side of a template: starts task processes, sends signals to them, and receives their ends.
+"""The node's side of a fork server: starts task processes, sends signals to them, and receives their ends.
 
-The first template needs as much time as the rest of a node. So the process of a node can start it first
+The first fork server needs as much time as the rest of a node. So the process of a node can start it first
 (`started_early`). It gets the settings of the node when the first task process is forked.
 
 Invariants:
-1. Nothing here blocks the node: requests wait in a queue while the template is starting or busy.
+1. Nothing here blocks the node: requests wait in a queue while the fork server is starting or busy.
 2. For every requested process there is exactly one further report: that it has ended, could not be started, or was
    lost.
-3. If the first template has died, it is replaced when the next process is requested, not earlier. So one that cannot
+3. If the first fork server has died, it is replaced when the next process is requested, not earlier. So one that cannot
    start does not keep the node busy.
 """
 
@@ -24,7 +24,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Protocol
 
-from meshflow.processes.ipc.fork_requests import FIRST_TEMPLATE, ORDER, REPORT, Order, Report
+from meshflow.processes.ipc.fork_requests import COMMAND, FIRST_SERVER, REPORT, Command, Report
 from meshflow.system import out_of_memory, process_tree
 
 if TYPE_CHECKING:
@@ -34,10 +34,10 @@ _START = """\
 import gc, sys
 gc.disable()
 sys.path[:] = sys.argv[2:]
-from meshflow.processes.runner import template
-template.main(int(sys.argv[1]))
+from meshflow.processes.runner import fork_server
+fork_server.main(int(sys.argv[1]))
 """
-"""The program of the template. It searches modules in the same folders as its node, and collects garbage after all
+"""The program of the fork server. It searches modules in the same folders as its node, and collects garbage after all
 imports."""
 
 _NODE_ONLY = ("MESHFLOW_STORE__", "MESHFLOW_LOGGING__", "MESHFLOW_REDIS__", "MESHFLOW_NOTIFY__")
@@ -56,7 +56,8 @@ which takes precedence. By default, they use as many threads as there are cores,
 _READ_BYTES = 64 * 1024
 
 _CLOSE_S = 10.0
-"""The time, in seconds, that the node waits for its template at the end. The template itself stops waiting earlier."""
+"""The time, in seconds, that the node waits for its fork server at the end. The fork server itself stops waiting
+earlier."""
 
 
 class LauncherEvents(Protocol):
@@ -67,8 +68,8 @@ class LauncherEvents(Protocol):
         example `was killed by SIGKILL`. `refused` is the error of the host if the process could not be started."""
 
 
-class StartedTemplate:
-    """The process of a template. It imports the modules for tasks, and then waits for the data of its node."""
+class ServerProcess:
+    """The process of a fork server. It imports the modules for tasks, and then waits for the data of its node."""
 
     def __init__(self, umask: int = -1) -> None:
         """`umask` is the file mode mask of the task processes; -1: that of this process.
@@ -94,8 +95,8 @@ class StartedTemplate:
                 self.control.close()
                 raise
 
-    def tell(self, node_name: str, thread_count: int, preload: Sequence[str] = ()) -> None:
-        """Send the current environment for tasks. Afterwards, the template accepts orders. `thread_count` and
+    def configure(self, node_name: str, thread_count: int, preload: Sequence[str] = ()) -> None:
+        """Send the current environment for tasks. Afterwards, the fork server accepts orders. `thread_count` and
         `preload`: see `Launcher`."""
         now = _environment()
         if thread_count:
@@ -104,11 +105,11 @@ class StartedTemplate:
         changed = {name: now.get(name) for name in {*before, *now} if before.get(name) != now.get(name)}
         path = [os.path.abspath(entry) for entry in sys.path]
         assert self.process.stdin is not None
-        with suppress(BrokenPipeError), self.process.stdin as told:  # If the other end is closed, `_hear` will notice.
-            told.write(json.dumps([node_name, path, changed, preload]).encode())
+        with suppress(BrokenPipeError), self.process.stdin as stdin:  # If the other end is closed, `_read` will notice.
+            stdin.write(json.dumps([node_name, path, changed, preload]).encode())
 
     def close(self) -> None:
-        """End the template, if it is still running. Must be called when it has no child processes."""
+        """End the fork server, if it is still running. Must be called when it has no child processes."""
         self.control.close()
         self.process.kill()
         self.process.wait()
@@ -121,17 +122,17 @@ def _environment() -> dict[str, str]:
     return _MEMORY | {name: text for name, text in os.environ.items() if not name.startswith(_NODE_ONLY)}
 
 
-_early: list[StartedTemplate] = []
-"""The template that waits for the launcher of this process's node."""
+_early: list[ServerProcess] = []
+"""The fork server that waits for the launcher of this process's node."""
 
 
 @contextmanager
 def started_early() -> Iterator[None]:
-    """During this block, a template starts while the node is still being imported. If no node has taken it, it ends
+    """During this block, a fork server starts while the node is still being imported. If no node has taken it, it ends
     with the block."""
     raise_descriptor_limit()
     with suppress(OSError):  # If no process is possible now, the launcher will report this later.
-        _early.append(StartedTemplate())
+        _early.append(ServerProcess())
     try:
         yield
     finally:
@@ -147,16 +148,16 @@ def raise_descriptor_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-class TemplateLink:
-    """The connection to one template."""
+class ServerLink:
+    """The connection to one fork server."""
 
     def __init__(self, loop: "asyncio.AbstractEventLoop", events: LauncherEvents) -> None:
         self._loop = loop
         self._events = events
         self._control: socket.socket | None = None
         self._is_ready = False
-        """Whether the template accepts orders."""
-        self._orders: deque[tuple[bytes, tuple[int, ...]]] = deque()
+        """Whether the fork server accepts orders."""
+        self._commands: deque[tuple[bytes, tuple[int, ...]]] = deque()
         self._partial = b""
         self._pids: dict[int, int | None] = {}
         """`{number: process id}` for the processes that are not known to have ended; None: not forked yet."""
@@ -164,12 +165,12 @@ class TemplateLink:
     @property
     def process_ids(self) -> tuple[int, ...]:
         """The process ids of the existing task processes."""
-        return tuple(pid for number, pid in self._pids.items() if pid is not None and number < FIRST_TEMPLATE)
+        return tuple(pid for number, pid in self._pids.items() if pid is not None and number < FIRST_SERVER)
 
     @property
     def has_processes(self) -> bool:
         """Whether it has task processes, or was asked for some."""
-        return any(number < FIRST_TEMPLATE for number in self._pids)
+        return any(number < FIRST_SERVER for number in self._pids)
 
     def process_id(self, number: int) -> int:
         """The process id of one task process; 0: it is not known to exist."""
@@ -177,10 +178,10 @@ class TemplateLink:
 
     def spawn(self, number: int, filenos: Sequence[int]) -> None:
         """Fork process `number` with these descriptors. The launcher closes them."""
-        self._spawn(Order.SPAWN, number, tuple(filenos))
+        self._spawn(Command.SPAWN, number, tuple(filenos))
 
-    def fork_template(self, number: int, filenos: Sequence[int]) -> None:
-        """Fork another template, with copies of these descriptors.
+    def fork_server(self, number: int, filenos: Sequence[int]) -> None:
+        """Fork another fork server, with copies of these descriptors.
 
         Raises:
             OSError: no descriptors are left.
@@ -191,40 +192,40 @@ class TemplateLink:
         except OSError:
             _close(copies)
             raise
-        self._spawn(Order.FORK_TEMPLATE, number, tuple(copies))
+        self._spawn(Command.FORK_SERVER, number, tuple(copies))
 
     def terminate(self, number: int) -> None:
         """Send SIGTERM to the process and all its child processes."""
-        self._order(Order.TERMINATE, number)
+        self._command(Command.TERMINATE, number)
 
     def kill(self, number: int) -> None:
         """Send SIGKILL to the process and all its child processes."""
-        self._order(Order.KILL, number)
+        self._command(Command.KILL, number)
 
     def retire(self, number: int) -> None:
         """The process will end normally. Programs that its tasks left running may continue."""
-        self._order(Order.RETIRE, number)
+        self._command(Command.RETIRE, number)
 
-    def dismiss(self) -> None:
-        """Let a template without processes end. Programs that its tasks left running continue."""
-        self._order(Order.LEAVE, 0)
+    def shut_down(self) -> None:
+        """Let a fork server without processes end. Programs that its tasks left running continue."""
+        self._command(Command.EXIT, 0)
 
     def drop(self) -> None:
-        """Close the connection. A template that is still running then kills all processes below it, and ends."""
+        """Close the connection. A fork server that is still running then kills all processes below it, and ends."""
         self._disconnect()
-        for _, filenos in self._orders:
+        for _, filenos in self._commands:
             _close(filenos)
-        self._orders.clear()
+        self._commands.clear()
 
     def _launch(self) -> None:
-        """Replace the template, which has died. Raises OSError if this is not possible."""
-        raise ProcessLookupError(errno.ESRCH, "its template has ended")
+        """Replace the fork server, which has died. Raises OSError if this is not possible."""
+        raise ProcessLookupError(errno.ESRCH, "its fork server has ended")
 
     def _connect(self, control: socket.socket, *, is_ready: bool) -> None:
         self._disconnect()
         self._control, self._is_ready, self._partial = control, is_ready, b""
         control.setblocking(False)
-        self._loop.add_reader(control, self._hear)
+        self._loop.add_reader(control, self._read)
 
     def _disconnect(self) -> None:
         if self._control is not None:
@@ -235,9 +236,9 @@ class TemplateLink:
 
     def _become_ready(self) -> None:
         self._is_ready = True
-        self._send_orders()
+        self._send_commands()
 
-    def _spawn(self, order: Order, number: int, filenos: tuple[int, ...]) -> None:
+    def _spawn(self, command: Command, number: int, filenos: tuple[int, ...]) -> None:
         self._pids[number] = None
         if self._control is None:
             try:
@@ -245,38 +246,38 @@ class TemplateLink:
             except OSError as problem:
                 self._loop.call_soon(self._refuse, number, filenos, problem)
                 return
-        self._order(order, number, filenos)
+        self._command(command, number, filenos)
 
-    def _order(self, order: Order, number: int, filenos: tuple[int, ...] = ()) -> None:
+    def _command(self, command: Command, number: int, filenos: tuple[int, ...] = ()) -> None:
         if self._control is None:
-            return  # The template died and took the process with it.
+            return  # The fork server died and took the process with it.
         if not self._is_ready and not filenos:  # A process that must end does not wait for the imports.
-            for waiting in [each for each in self._orders if ORDER.unpack(each[0])[1] == number]:
-                self._orders.remove(waiting)
+            for waiting in [each for each in self._commands if COMMAND.unpack(each[0])[1] == number]:
+                self._commands.remove(waiting)
                 _close(waiting[1])
                 self._loop.call_soon(self._end, number, "was ended before it had started")
             return
-        self._orders.append((ORDER.pack(order, number), filenos))
-        if len(self._orders) == 1 and self._is_ready:
-            self._send_orders()
+        self._commands.append((COMMAND.pack(command, number), filenos))
+        if len(self._commands) == 1 and self._is_ready:
+            self._send_commands()
 
-    def _send_orders(self) -> None:
+    def _send_commands(self) -> None:
         assert self._control is not None
-        while self._orders:
-            data, filenos = self._orders[0]
+        while self._commands:
+            data, filenos = self._commands[0]
             rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", filenos))] if filenos else []
             try:
                 self._control.sendmsg([data], rights)
             except ConnectionError:
-                return  # The template is gone. `_hear` will notice this.
-            except OSError:  # The template is slow, or too many descriptors are on their way.
-                self._loop.add_writer(self._control, self._send_orders)
+                return  # The fork server is gone. `_read` will notice this.
+            except OSError:  # The fork server is slow, or too many descriptors are on their way.
+                self._loop.add_writer(self._control, self._send_commands)
                 return
-            self._orders.popleft()
+            self._commands.popleft()
             _close(filenos)
         self._loop.remove_writer(self._control)
 
-    def _hear(self) -> None:
+    def _read(self) -> None:
         assert self._control is not None
         try:
             data = self._control.recv(_READ_BYTES)
@@ -285,18 +286,18 @@ class TemplateLink:
         except OSError:
             data = b""
         if data:
-            self._take(data)
+            self._feed(data)
         else:
-            self._lose_template()
+            self._lose_server()
 
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         data = self._partial + data
         complete = len(data) - len(data) % REPORT.size
         self._partial = data[complete:]
         for report, number, detail in REPORT.iter_unpack(data[:complete]):
-            self._heard(Report(report), number, detail)
+            self._handle_report(Report(report), number, detail)
 
-    def _heard(self, report: Report, number: int, detail: int) -> None:
+    def _handle_report(self, report: Report, number: int, detail: int) -> None:
         match report:
             case Report.SPAWNED:
                 self._pids[number] = detail
@@ -316,20 +317,20 @@ class TemplateLink:
             del self._pids[number]
             self._events.exited(number, end, refused)
 
-    def _lose_template(self) -> None:
+    def _lose_server(self) -> None:
         self.drop()
         process_tree.kill_trees(pid for pid in self._pids.values() if pid is not None)
-        end = f"was lost with the process that starts them, which {self._reap_template()}"
+        end = f"was lost with the process that starts them, which {self._reap_server()}"
         for number in list(self._pids):
             self._end(number, end)
 
-    def _reap_template(self) -> str:
-        """Wait for the template. Returns the reason of its end."""
+    def _reap_server(self) -> str:
+        """Wait for the fork server. Returns the reason of its end."""
         return "has ended"
 
 
-class Launcher(TemplateLink):
-    """The connection to the first template. It owns this process."""
+class Launcher(ServerLink):
+    """The connection to the first fork server. It owns this process."""
 
     def __init__(
         self,
@@ -339,7 +340,7 @@ class Launcher(TemplateLink):
         umask: int = -1,
         preload: Sequence[str] = (),
     ) -> None:
-        """`umask` is the file mode mask of the task processes; -1: that of this process. The template imports the
+        """`umask` is the file mode mask of the task processes; -1: that of this process. The fork server imports the
         modules in `preload`."""
         super().__init__(loop, events)
         self._preload = preload
@@ -348,35 +349,35 @@ class Launcher(TemplateLink):
         self.thread_count = 0
         """The number of threads that a library may use in each task process, unless the user has set another one; 0: no
         limit."""
-        self._template: StartedTemplate | None = None
+        self._server: ServerProcess | None = None
 
     def close(self) -> None:
-        """End the template, and at once all processes that were ever started below it."""
+        """End the fork server, and at once all processes that were ever started below it."""
         if self._control is not None:
-            with suppress(OSError):  # The template has died, or takes too long.
+            with suppress(OSError):  # The fork server has died, or takes too long.
                 self._control.shutdown(socket.SHUT_WR)
                 self._control.settimeout(_CLOSE_S)
                 while self._control.recv(_READ_BYTES):
                     pass
             self.drop()
-        self._reap_template()
+        self._reap_server()
 
     def _launch(self) -> None:
-        self._reap_template()
+        self._reap_server()
         if _early and _early[-1].process.poll() is None:
-            self._template = _early.pop()
+            self._server = _early.pop()
         else:
-            self._template = StartedTemplate(self._umask)
-        self._template.tell(self._node_name, self.thread_count, self._preload)
-        self._connect(self._template.control, is_ready=True)
+            self._server = ServerProcess(self._umask)
+        self._server.configure(self._node_name, self.thread_count, self._preload)
+        self._connect(self._server.control, is_ready=True)
 
-    def _reap_template(self) -> str:
-        """Wait for the template. Returns the reason of its end."""
-        if self._template is None:
+    def _reap_server(self) -> str:
+        """Wait for the fork server. Returns the reason of its end."""
+        if self._server is None:
             return "is not there"
-        self._template.close()  # It has closed its socket, so it has ended or cannot be used.
-        code = self._template.process.returncode
-        self._template = None
+        self._server.close()  # It has closed its socket, so it has ended or cannot be used.
+        code = self._server.process.returncode
+        self._server = None
         return process_tree.describe_exit_code(code)
 
 

@@ -1,8 +1,8 @@
 """The task processes of a node: their number, which of them are idle, and their ends.
 
-A task process is forked from a template that suits its first job (`templates.py`), and runs one task at a time. Some
-unused processes are kept ready. A used process is reused only for the same *tenant*. It ends after it was idle for some
-time, or earlier if others need its slot.
+A task process is forked from a fork server that suits its first job (`fork_servers.py`), and runs one task at a time.
+Some unused processes are kept ready. A used process is reused only for the same *tenant*. It ends after it was idle for
+some time, or earlier if others need its slot.
 
 Invariants:
 1. A process serves only one tenant: a workflow run, a client, or the warm runs of the same code.
@@ -22,9 +22,9 @@ from typing import Protocol
 from meshflow.ids import RunId, is_calls
 from meshflow.processes.supervisor.assignment import WARM
 from meshflow.processes.supervisor.capture import Capture
-from meshflow.processes.supervisor.launcher import Launcher, TemplateLink
+from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
+from meshflow.processes.supervisor.launcher import Launcher, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
-from meshflow.processes.supervisor.templates import ForkedTemplate, Templates
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.protocol.structs import Struct
 from meshflow.system import out_of_memory
@@ -35,9 +35,9 @@ _RETIRE_S = 5.0
 _ABANDON_S = 5.0
 """The time after SIGKILL, in seconds. A process that is stuck in the kernel, for example because of a dead network
 disk, only ends when the kernel call returns."""
-_LEFT_S = 60.0
+_THREADS_S = 60.0
 """The time, in seconds, for threads that a task has left running. Python waits for them at the end of a program."""
-_CROWDED_S = 0.25
+_EVICT_S = 0.25
 """The time, in seconds, that a process may wait for the next task of its run while others use all slots."""
 _MOST_IDLE = 8
 """The maximum number of such waiting processes. If there are more slots, the number of slots is the limit. Each process
@@ -46,9 +46,9 @@ _READY_PAUSE_S = 0.01
 """The pause, in seconds, between the start or end of a task and the fork of a process for the next run. The current
 work goes first."""
 _READY_OF_OTHERS = 2
-"""The number of ready processes that a template keeps while runs of another kind arrive."""
-_LOOK_S = 1.0
-"""The pause, in seconds, between two looks at the age of templates and at the free memory."""
+"""The number of ready processes that a fork server keeps while runs of another kind arrive."""
+_CHECK_S = 1.0
+"""The pause, in seconds, between two looks at the age of fork servers and at the free memory."""
 
 
 class SupervisorSettings(Struct):
@@ -77,14 +77,14 @@ class SupervisorSettings(Struct):
     preload: tuple[str, ...] = ()
     """Installed modules that all task processes have."""
     templates: int = 6
-    """The number of kinds of runs for which a template with their packages is kept; 0: each process imports them."""
+    """The number of kinds of runs for which a fork server with their packages is kept; 0: each process imports them."""
     expected: Profile = NO_PROFILE
-    """The profile of the first run, if it is known. Its template is made at the start."""
+    """The profile of the first run, if it is known. Its fork server is made at the start."""
     keep_s: float = 600.0
-    """A template, and a process of warm runs, ends when nothing has needed it for this time."""
+    """A fork server, and a process of warm runs, ends when nothing has needed it for this time."""
 
 
-class FleetEvents(TaskProcessEvents, Protocol):
+class PoolEvents(TaskProcessEvents, Protocol):
     """Called for events of task processes, and for their messages."""
 
     def died(self, process: TaskProcess, end: str, refused: OSError | None) -> None:
@@ -94,18 +94,20 @@ class FleetEvents(TaskProcessEvents, Protocol):
 
 
 class Pool:
-    """The task processes. The executor decides which tasks they run."""
+    """The task processes. The supervisor decides which tasks they run."""
 
     def __init__(
-        self, settings: SupervisorSettings, node_name: str, loop: asyncio.AbstractEventLoop, events: FleetEvents
+        self, settings: SupervisorSettings, node_name: str, loop: asyncio.AbstractEventLoop, events: PoolEvents
     ) -> None:
         self._settings = settings
         self._loop = loop
         self._events = events
         self._launcher = Launcher(node_name, loop, self, settings.umask)
-        self._templates = Templates(self._launcher, settings.preload, settings.templates, loop, self, self._cool)
-        self._links: dict[int, TemplateLink] = {}
-        """The template of each process."""
+        self._servers = ForkServers(
+            self._launcher, settings.preload, settings.templates, loop, self, self._invalidate_warm
+        )
+        self._links: dict[int, ServerLink] = {}
+        """The fork server of each process."""
         self._expected = settings.expected
         """The profile of the last run. The next one will probably be similar."""
         self._outdated_number = 0
@@ -118,18 +120,18 @@ class Pool:
         self._idle: list[TaskProcess] = []
         """The processes that wait for the next task of their run. The one that ran last is at the end and is used
         first, because its memory is in the cache."""
-        self._strays: list[Capture] = []
+        self._orphan_output: list[Capture] = []
         """The output of processes that have ended, but whose tasks have left programs running."""
         self._shrink_timer: asyncio.TimerHandle | None = None
         self._ready_timer: asyncio.TimerHandle | None = None
-        self._look_timer: asyncio.TimerHandle | None = None
+        self._check_timer: asyncio.TimerHandle | None = None
         self._is_memory_short = False
-        self._are_gone = asyncio.Event()
+        self._all_exited = asyncio.Event()
 
     @property
     def process_ids(self) -> tuple[int, ...]:
         """The task processes that exist now."""
-        return tuple(pid for link in (self._launcher, *self._templates) for pid in link.process_ids)
+        return tuple(pid for link in (self._launcher, *self._servers) for pid in link.process_ids)
 
     def process_id(self, process: TaskProcess) -> int:
         """The process id of the system; 0: the process is not known to exist."""
@@ -154,27 +156,28 @@ class Pool:
 
     def is_costly(self, process: TaskProcess) -> bool:
         """Whether this is the only process of a run, and another one would have large packages and serve no other."""
-        template = self._link_of(process)
-        if not isinstance(template, ForkedTemplate) or not template.has_packages or self.is_worn(process):
+        server = self._link_of(process)
+        if not isinstance(server, ChildServer) or not server.has_packages or self.is_expired(process):
             return False
         return not (
             process.run.startswith(WARM) or is_calls(process.run) or any(each.run == process.run for each in self._idle)
         )
 
-    def learn(self, profile: Profile, modules: Sequence[str], is_spoiled: bool) -> None:
-        """A job with this profile has imported further modules; see `Templates.learn`."""
-        self._templates.learn(profile.kind, modules, is_spoiled)
+    def learn(self, profile: Profile, modules: Sequence[str], is_tainted: bool) -> None:
+        """A job with this profile has imported further modules; see `ForkServers.learn`."""
+        self._servers.learn(profile.kind, modules, is_tainted)
 
     def check(self, run: RunId, profile: Profile) -> None:
-        """Give up the templates and warm processes of a tenant if a file has changed from which they have imported."""
-        self._templates.check(profile)
+        """Give up the fork servers and warm processes of a tenant if a file has changed from which they have
+        imported."""
+        self._servers.check(profile)
         if profile.warm:
-            own = [each for each in self._processes.values() if each.run == run and not self.is_worn(each)]
+            own = [each for each in self._processes.values() if each.run == run and not self.is_expired(each)]
             if not all(each.is_ending or are_current(each.stamps.items()) for each in own):
-                self._cool()
+                self._invalidate_warm()
 
-    def take(self, run: RunId, profile: Profile = NO_PROFILE) -> TaskProcess:
-        """A process for a job of the tenant `run`. The caller must return it with `put_back`.
+    def acquire(self, run: RunId, profile: Profile = NO_PROFILE) -> TaskProcess:
+        """A process for a job of the tenant `run`. The caller must return it with `release`.
 
         Raises:
             OSError: there is no process, and a new one cannot be created.
@@ -184,9 +187,9 @@ class Pool:
                 if process.run == run:
                     self._idle.remove(process)
                     return process
-            template, self._expected = self._templates.of(profile), profile
-            ready = self._ready_of(template)
-            process = ready[0] if ready else self._spawn(template)
+            server, self._expected = self._servers.server_for(profile), profile
+            ready = self._ready_of(server)
+            process = ready[0] if ready else self._spawn(server)
         except OSError:
             for process in list(self._idle):  # These processes use the missing descriptors or memory.
                 self._retire(process, _RETIRE_S)
@@ -194,15 +197,15 @@ class Pool:
         if ready:
             self._ready.remove(process)
         process.run = run
-        self._crowd_out()
+        self._evict_idle()
         self._make_ready_soon()
         return process
 
-    def put_back(self, process: TaskProcess) -> None:
+    def release(self, process: TaskProcess) -> None:
         """The process has no tasks now. It is kept for its run, or replaced if it has reached its maximum number of
         tasks."""
         is_warm = process.run.startswith(WARM)
-        if self.is_worn(process):
+        if self.is_expired(process):
             self.replace(process)
             return
         if not process.task_count and len(self._ready) < self._warm_count:  # All its jobs were taken back.
@@ -217,15 +220,15 @@ class Pool:
             self._shrink_at(process.idle_until)
         self._make_ready_soon()
 
-    def is_worn(self, process: TaskProcess) -> bool:
+    def is_expired(self, process: TaskProcess) -> bool:
         """Whether a process has reached its maximum number of tasks, or is warm and must not be used again."""
         is_outdated = process.number <= self._outdated_number and process.run.startswith(WARM)
         return is_outdated or process.task_count == self._settings.max_tasks_per_process
 
-    def replace(self, process: TaskProcess, *, has_left: bool = False) -> None:
-        """End a process that has no tasks. Programs that its tasks left running continue. `has_left`: these may include
-        threads."""
-        self._retire(process, _LEFT_S if has_left else _RETIRE_S)
+    def replace(self, process: TaskProcess, *, may_have_threads: bool = False) -> None:
+        """End a process that has no tasks. Programs that its tasks left running continue. `may_have_threads`: these may
+        include threads."""
+        self._retire(process, _THREADS_S if may_have_threads else _RETIRE_S)
         self._make_ready_soon()
 
     def withdraw(self, process: TaskProcess) -> None:
@@ -235,10 +238,10 @@ class Pool:
             if process in stock:
                 stock.remove(process)
 
-    def doubt(self, process: TaskProcess) -> None:
-        """The task of this process must end. If its template is still importing, later tasks get another one."""
-        if isinstance(template := self._link_of(process), ForkedTemplate):
-            template.doubt()
+    def suspect_hang(self, process: TaskProcess) -> None:
+        """The task of this process must end. If its fork server is still importing, later tasks get another one."""
+        if isinstance(server := self._link_of(process), ChildServer):
+            server.suspect_hang()
 
     def terminate(self, process: TaskProcess, grace_s: float) -> None:
         """Send SIGTERM to the process and all its child processes, and SIGKILL after `grace_s`."""
@@ -255,7 +258,7 @@ class Pool:
         """End all processes, and with them everything that tasks have left running. Processes with running tasks must
         have been terminated before."""
         self._warm_count = 0
-        self._are_gone.clear()
+        self._all_exited.clear()
         for process in self.processes:
             if process.is_ending:
                 self._kill_later(process, grace_s)
@@ -263,25 +266,25 @@ class Pool:
                 self._retire(process, grace_s)
         if self._processes:
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._are_gone.wait(), grace_s + _ABANDON_S)
-        for timer in (self._shrink_timer, self._ready_timer, self._look_timer):
+                await asyncio.wait_for(self._all_exited.wait(), grace_s + _ABANDON_S)
+        for timer in (self._shrink_timer, self._ready_timer, self._check_timer):
             if timer is not None:
                 timer.cancel()
-        self._templates.close()
+        self._servers.close()
         for number in list(self._processes):
             self.exited(number, "was killed with its node")
-        for capture in self._strays:
+        for capture in self._orphan_output:
             capture.close()
 
     # --- inside ---
 
-    def _link_of(self, process: TaskProcess) -> TemplateLink:
+    def _link_of(self, process: TaskProcess) -> ServerLink:
         return self._links.get(process.number, self._launcher)
 
-    def _ready_of(self, template: TemplateLink) -> list[TaskProcess]:
-        return [process for process in self._ready if self._links[process.number] is template]
+    def _ready_of(self, server: ServerLink) -> list[TaskProcess]:
+        return [process for process in self._ready if self._links[process.number] is server]
 
-    def _spawn(self, template: TemplateLink) -> TaskProcess:
+    def _spawn(self, server: ServerLink) -> TaskProcess:
         self._last_number += 1
         process = TaskProcess(
             self._last_number,
@@ -291,15 +294,15 @@ class Pool:
             max_code_bytes=self._settings.max_code_bytes,
         )
         self._processes[process.number] = process
-        self._links[process.number] = template
-        template.spawn(process.number, process.endpoints)
+        self._links[process.number] = server
+        server.spawn(process.number, process.endpoints)
         return process
 
     def _make_ready_soon(self) -> None:
         if self._ready_timer is None and self._warm_count:
             self._ready_timer = self._loop.call_later(_READY_PAUSE_S, self._make_ready)
-        if self._look_timer is None:
-            self._look_timer = self._loop.call_later(min(_LOOK_S, self._settings.keep_s), self._look)
+        if self._check_timer is None:
+            self._check_timer = self._loop.call_later(min(_CHECK_S, self._settings.keep_s), self._check_servers)
 
     def _make_ready(self) -> None:
         """Fork the missing processes for further runs. While tasks use all slots, no other runs can start, and forks
@@ -307,38 +310,38 @@ class Pool:
         self._ready_timer = None
         if self._used_count - len(self._idle) >= self._warm_count:
             return
-        with suppress(OSError):  # No descriptors are left. If this lasts, `take` will report it.
-            template = self._templates.of(NO_PROFILE if self._is_memory_short else self._expected)
-            self._ready += (self._spawn(template) for _ in range(self._warm_count - len(self._ready_of(template))))
-            for other in {self._links[process.number] for process in self._ready} - {template}:
+        with suppress(OSError):  # No descriptors are left. If this lasts, `acquire` will report it.
+            server = self._servers.server_for(NO_PROFILE if self._is_memory_short else self._expected)
+            self._ready += (self._spawn(server) for _ in range(self._warm_count - len(self._ready_of(server))))
+            for other in {self._links[process.number] for process in self._ready} - {server}:
                 for process in self._ready_of(other)[_READY_OF_OTHERS:]:
                     self._retire(process, _RETIRE_S)
 
-    def _look(self) -> None:
+    def _check_servers(self) -> None:
         """Give up what is only kept for later runs, if it is old or memory is short."""
-        self._look_timer = None
-        if not any(self._templates) and not any(each.run.startswith(WARM) for each in self._processes.values()):
+        self._check_timer = None
+        if not any(self._servers) and not any(each.run.startswith(WARM) for each in self._processes.values()):
             self._is_memory_short = False
             return
         self._is_memory_short = out_of_memory.is_short()
         if self._is_memory_short:
-            self._cool()
-        self._shrink_templates(0.0 if self._is_memory_short else self._settings.keep_s)
-        self._look_timer = self._loop.call_later(min(_LOOK_S, self._settings.keep_s), self._look)
+            self._invalidate_warm()
+        self._shrink_servers(0.0 if self._is_memory_short else self._settings.keep_s)
+        self._check_timer = self._loop.call_later(min(_CHECK_S, self._settings.keep_s), self._check_servers)
 
-    def _shrink_templates(self, keep_s: float) -> None:
-        """Give up the templates that nothing has needed for this time, or that are too many."""
-        busy = [self._links[each.number] for each in self._processes.values() if each.assigned]
-        self._templates.shrink(busy, self._loop.time() - keep_s)
-        ending = [template for template in self._templates if template.is_ending]
+    def _shrink_servers(self, keep_s: float) -> None:
+        """Give up the fork servers that nothing has needed for this time, or that are too many."""
+        busy = [self._links[each.number] for each in self._processes.values() if each.assignments]
+        self._servers.shrink(busy, self._loop.time() - keep_s)
+        ending = [server for server in self._servers if server.is_ending]
         for process in (*self._ready, *(each for each in self._idle if each.run.startswith(WARM))):
             if self._links[process.number] in ending:
                 self._retire(process, _RETIRE_S)
         if ending:
             self._expected = NO_PROFILE
-        self._templates.tidy()
+        self._servers.close_unused()
 
-    def _cool(self) -> None:
+    def _invalidate_warm(self) -> None:
         """Let no later run use the processes that warm runs have now."""
         self._outdated_number = max([0, *(each.number for each in self._processes.values() if each.run)])
         for process in [each for each in self._idle if each.run.startswith(WARM)]:
@@ -349,19 +352,19 @@ class Pool:
         """The number of processes that belong to a run."""
         return sum(bool(process.run) and not process.is_ending for process in self._processes.values())
 
-    def _crowd_out(self) -> None:
+    def _evict_idle(self) -> None:
         """Another run now has a process. If there are more processes than slots, end those that have waited for tasks
         of their runs for the longest time."""
         while len(self._idle) > max(self._warm_count, _MOST_IDLE):
             self._retire(min(self._idle, key=lambda each: each.run.startswith(WARM)), _RETIRE_S)
-        if len(self._templates) > self._settings.templates:
-            self._shrink_templates(self._settings.keep_s)
+        if len(self._servers) > self._settings.templates:
+            self._shrink_servers(self._settings.keep_s)
         cold = [process for process in self._idle if not process.run.startswith(WARM)]
         surplus = self._used_count - len(self._idle) + len(cold) - max(self._warm_count, 1)
         if surplus <= 0 or not cold:
             return
         for process in cold[:surplus]:
-            process.idle_until = min(process.idle_until, process.idle_since + _CROWDED_S)
+            process.idle_until = min(process.idle_until, process.idle_since + _EVICT_S)
         self._shrink()
 
     def _shrink(self) -> None:
@@ -381,7 +384,7 @@ class Pool:
     def _retire(self, process: TaskProcess, grace_s: float) -> None:
         self.withdraw(process)
         self._link_of(process).retire(process.number)
-        process.hang_up()
+        process.disconnect()
         self._kill_later(process, grace_s)
 
     def _kill_later(self, process: TaskProcess, grace_s: float) -> None:
@@ -402,13 +405,13 @@ class Pool:
         was_retired = process.is_ending and process.head is None
         self.withdraw(process)
         self._events.died(process, end, refused)
-        process.hang_up()
+        process.disconnect()
         if was_retired:
-            self._strays = [capture for capture in (*self._strays, process.capture) if capture.is_open]
+            self._orphan_output = [capture for capture in (*self._orphan_output, process.capture) if capture.is_open]
         else:
             process.capture.close()
         # This needs a process that has run a task. Otherwise processes that end at once would be replaced forever.
         if process.has_ended_any:
             self._make_ready_soon()
         if not self._processes:
-            self._are_gone.set()
+            self._all_exited.set()

@@ -8,72 +8,74 @@ seem long on a busy host, and dividing the pack would cost more than its tasks.
 import asyncio
 from collections.abc import Callable
 
-from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.task_process import TaskProcess
-from meshflow.system.usage import OwnTime
+from meshflow.system.usage import ProcessClock
 
 _LONG_S = 0.04
 """A job that takes this long contains a long task or call, because jobs are planned with less work."""
 
-_CROWDED = 4
+_BACKOFF = 4
 """The factor by which the pause grows after each check, for a process that gets little CPU time."""
 
-_SEEN_S = 0.002
+_VISIBLE_S = 0.002
 """This time after a process was told to start no more tasks, all started ones are visible."""
 
 
 def watch(
     loop: asyncio.AbstractEventLoop,
     process: TaskProcess,
-    assigned: Assigned,
+    assignment: Assignment,
     pid: int,
-    parted: Callable[[int], None],
+    on_split: Callable[[int], None],
 ) -> None:
-    """Call `part` if a job takes long. The time counts from the moment at which `process`, with the id `pid`, has
+    """Call `divide` if a job takes long. The time counts from the moment at which `process`, with the id `pid`, has
     accepted the job. The timer is `assigned.timeout`."""
-    own_time = OwnTime(pid, loop.time())
-    assigned.timeout = loop.call_later(_LONG_S, _look, loop, process, assigned, pid, parted, own_time, _LONG_S)
+    own_time = ProcessClock(pid, loop.time())
+    assignment.timeout = loop.call_later(_LONG_S, _check, loop, process, assignment, pid, on_split, own_time, _LONG_S)
 
 
 # These functions get all data as arguments. A nested function that refers to itself would keep a pack of 256 attempts
 # in memory until the garbage collector runs. A called timer that its job still refers to would do the same.
 
 
-def _look(
+def _check(
     loop: asyncio.AbstractEventLoop,
     process: TaskProcess,
-    assigned: Assigned,
+    assignment: Assignment,
     pid: int,
-    parted: Callable[[int], None],
-    own_time: OwnTime,
+    on_split: Callable[[int], None],
+    own_time: ProcessClock,
     paused_s: float,
 ) -> None:
-    assigned.timeout = None
-    if not process.progress.begun(assigned.first_number):
-        watch(loop, process, assigned, pid, parted)
+    assignment.timeout = None
+    if not process.progress.begun(assignment.first_number):
+        watch(loop, process, assignment, pid, on_split)
     elif own_time.passed_s(loop.time()) > _LONG_S / 2:
-        part(loop, process, assigned, parted)
+        divide(loop, process, assignment, on_split)
     else:
-        pause_s = _CROWDED * paused_s
-        assigned.timeout = loop.call_later(pause_s, _look, loop, process, assigned, pid, parted, own_time, pause_s)
+        pause_s = _BACKOFF * paused_s
+        assignment.timeout = loop.call_later(
+            pause_s, _check, loop, process, assignment, pid, on_split, own_time, pause_s
+        )
 
 
-def part(
-    loop: asyncio.AbstractEventLoop, process: TaskProcess, assigned: Assigned, parted: Callable[[int], None]
+def divide(
+    loop: asyncio.AbstractEventLoop, process: TaskProcess, assignment: Assignment, on_split: Callable[[int], None]
 ) -> None:
-    """Tell `process` to start no more tasks or calls of a job. Then call `parted` with the number of started ones, or a
-    larger number if the job has ended."""
-    if assigned.timeout is not None:
-        assigned.timeout.cancel()
-    process.progress.halt(assigned.first_number)
-    assigned.timeout = loop.call_later(_SEEN_S, _see, loop, process, assigned, parted)
+    """Tell `process` to start no more tasks or calls of a job. Then call `on_split` with the number of started ones, or
+    a larger number if the job has ended."""
+    if assignment.timeout is not None:
+        assignment.timeout.cancel()
+    process.progress.halt(assignment.first_number)
+    assignment.timeout = loop.call_later(_VISIBLE_S, _read_progress, loop, process, assignment, on_split)
 
 
-def _see(
-    loop: asyncio.AbstractEventLoop, process: TaskProcess, assigned: Assigned, parted: Callable[[int], None]
+def _read_progress(
+    loop: asyncio.AbstractEventLoop, process: TaskProcess, assignment: Assignment, on_split: Callable[[int], None]
 ) -> None:
-    assigned.timeout = None
-    if begun_count := process.progress.begun(assigned.first_number):
-        parted(begun_count)
+    assignment.timeout = None
+    if started_count := process.progress.begun(assignment.first_number):
+        on_split(started_count)
     else:
-        assigned.timeout = loop.call_later(_LONG_S, _see, loop, process, assigned, parted)
+        assignment.timeout = loop.call_later(_LONG_S, _read_progress, loop, process, assignment, on_split)

@@ -23,10 +23,18 @@ from typing import Protocol
 
 from meshflow.errors import PeerError, UsageError
 from meshflow.processes.ipc import pack_results
-from meshflow.processes.ipc.frames import Frame, Imported, NotBegun, Signalled, StoreAsked, TaskEnded, TasksCompleted
+from meshflow.processes.ipc.frames import (
+    Frame,
+    ImportReport,
+    NotStarted,
+    SignalRequest,
+    StoreCall,
+    TaskEnded,
+    TasksCompleted,
+)
 from meshflow.processes.supervisor import split
 from meshflow.processes.supervisor.allocation import Allocator
-from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.pool import Pool, SupervisorSettings
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol import wire
@@ -39,7 +47,7 @@ from meshflow.protocol.records import State, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
 from meshflow.system.memory_file import MemoryFile
 
-_HANG_UP_S = 1.0
+_DISCONNECT_S = 1.0
 """The time between the end of a connection and the end of its process, in seconds. Normally the process ends at
 once."""
 
@@ -71,7 +79,7 @@ class SupervisorEvents(Protocol):
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """The task has sent a request to the store. It must be answered with `Supervisor.answer`."""
 
-    def parted(self, attempt: Attempt, begun_count: int) -> None:
+    def split_off(self, attempt: Attempt, begun_count: int) -> None:
         """A batch of calls takes long. It keeps this number of calls and starts no more. 0: an attempt behind others in
         a chain does not start."""
 
@@ -96,48 +104,48 @@ class Supervisor:
         self._settings = settings
         self._loop = loop
         self._events = events
-        self._fleet = Pool(settings, node_name, loop, self)
-        self._placing = Allocator(loop, self._fleet, self._refuse)
-        self._jobs: dict[Attempt, Assigned] = {}
+        self._pool = Pool(settings, node_name, loop, self)
+        self._allocator = Allocator(loop, self._pool, self._refuse)
+        self._jobs: dict[Attempt, Assignment] = {}
         """The jobs that were started and have not finished."""
 
     @property
     def process_ids(self) -> tuple[int, ...]:
         """The task processes that exist now."""
-        return self._fleet.process_ids
+        return self._pool.process_ids
 
     def warm(self, count: int) -> None:
         """Keep at least this number of processes ready. Missing ones are forked in the background."""
-        self._fleet.warm(count)
+        self._pool.warm(count)
 
     def resize(self, slots: int) -> None:
         """Set the maximum number of running tasks. Tasks that run already continue. Before the first call there is no
         limit."""
-        self._placing.resize(slots)
+        self._allocator.resize(slots)
 
     def start(self, job: Job, codes: Mapping[str, bytes], files: Mapping[str, MemoryFile] = _NO_FILES) -> None:
         """Run `job` as soon as there is a slot for it. All its values must be inline or in `files`. `codes` is
         `{digest: bytes}` for the code that it needs. While descriptors, memory or processes are scarce, it waits. If it
         cannot be sent to a process for another reason, or three processes died before they started it, it finishes as
         FAILED, but never before this method returns."""
-        assigned = Assigned(job, codes, files)
-        assert self._jobs.keys().isdisjoint(assigned.attempts), job.attempt
-        self._jobs.update(dict.fromkeys(assigned.attempts, assigned))
-        self._placing.waiting.append(assigned)
-        self._placing.place()
+        assignment = Assignment(job, codes, files)
+        assert self._jobs.keys().isdisjoint(assignment.attempts), job.attempt
+        self._jobs.update(dict.fromkeys(assignment.attempts, assignment))
+        self._allocator.waiting.append(assignment)
+        self._allocator.place()
 
     def recall(self, attempts: Sequence[Attempt]) -> list[Attempt]:
         """Take back those of the attempts that have not started, and return them. There are no more events for them."""
         wanted = dict.fromkeys(attempts)
-        for process in list(self._placing.busy.values()):
-            if any(each.attempt in wanted for each in process.assigned):
-                self._placing.take_back(process)
-        recalled = [attempt for each in self._placing.waiting if each.attempt in wanted for attempt in each.attempts]
-        for each in [each for each in self._placing.waiting if each.attempt in wanted]:
-            self._placing.waiting.remove(each)
+        for process in list(self._allocator.busy.values()):
+            if any(each.attempt in wanted for each in process.assignments):
+                self._allocator.recall(process)
+        recalled = [attempt for each in self._allocator.waiting if each.attempt in wanted for attempt in each.attempts]
+        for each in [each for each in self._allocator.waiting if each.attempt in wanted]:
+            self._allocator.waiting.remove(each)
         for attempt in recalled:
             del self._jobs[attempt]
-        self._placing.place()
+        self._allocator.place()
         return recalled
 
     def answer(self, attempt: Attempt, call: int, result: Answer, error: str = "") -> None:
@@ -151,16 +159,16 @@ class Supervisor:
             answers = wire.encode(StoreAnswers(call, (None,), f"the answer cannot be handed on: {problem}"))
         process.answer(call, answers)
 
-    def tell_stopping(self, attempt: Attempt) -> None:
+    def notify_stopping(self, attempt: Attempt) -> None:
         """Tell a task that its dag run must stop."""
-        assigned = self._jobs.get(attempt)
-        if assigned is None:
+        assignment = self._jobs.get(attempt)
+        if assignment is None:
             return
-        assigned.stopping |= {attempt}
+        assignment.stopping |= {attempt}
         if process := self._process_of(attempt):
-            process.ask_to_stop(assigned.first_number + assigned.attempts.index(attempt))
-            if isinstance(assigned.job, ChainJob) and attempt != assigned.attempt:  # Its later tasks do not start.
-                split.part(self._loop, process, assigned, partial(self._part, assigned))
+            process.ask_to_stop(assignment.first_number + assignment.attempts.index(attempt))
+            if isinstance(assignment.job, ChainJob) and attempt != assignment.attempt:  # Its later tasks do not start.
+                split.divide(self._loop, process, assignment, partial(self._divide, assignment))
 
     def kill(self, attempt: Attempt, reason: str, grace_s: float) -> None:
         """End a task and all processes that it started: SIGTERM, and SIGKILL after `grace_s`. It then finishes as
@@ -168,120 +176,124 @@ class Supervisor:
         effect."""
         if process := self._process_of(attempt):
             if process.end_reason and attempt == self._jobs[attempt].attempt:
-                self._jobs[attempt].doomed = {**self._jobs[attempt].doomed, attempt: reason}
+                self._jobs[attempt].pending_kills = {**self._jobs[attempt].pending_kills, attempt: reason}
                 return
-            self._fleet.doubt(process)
-            self._placing.put_first(self._placing.settle(process))
-        assigned = self._jobs.get(attempt)
-        if assigned is None:  # The attempt has just ended.
+            self._pool.suspect_hang(process)
+            self._allocator.requeue(self._allocator.settle(process))
+        assignment = self._jobs.get(attempt)
+        if assignment is None:  # The attempt has just ended.
             return
         process = self._process_of(attempt)
         if process is None:
-            self._placing.waiting.remove(assigned)
-            assigned.doomed = {**assigned.doomed, attempt: reason}
-            self._placing.put_first(self._singles(assigned, 0))
-        elif attempt == assigned.attempt:
+            self._allocator.waiting.remove(assignment)
+            assignment.pending_kills = {**assignment.pending_kills, attempt: reason}
+            self._allocator.requeue(self._singles(assignment, 0))
+        elif attempt == assignment.attempt:
             process.end_reason = reason
-            process.progress.halt(assigned.first_number)  # The task may still end normally.
-            self._placing.put_first(self._singles(assigned, assigned.ended_count + 1))
-            self._fleet.terminate(process, grace_s)
+            process.progress.halt(assignment.first_number)  # The task may still end normally.
+            self._allocator.requeue(self._singles(assignment, assignment.ended_count + 1))
+            self._pool.terminate(process, grace_s)
         else:
-            assigned.doomed = {**assigned.doomed, attempt: reason}
-            split.part(self._loop, process, assigned, partial(self._kill_doomed, assigned, attempt, grace_s))
-        self._placing.place()
+            assignment.pending_kills = {**assignment.pending_kills, attempt: reason}
+            split.divide(self._loop, process, assignment, partial(self._kill_pending, assignment, attempt, grace_s))
+        self._allocator.place()
 
-    def _kill_doomed(self, assigned: Assigned, attempt: Attempt, grace_s: float, begun_count: int) -> None:
+    def _kill_pending(self, assignment: Assignment, attempt: Attempt, grace_s: float, begun_count: int) -> None:
         """It is now known which tasks of a pack the process has started. The attempt either runs by now, or never
         starts."""
-        self._part(assigned, begun_count)
-        if attempt in assigned.attempts:
-            self.kill(attempt, assigned.doomed[attempt], grace_s)
+        self._divide(assignment, begun_count)
+        if attempt in assignment.attempts:
+            self.kill(attempt, assignment.pending_kills[attempt], grace_s)
 
     async def close(self, grace_s: float) -> None:
         """End all processes, and with them everything that tasks have left running. Tasks that still run are killed,
         with `grace_s` to clean up."""
-        self._placing.close()
-        for process in list(self._placing.busy.values()):
-            self._placing.put_first(self._placing.settle(process))
+        self._allocator.close()
+        for process in list(self._allocator.busy.values()):
+            self._allocator.requeue(self._allocator.settle(process))
             if process.head is not None:
                 self.kill(process.head.attempt, _NODE_STOPPED, grace_s)
-        while self._placing.waiting:
-            self._refuse(self._placing.waiting.popleft(), _NODE_STOPPED)
-        await self._fleet.close(grace_s)
+        while self._allocator.waiting:
+            self._refuse(self._allocator.waiting.popleft(), _NODE_STOPPED)
+        await self._pool.close(grace_s)
 
     # --- who runs what ---
 
     def _process_of(self, attempt: Attempt) -> TaskProcess | None:
         """The process that has an attempt; None: the attempt waits, or has ended."""
-        assigned = self._jobs.get(attempt)
-        return None if assigned is None else self._placing.busy.get(assigned.process)
+        assignment = self._jobs.get(attempt)
+        return None if assignment is None else self._allocator.busy.get(assignment.process)
 
-    def _singles(self, assigned: Assigned, start: int) -> list[Assigned]:
+    def _singles(self, assignment: Assignment, start: int) -> list[Assignment]:
         """Divide a pack into single tasks, beginning at a place. In a chain, only the first of them can be a single
         task; those behind it are returned to their owner."""
-        job, places = assigned.job, range(start, len(assigned.attempts))
+        job, places = assignment.job, range(start, len(assignment.attempts))
         if isinstance(job, ChainJob):
-            self._cut(assigned, max(1, start))
-            places = range(start, min(1, len(assigned.attempts)))
+            self._cut(assignment, max(1, start))
+            places = range(start, min(1, len(assignment.attempts)))
         jobs = [job.single(place) if isinstance(job, GroupJob) else job for place in places]
-        singles = [Assigned(each, assigned.codes, assigned.files) for each in jobs]
+        singles = [Assignment(each, assignment.codes, assignment.files) for each in jobs]
         for each in singles:
-            each.stopping, each.doomed, each.may_repeat = assigned.stopping, assigned.doomed, assigned.may_repeat
+            each.stopping, each.pending_kills, each.may_repeat = (
+                assignment.stopping,
+                assignment.pending_kills,
+                assignment.may_repeat,
+            )
             self._jobs[each.attempt] = each
-        assigned.attempts = assigned.attempts[:start]
+        assignment.attempts = assignment.attempts[:start]
         return singles
 
-    def _cut(self, assigned: Assigned, start: int) -> None:
+    def _cut(self, assignment: Assignment, start: int) -> None:
         """End a chain before a place."""
-        cut, assigned.attempts = assigned.attempts[start:], assigned.attempts[:start]
+        cut, assignment.attempts = assignment.attempts[start:], assignment.attempts[:start]
         for attempt in cut:
             del self._jobs[attempt]
-            self._events.parted(attempt, 0)
+            self._events.split_off(attempt, 0)
 
-    def _part(self, assigned: Assigned, begun_count: int) -> None:
+    def _divide(self, assignment: Assignment, begun_count: int) -> None:
         """A job takes long. The tasks of a pack that have not started are given to free processes, and the calls of a
         batch are returned to their client."""
-        if process := self._placing.busy.get(assigned.process):
+        if process := self._allocator.busy.get(assignment.process):
             process.drain()
-        if not assigned.process:  # All its tasks have ended.
+        if not assignment.process:  # All its tasks have ended.
             return
-        if isinstance(assigned.job, BatchJob) and begun_count < len(assigned.job.calls):
-            self._events.parted(assigned.attempt, begun_count)
-        self._placing.put_first(self._singles(assigned, begun_count))
-        self._placing.place()
+        if isinstance(assignment.job, BatchJob) and begun_count < len(assignment.job.calls):
+            self._events.split_off(assignment.attempt, begun_count)
+        self._allocator.requeue(self._singles(assignment, begun_count))
+        self._allocator.place()
 
-    # --- what is heard of processes (FleetEvents) ---
+    # --- what is heard of processes (PoolEvents) ---
 
     def died(self, process: TaskProcess, end: str, refused: OSError | None) -> None:
         """A process is dead, or could not be started. Other processes get the jobs that it has not started."""
-        is_for_want = refused is not None and self._placing.want.is_cause(refused)
-        recalled = self._placing.settle(process)
-        lost = list(process.assigned)
+        is_shortage = refused is not None and self._allocator.shortage.note_error(refused)
+        recalled = self._allocator.settle(process)
+        lost = list(process.assignments)
         if lost:
             process.capture.end()
-        elif recalled and not is_for_want:
+        elif recalled and not is_shortage:
             # Without this limit, processes that end before they start the job would follow each other forever.
             recalled[0].death_count += 1
             if recalled[0].death_count == _MAX_DEATHS:
                 lost.append(recalled.pop(0))
-        self._placing.put_first(recalled)
-        self._placing.busy.pop(process.number, None)
+        self._allocator.requeue(recalled)
+        self._allocator.busy.pop(process.number, None)
         for each in lost:  # There are several if it has continued after invalid data, or if a task has stolen a job.
             # If a pack has sent invalid data, its tasks run again one by one, which shows the responsible one. The jobs
             # behind it are not responsible.
             runs_again = each.may_repeat and (
-                process.has_misspoken if isinstance(each.job, GroupJob) else each is not lost[0]
+                process.has_protocol_error if isinstance(each.job, GroupJob) else each is not lost[0]
             )
             if not runs_again:
-                self._placing.put_first(self._singles(each, each.ended_count + 1))
+                self._allocator.requeue(self._singles(each, each.ended_count + 1))
                 is_foreign = not process.end_reason and end.endswith("killed by SIGTERM")
-                tell = self._events.terminated if is_foreign else self._events.finished
-                self._finish(each, process.end_reason or _why(end), tell)
+                report = self._events.terminated if is_foreign else self._events.finished
+                self._finish(each, process.end_reason or _exit_reason(end), report)
                 continue
             if each.timeout is not None:
                 each.timeout.cancel()
-            self._placing.put_first(self._singles(each, each.ended_count))
-        self._placing.place()
+            self._allocator.requeue(self._singles(each, each.ended_count))
+        self._allocator.place()
 
     # --- what is heard from tasks (TaskProcessEvents) ---
 
@@ -289,39 +301,39 @@ class Supervisor:
         """A task printed something."""
         self._events.output(attempt, chunk)
 
-    def hung_up(self, process: TaskProcess) -> None:
+    def disconnected(self, process: TaskProcess) -> None:
         """A process has closed its connection. Either it has died, which will be reported at once, or its task has
         closed the socket by mistake."""
         if not process.is_ending:
-            self._fleet.withdraw(process)
-            self._placing.take_back(process)
+            self._pool.withdraw(process)
+            self._allocator.recall(process)
             problem = "closed its connection to the node"
-            process.timers.append(self._loop.call_later(_HANG_UP_S, self._put_down, process, problem))
-            self._placing.place()
+            process.timers.append(self._loop.call_later(_DISCONNECT_S, self._kill_faulty, process, problem))
+            self._allocator.place()
 
-    def misspoke(self, process: TaskProcess, problem: PeerError) -> None:
+    def protocol_error(self, process: TaskProcess, problem: PeerError) -> None:
         """A process has sent invalid data."""
-        process.has_misspoken = not process.end_reason
-        self._put_down(process, f"sent invalid data: {problem}")
-        self._placing.take_back(process)
-        process.hang_up()
-        self._placing.place()
+        process.has_protocol_error = not process.end_reason
+        self._kill_faulty(process, f"sent invalid data: {problem}")
+        self._allocator.recall(process)
+        process.disconnect()
+        self._allocator.place()
 
-    def began(self, process: TaskProcess, assigned: Assigned) -> None:
+    def started(self, process: TaskProcess, assignment: Assignment) -> None:
         """A task has started."""
-        assigned.started_at, assigned.wall_started_at = self._loop.time(), time.time()
-        match assigned.job:
+        assignment.started_at, assignment.wall_started_at = self._loop.time(), time.time()
+        match assignment.job:
             case TaskJob(timeout_s=limit_s) | InstanceJob(timeout_s=limit_s) | BatchJob(timeout_s=limit_s) if (
                 limit_s is not None
             ):
                 reason = f"ran longer than its timeout of {limit_s:g} s"
-                how = (assigned.attempt, reason, self._settings.kill_grace_s)
-                assigned.timeout = self._loop.call_later(limit_s, self.kill, *how)
+                how = (assignment.attempt, reason, self._settings.kill_grace_s)
+                assignment.timeout = self._loop.call_later(limit_s, self.kill, *how)
             case GroupJob() | BatchJob(calls=[_, _, *_]):
-                pid = self._fleet.process_id(process)
-                split.watch(self._loop, process, assigned, pid, partial(self._part, assigned))
+                pid = self._pool.process_id(process)
+                split.watch(self._loop, process, assignment, pid, partial(self._divide, assignment))
 
-    def said(self, process: TaskProcess, frame: Frame) -> None:
+    def received(self, process: TaskProcess, frame: Frame) -> None:
         """A process has sent a frame.
 
         Raises:
@@ -333,18 +345,18 @@ class Supervisor:
                 self._task_ended(process, head, frame)
             case TasksCompleted():
                 self._tasks_completed(process, frame)
-            case NotBegun(number=number):
-                self._not_begun(process, number)
-            case Imported(modules, is_spoiled, stamps) if head is not None:
+            case NotStarted(number=number):
+                self._not_started(process, number)
+            case ImportReport(modules, is_tainted, stamps) if head is not None:
                 process.stamps.update(stamps)
-                self._fleet.learn(head.profile, modules, is_spoiled)
-            case Signalled(number, call, action, encoded, data):
+                self._pool.learn(head.profile, modules, is_tainted)
+            case SignalRequest(number, call, action, encoded, data):
                 arguments = wire.decode_value(encoded)
                 if not isinstance(arguments, dict):
                     raise PeerError(f"the arguments of signal {action!r} are no dict")
                 if head is not None and number == head.number:
                     self._events.signal(head.attempt, call, action, arguments, data)
-            case StoreAsked(number, call, encoded):
+            case StoreCall(number, call, encoded):
                 request = wire.decode(TaskRequest, encoded)
                 assert isinstance(request, TaskRequest), request
                 if head is not None and number == head.number:
@@ -354,18 +366,18 @@ class Supervisor:
 
     # --- how processes and tasks end ---
 
-    def _put_down(self, process: TaskProcess, reason: str) -> None:
+    def _kill_faulty(self, process: TaskProcess, reason: str) -> None:
         """Kill a process that violates the protocol."""
         process.end_reason = process.end_reason or f"the task process {reason}"
-        self._fleet.kill(process)
+        self._pool.kill(process)
 
-    def _task_ended(self, process: TaskProcess, head: Assigned, ended: TaskEnded) -> None:
+    def _task_ended(self, process: TaskProcess, head: Assignment, ended: TaskEnded) -> None:
         if ended.state not in _END_STATES:
             raise PeerError(f"a task that ended {ended.state.value}")
         if process.end_reason:
             # The process was told to end, but its task has continued to its end. The job finishes when the process is
             # dead.
-            self._fleet.kill(process)
+            self._pool.kill(process)
             return
         large = process.large_value(ended) if ended.file_bytes else None
         process.capture.end(is_more=ended.is_last)
@@ -373,7 +385,7 @@ class Supervisor:
         del self._jobs[attempt]
         is_spent = ended.is_last and not process.is_ending
         if is_spent:
-            self._placing.put_first([*self._singles(head, head.ended_count + 1), *process.recall()])
+            self._allocator.requeue([*self._singles(head, head.ended_count + 1), *process.recall()])
         if head.timeout is not None and head.ended_count + 1 == len(head.attempts):
             head.timeout.cancel()
         process.ended()
@@ -385,19 +397,19 @@ class Supervisor:
             persist=head.job.persists(attempt),
         )
         if is_spent:
-            del self._placing.busy[process.number]
-            self._fleet.replace(process, has_left=True)
+            del self._allocator.busy[process.number]
+            self._pool.replace(process, may_have_threads=True)
         else:
-            self._placing.release(process)
-        self._placing.place()
+            self._allocator.release(process)
+        self._allocator.place()
 
     def _tasks_completed(self, process: TaskProcess, completed: TasksCompleted) -> None:
-        head, ends = process.head, pack_results.ends(completed)
+        head, ends = process.head, pack_results.parse_ends(completed)
         known_count = len(ends) if head is None else head.number - completed.number
         if known_count >= len(ends):  # They were already reported when the node read the notes.
             return
         if process.end_reason:
-            self._fleet.kill(process)
+            self._pool.kill(process)
             return
         if (
             head is None
@@ -414,9 +426,9 @@ class Supervisor:
         process.ended(len(ends))
         tasks = tuple([attempt.task for attempt in attempts])
         self._events.completed(Completed(attempts[0], tasks, *zip(*ends, strict=True)))
-        self._left(process, head)
+        self._release_if_done(process, head)
 
-    def _not_begun(self, process: TaskProcess, number: int) -> None:
+    def _not_started(self, process: TaskProcess, number: int) -> None:
         head = process.head
         if head is None or process.end_reason:
             return
@@ -425,45 +437,41 @@ class Supervisor:
         if number != head.number:
             return
         if head.ended_count:
-            self._placing.put_first(self._singles(head, head.ended_count))
+            self._allocator.requeue(self._singles(head, head.ended_count))
             process.ended(0)
-            self._left(process, head)
+            self._release_if_done(process, head)
         else:
-            self._placing.take_back(process, number)
-            self._placing.place()
+            self._allocator.recall(process, number)
+            self._allocator.place()
 
-    def _left(self, process: TaskProcess, assigned: Assigned) -> None:
+    def _release_if_done(self, process: TaskProcess, assignment: Assignment) -> None:
         """Some tasks of a pack have ended, possibly all remaining ones."""
-        if assigned.process:
+        if assignment.process:
             return
-        if assigned.timeout is not None:
-            assigned.timeout.cancel()
-        self._placing.release(process)
-        self._placing.place()
+        if assignment.timeout is not None:
+            assignment.timeout.cancel()
+        self._allocator.release(process)
+        self._allocator.place()
 
-    def _refuse(self, assigned: Assigned, reason: str) -> None:
+    def _refuse(self, assignment: Assignment, reason: str) -> None:
         """Fail a job that has not started, after the current call has returned."""
-        for each in self._singles(assigned, 0):
+        for each in self._singles(assignment, 0):
             self._loop.call_soon(self._finish, each, reason)
 
-    def _finish(self, assigned: Assigned, reason: str, tell: Callable[[Finished], None] | None = None) -> None:
+    def _finish(self, assignment: Assignment, reason: str, report: Callable[[Finished], None] | None = None) -> None:
         """A job failed with its process."""
-        attempt = assigned.attempt
+        attempt = assignment.attempt
         if self._jobs.pop(attempt, None) is None:
             return
-        if assigned.timeout is not None:
-            assigned.timeout.cancel()
+        if assignment.timeout is not None:
+            assignment.timeout.cancel()
         now = time.time()
-        started_at = assigned.wall_started_at or now
+        started_at = assignment.wall_started_at or now
         failed = Finished(attempt, State.FAILED, Value(), None, reason, started_at, now, dependencies=UNKNOWN)
-        (tell or self._events.finished)(failed)
+        (report or self._events.finished)(failed)
 
 
-def _why(end: str) -> str:
+def _exit_reason(end: str) -> str:
     """The reason for a task whose process has ended without an order from the node."""
     hint = " (the system does so when it runs out of memory)" if end == "was killed by SIGKILL" else ""
     return f"the task process {end}{hint}"
-
-
-Executor = Supervisor
-"""The name of this class in earlier programs."""

@@ -23,17 +23,17 @@ from meshflow.processes.ipc import pack_results
 from meshflow.processes.ipc.fork_requests import Endpoints
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
-    Answered,
     Frame,
     FrameReader,
+    Reply,
     RunTask,
-    StopAsked,
+    StopRequest,
     TaskEnded,
+    locate_files,
     pack,
     pieces,
-    placed,
 )
-from meshflow.processes.supervisor.assignment import WARM, Assigned
+from meshflow.processes.supervisor.assignment import WARM, Assignment
 from meshflow.processes.supervisor.capture import Capture
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import GroupJob
@@ -74,16 +74,16 @@ descriptor."""
 class TaskProcessEvents(Protocol):
     """Called when a task process sends a message, starts a job or closes its connection."""
 
-    def said(self, process: "TaskProcess", frame: Frame) -> None:
+    def received(self, process: "TaskProcess", frame: Frame) -> None:
         """The process has sent a frame."""
 
-    def began(self, process: "TaskProcess", assigned: Assigned) -> None:
+    def started(self, process: "TaskProcess", assignment: Assignment) -> None:
         """The process is running this job, or will as soon as it takes it."""
 
-    def hung_up(self, process: "TaskProcess") -> None:
+    def disconnected(self, process: "TaskProcess") -> None:
         """The process has closed its end of the connection."""
 
-    def misspoke(self, process: "TaskProcess", problem: PeerError) -> None:
+    def protocol_error(self, process: "TaskProcess", problem: PeerError) -> None:
         """The process has sent invalid data. No further messages are read."""
 
     def printed(self, attempt: Attempt, chunk: WriteOutput) -> None:
@@ -110,7 +110,7 @@ class TaskProcess:
         self.number = number
         self.run = RunId("")
         """The workflow run or the client whose tasks this process runs; empty: it has not run any task yet."""
-        self.assigned: deque[Assigned] = deque()
+        self.assignments: deque[Assignment] = deque()
         """The jobs that have not ended, in order. The first one is running."""
         self.task_count = 0
         """The number of jobs that the process has received, without the recalled ones."""
@@ -126,7 +126,7 @@ class TaskProcess:
         """The time at which the process ends, if it gets no task before."""
         self.end_reason = ""
         """The reason why the process must end, if the node has decided this."""
-        self.has_misspoken = False
+        self.has_protocol_error = False
         """Whether the reason is that the process has sent invalid data."""
         self.is_ending = False
         """Whether the process gets no further tasks."""
@@ -138,12 +138,12 @@ class TaskProcess:
         self._codes: dict[str, None] = {}
         """The digests of the code that the process has."""
         self._code_bytes = 0
-        self._must_forget = False
+        self._must_drop_code = False
         """Whether the process must drop all code with the next job."""
         self._last_number = 0
         self._is_connected = True
-        self._has_hung_up = False
-        self._gathering: asyncio.TimerHandle | None = None
+        self._is_peer_closed = False
+        self._gather_timer: asyncio.TimerHandle | None = None
         self._gather_s = _GATHER_S
         self._reader = FrameReader(_MAX_FRAME_BYTES)
         with ExitStack() as opened:
@@ -151,23 +151,23 @@ class TaskProcess:
             opened.callback(self._jobs.close)
             self.progress = Progress()
             opened.callback(self.progress.sent)
-            self._talk, talk = map(opened.enter_context, socket.socketpair())
+            self._channel, channel = map(opened.enter_context, socket.socketpair())
             stdout_reader, stdout = _pipe(opened)
             stderr_reader, stderr = _pipe(opened)
             jobs = self._jobs.endpoint()
             opened.pop_all()
-        self.endpoints = Endpoints(jobs, talk.detach(), stdout, stderr, self.progress.detach())
+        self.endpoints = Endpoints(jobs, channel.detach(), stdout, stderr, self.progress.detach())
         self.capture = Capture(loop, stdout_reader, stderr_reader, max_output_bytes, self.drain, events.printed)
         self._unsent: deque[memoryview] = deque()
-        self._talk.setblocking(False)
-        loop.add_reader(self._talk, self._read)
+        self._channel.setblocking(False)
+        loop.add_reader(self._channel, self._read)
 
     @property
-    def head(self) -> Assigned | None:
+    def head(self) -> Assignment | None:
         """The running job."""
-        return self.assigned[0] if self.assigned else None
+        return self.assignments[0] if self.assignments else None
 
-    def give(self, assigned: Assigned) -> None:
+    def give(self, assignment: Assignment) -> None:
         """Give the process a job. `assigned.codes` must contain all code of the job, even if it was sent before. All
         values must be inline or in `assigned.files`.
 
@@ -175,62 +175,62 @@ class TaskProcess:
             OSError: there is no memory or descriptor for the job; the process has not received it.
         """
         number = self._last_number + 1
-        self._put(number, assigned)
+        self._put(number, assignment)
         if self._jobs.is_full:
             self._loop.add_writer(self._jobs, self._flush_jobs)
-        assigned.first_number, assigned.process = number, self.number
-        count = len(assigned.attempts)
+        assignment.first_number, assignment.process = number, self.number
+        count = len(assignment.attempts)
         self._last_number += count
         self.task_count += count
-        self.assigned.append(assigned)
-        if len(self.assigned) == 1:
-            self._begin(assigned)
-        for place, attempt in enumerate(assigned.attempts if assigned.stopping else ()):
-            if attempt in assigned.stopping:
-                self._send(StopAsked(number + place))
+        self.assignments.append(assignment)
+        if len(self.assignments) == 1:
+            self._begin(assignment)
+        for place, attempt in enumerate(assignment.attempts if assignment.stopping else ()):
+            if attempt in assignment.stopping:
+                self._send(StopRequest(number + place))
 
-    def _put(self, number: int, assigned: Assigned) -> None:
-        job, codes = assigned.job, assigned.codes
+    def _put(self, number: int, assignment: Assignment) -> None:
+        job, codes = assignment.job, assignment.codes
         new = {digest: code for digest, code in codes.items() if digest not in self._codes}
         new_bytes = sum(map(len, new.values()))
         is_full = self._code_bytes + new_bytes > self._max_code_bytes and bool(self._codes)
-        is_forgetting = (
-            self._must_forget or is_full or (len(self._codes) > _MAX_WARM_CODES and self.run.startswith(WARM))
+        drops_code = (
+            self._must_drop_code or is_full or (len(self._codes) > _MAX_WARM_CODES and self.run.startswith(WARM))
         )
-        if is_forgetting:
+        if drops_code:
             new, new_bytes = dict(codes), sum(map(len, codes.values()))
-        places, filenos = placed(assigned.files) if assigned.files else (None, [])
-        self._jobs.put(number, pack(RunTask(number, job, new, is_forgetting, places)), filenos)
-        if is_forgetting:
+        places, filenos = locate_files(assignment.files) if assignment.files else (None, [])
+        self._jobs.put(number, pack(RunTask(number, job, new, drops_code, places)), filenos)
+        if drops_code:
             self._codes.clear()
-            self._code_bytes, self._must_forget = 0, False
+            self._code_bytes, self._must_drop_code = 0, False
         self._codes.update(dict.fromkeys(new))
         self._code_bytes += new_bytes
-        assigned.new_codes, assigned.is_forgetting = tuple(new), is_forgetting
+        assignment.new_codes, assignment.drops_code = tuple(new), drops_code
 
-    def recall(self, *refused: int) -> list[Assigned]:
+    def recall(self, *refused: int) -> list[Assignment]:
         """Take back all jobs that the process has not started, and those that it has `refused`."""
         head, numbers = self.head, {*self._jobs.recall(), *refused}
-        recalled = [each for each in self.assigned if each.first_number in numbers]
+        recalled = [each for each in self.assignments if each.first_number in numbers]
         for each in recalled:
-            self.assigned.remove(each)
+            self.assignments.remove(each)
             for digest in each.new_codes:
                 self._codes.pop(digest, None)
                 self._code_bytes -= len(each.codes[digest])
             # The process may not have received the order to drop its code.
-            self._must_forget = self._must_forget or each.is_forgetting
+            self._must_drop_code = self._must_drop_code or each.drops_code
             if each.timeout is not None:
                 each.timeout.cancel()
             each.started_at, each.wall_started_at, each.timeout, each.process = 0.0, 0.0, None, 0
-            each.new_codes, each.is_forgetting = (), False
+            each.new_codes, each.drops_code = (), False
         self.task_count -= sum(len(each.attempts) for each in recalled)
-        if not self.assigned:
+        if not self.assignments:
             self.capture.cancel()
-        elif self.assigned[0] is not head:  # It has accepted this job while earlier ones were taken back.
-            self._begin(self.assigned[0])
+        elif self.assignments[0] is not head:  # It has accepted this job while earlier ones were taken back.
+            self._begin(self.assignments[0])
         return recalled
 
-    def settle(self) -> list[Assigned]:
+    def settle(self) -> list[Assignment]:
         """Take back all jobs that the process has not started, and read its messages. A remaining job is running."""
         recalled = self.recall()
         self.drain()
@@ -240,15 +240,15 @@ class TaskProcess:
         """This number of tasks of the first job have ended. The process now runs the next task of this job, or the next
         job, which then becomes the first one."""
         self.has_ended_any = True
-        head = self.assigned[0]
+        head = self.assignments[0]
         head.ended_count += count
         if head.ended_count < len(head.attempts):
             self.capture.begin(head.attempt, head.job.name_of(head.attempt))
             return
-        self.assigned.popleft()
+        self.assignments.popleft()
         head.process = 0
-        if self.assigned:
-            self._begin(self.assigned[0])
+        if self.assignments:
+            self._begin(self.assignments[0])
 
     def large_value(self, ended: TaskEnded) -> MemoryFile:
         """The large result of a task that has ended. It is in a file that nobody can change any more, or in one that
@@ -257,36 +257,36 @@ class TaskProcess:
         Raises:
             PeerError: there is no such file.
         """
-        filenos = self._jobs.sent_back(ended.number)
-        parcels = [MemoryFile(fileno, ended.file_bytes) for fileno in filenos]  # Unused parcels close their files.
+        filenos = self._jobs.returned_files(ended.number)
+        files = [MemoryFile(fileno, ended.file_bytes) for fileno in filenos]  # Unused memory files close their files.
         try:
-            if len(parcels) == 1 and parcels[0].is_in_memory and os.fstat(filenos[0]).st_size >= ended.file_bytes:
+            if len(files) == 1 and files[0].is_in_memory and os.fstat(filenos[0]).st_size >= ended.file_bytes:
                 if fcntl.fcntl(filenos[0], fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
                     fcntl.fcntl(filenos[0], linux.F_ADD_SEALS, _SEALS)
-                return parcels[0]
+                return files[0]
         except OSError as problem:
             raise PeerError(f"no file in memory: {problem}") from problem
         raise PeerError(f"no file of {ended.file_bytes} bytes")
 
     def answer(self, call: int, answers: bytes) -> None:
         """Send the answer to a request of its task, as an encoded `StoreAnswers`."""
-        self._send(Answered(call, answers))
+        self._send(Reply(call, answers))
 
     def ask_to_stop(self, number: int) -> None:
         """Tell a task that its dag run must stop. The task may or may not have started."""
-        self._send(StopAsked(number))
+        self._send(StopRequest(number))
 
     def drain(self) -> None:
         """Read all messages and notes of the process."""
-        left_bytes = unread_bytes(self._talk.fileno()) if self._is_connected else 0
+        left_bytes = unread_bytes(self._channel.fileno()) if self._is_connected else 0
         while left_bytes > 0 and self._is_connected:  # It may never be empty, because a task may write forever.
             left_bytes -= self._read_once()
         try:
-            self._look()
+            self._read_buffered()
         except PeerError as problem:
-            self._events.misspoke(self, problem)
+            self._events.protocol_error(self, problem)
 
-    def _look(self) -> None:
+    def _read_buffered(self) -> None:
         """Read the notes of the process. It may have started another pack in the meantime, and sent all notes of this
         one.
 
@@ -296,27 +296,27 @@ class TaskProcess:
         head = self.head
         if head is None or not isinstance(head.job, GroupJob) or not self._is_connected:
             return
-        noted = pack_results.look(self.progress)
-        if noted is not None and noted.number <= head.number:
-            self._events.said(self, noted)
+        buffered = pack_results.read_buffered(self.progress)
+        if buffered is not None and buffered.number <= head.number:
+            self._events.received(self, buffered)
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Close the sockets, so that the process ends after its current jobs. Its output is still read."""
         if not self._is_connected:
             return
         self._is_connected = False
-        if self._gathering is not None:
-            self._gathering.cancel()
-        self._loop.remove_reader(self._talk)
-        self._loop.remove_writer(self._talk)
+        if self._gather_timer is not None:
+            self._gather_timer.cancel()
+        self._loop.remove_reader(self._channel)
+        self._loop.remove_writer(self._channel)
         self._loop.remove_writer(self._jobs)
-        self._talk.close()
+        self._channel.close()
         self._jobs.close()
         self.progress.close()
 
-    def _begin(self, assigned: Assigned) -> None:
-        self.capture.begin(assigned.attempt, assigned.job.name_of(assigned.attempt))
-        self._events.began(self, assigned)
+    def _begin(self, assignment: Assignment) -> None:
+        self.capture.begin(assignment.attempt, assignment.job.name_of(assignment.attempt))
+        self._events.started(self, assignment)
 
     def _flush_jobs(self) -> None:
         try:
@@ -340,18 +340,18 @@ class TaskProcess:
         is_waiting = bool(self._unsent)
         self._unsent += map(memoryview, pieces(frame))
         if not is_waiting and not self._write():
-            self._loop.add_writer(self._talk, self._flush)
+            self._loop.add_writer(self._channel, self._flush)
 
     def _flush(self) -> None:
         if self._write():
-            self._loop.remove_writer(self._talk)
+            self._loop.remove_writer(self._channel)
 
     def _write(self) -> bool:
         """Write what there is room for. Returns whether nothing is left."""
         unsent = self._unsent
         try:
             while unsent:
-                unsent[0] = unsent[0][self._talk.send(unsent[0]) :]
+                unsent[0] = unsent[0][self._channel.send(unsent[0]) :]
                 if not unsent[0]:
                     unsent.popleft()
         except BlockingIOError:
@@ -363,52 +363,52 @@ class TaskProcess:
     # --- listening ---
 
     def _read(self) -> None:
-        if self._hear():
-            self._loop.remove_reader(self._talk)
+        if self._receive():
+            self._loop.remove_reader(self._channel)
             self._gather()
 
     def _gather(self) -> None:
         """Read the next messages after a pause, together with those of other processes: all are read at multiples of
         the pause."""
         at = round(self._loop.time() / self._gather_s + 1) * self._gather_s
-        self._gathering = self._loop.call_at(at, self._gathered)
+        self._gather_timer = self._loop.call_at(at, self._on_gather_timer)
 
-    def _gathered(self) -> None:
-        self._gathering = None
-        if self._hear():
+    def _on_gather_timer(self) -> None:
+        self._gather_timer = None
+        if self._receive():
             self._gather()
-        elif self._is_connected and not self._has_hung_up:
-            self._loop.add_reader(self._talk, self._read)
+        elif self._is_connected and not self._is_peer_closed:
+            self._loop.add_reader(self._channel, self._read)
 
-    def _hear(self) -> bool:
+    def _receive(self) -> bool:
         """Read the available messages. Returns whether the next ones may wait."""
         head = self.head
-        heard_bytes = self._read_once()
-        self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if heard_bytes < _GATHER_BYTES else _GATHER_S
+        read_bytes = self._read_once()
+        self._gather_s = min(2 * self._gather_s, _GATHER_MOST_S) if read_bytes < _GATHER_BYTES else _GATHER_S
         is_next = self.head is not head  # Otherwise its task may have sent a request, and may send more.
-        may_wait = self._gathering is None and self._is_connected and not self._has_hung_up
-        return is_next and may_wait and len(self.assigned) > _GATHER_COUNT
+        may_wait = self._gather_timer is None and self._is_connected and not self._is_peer_closed
+        return is_next and may_wait and len(self.assignments) > _GATHER_COUNT
 
     def _read_once(self) -> int:
         """Read the available messages. Returns their size."""
         try:
-            data = self._talk.recv(READ_BYTES)
+            data = self._channel.recv(READ_BYTES)
         except BlockingIOError:
             return 0
         except OSError:
             data = b""
         if not data:
-            self._has_hung_up = True
-            self._loop.remove_reader(self._talk)
-            self._events.hung_up(self)
+            self._is_peer_closed = True
+            self._loop.remove_reader(self._channel)
+            self._events.disconnected(self)
             return 0
         try:
             for frame in self._reader.feed(data):
-                self._events.said(self, frame)
+                self._events.received(self, frame)
         except PeerError as problem:
             with suppress(PeerError):
-                self._look()
-            self._events.misspoke(self, problem)
+                self._read_buffered()
+            self._events.protocol_error(self, problem)
         return len(data)
 
 

@@ -26,7 +26,7 @@ from typing import Any, ParamSpec, Protocol, Self, TypedDict, TypeVar, Unpack, o
 from weakref import WeakSet
 
 from meshflow.core.caller.call_batches import Call, Function
-from meshflow.core.upkeep.code import keep, note
+from meshflow.core.upkeep.code import mark_used, save_requests
 from meshflow.errors import UsageError
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
@@ -216,8 +216,8 @@ def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
     def store(snapshot: Snapshot) -> None:
         mesh, now = connect(), time.time()
         try:
-            if mesh.perform([note(snapshot.name, now)]) != [True]:
-                for request in keep(snapshot.name, *snapshot.packed(), now):
+            if mesh.perform([mark_used(snapshot.name, now)]) != [True]:
+                for request in save_requests(snapshot.name, *snapshot.packed(), now):
                     mesh.perform([request])
         finally:
             mesh.close()

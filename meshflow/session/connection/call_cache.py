@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.core.upkeep.result_generations import generation, keep, look_up, parts_name
+from meshflow.core.upkeep.result_generations import generation, lookup_requests, parts_name, save_requests
 from meshflow.dependencies.check import RecordedResult
 from meshflow.errors import MeshflowError
 from meshflow.fingerprints import fingerprint
@@ -35,7 +35,7 @@ from meshflow.session.connection.call_results import Outcome
 from meshflow.session.connection.store_requests import StoreRequests
 from meshflow.sources import program
 from meshflow.sources.state import settings
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 MAX_BYTES = 16 * 1024 * 1024
 """Larger results of calls are stored in parts, because they must fit into messages."""
@@ -157,7 +157,7 @@ class CallCache:
                 if size_bytes + len(data) > self._max_bytes:
                     break
                 self._writes.popleft()
-                requests += keep(key, data, time.time())
+                requests += save_requests(key, data, time.time())
                 size_bytes += len(data)
             self._store.ask(requests, partial(self._on_saved, size_bytes), now)
         while self._large_writes:
@@ -169,7 +169,7 @@ class CallCache:
             if now < self._backoff_until or not any(keys):
                 find([None] * (2 * len(keys)), now)
             else:
-                self._store.ask([request for key in keys for request in look_up(key, time.time())], find, now)
+                self._store.ask([request for key in keys for request in lookup_requests(key, time.time())], find, now)
 
     def close(self) -> None:
         """Look up no more results. The waiting calls are made without the store."""
@@ -191,8 +191,8 @@ class CallCache:
             if outcome is None:  # The call has already ended.
                 continue
             is_old = isinstance(old, bytes) and not isinstance(new, bytes)
-            if head := parts.head_in(old if is_old else new):
-                run = look_up(key, time.time())[is_old].run
+            if head := parts.parse_head(old if is_old else new):
+                run = lookup_requests(key, time.time())[is_old].run
                 self._perform(_read(run, head), partial(self._on_parts, call, key, code, is_old), None, now)
                 continue
             if is_old and isinstance(old, bytes):
@@ -225,7 +225,7 @@ class CallCache:
 
 def _write(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
     wall_at = time.time()
-    yield keep(key, b"", wall_at)[:1]
+    yield save_requests(key, b"", wall_at)[:1]
     head = parts.Head(parts_name(key, os.urandom(8)), len(content))
     return (yield from parts.write(generation(wall_at), key, head, content.read))
 
@@ -233,7 +233,7 @@ def _write(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
 def _read(run: RunId, head: parts.Head) -> parts.Steps[list[object]]:
     """The result in these parts, in a list; empty if it cannot be read here."""
     with suppress(OSError):
-        file = filed([])
+        file = write_memory_file([])
         if (yield from parts.read(run, head, file.append)):
             return _load(file)
     return []

@@ -4,7 +4,7 @@ from concurrent.futures import InvalidStateError
 from typing import Any, Protocol
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.core.caller.outcomes import Ended
+from meshflow.core.caller.outcomes import CallResults
 from meshflow.errors import UsageError
 from meshflow.packing.calls import load_results, unpack_flat
 
@@ -29,7 +29,7 @@ class CallFailed(UsageError):
     """A call has no result: its process died, or its node died too often."""
 
 
-def settle_batch(ended: Ended) -> int:
+def settle_batch(ended: CallResults) -> int:
     """Pass the results of a batch to its calls. Returns the number of calls that were made."""
     count = 0
     try:

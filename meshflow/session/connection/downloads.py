@@ -21,9 +21,9 @@ from meshflow.protocol.member import Member
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob
 from meshflow.store.base import Store, perform_steps
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values import handover
-from meshflow.values.transfer import Way
+from meshflow.values.transfer import Connection
 
 if TYPE_CHECKING:
     from meshflow.session.connection.mesh import Dial
@@ -67,10 +67,10 @@ class Fetcher:
 
     def _read(self, run: RunId, key: str) -> bytes | MemoryFile | None:
         (answer,) = self._store.perform([GetBlob(run, key)])
-        if (head := parts.head_in(answer)) is None:
+        if (head := parts.parse_head(answer)) is None:
             return answer if isinstance(answer, bytes) else None
         try:
-            file = filed([])
+            file = write_memory_file([])
             return file if perform_steps(self._store, parts.read(run, head, file.append)) else None
         except OSError as problem:
             raise MemoryError(f"there is no room for a result of {head.size_bytes} bytes: {problem}") from problem
@@ -80,7 +80,7 @@ class Fetcher:
         with ExitStack() as stack, suppress(Unreachable, PeerError):
             link, listener = stack.enter_context(closing(self._dial(member.address))), None
             with suppress(OSError):  # Without the socket, the value arrives as from another host.
-                listener = stack.enter_context(handover.open_door(link.me))
+                listener = stack.enter_context(handover.listen(link.me))
             received_at = send_at = time.monotonic()
             while (now := time.monotonic()) - received_at < _SILENT_S:
                 if now >= send_at:
@@ -93,7 +93,7 @@ class Fetcher:
                 received_at = received_at if message is None else now
                 if listener is not None and (peer := handover.accept(listener)) is not None:
                     peer.setblocking(True)
-                    if (received := handover.take(peer)) is not None:
+                    if (received := handover.receive(peer)) is not None:
                         return received[1]
         return None
 
@@ -101,7 +101,7 @@ class Fetcher:
 def _receive(member: Member, answer: BlobAt) -> MemoryFile | None:
     with suppress(OSError, ValueError, OverflowError):
         if answer.size_bytes:
-            file, host = filed([]), parse_address(member.address).host
-            Way().receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, file)
+            file, host = write_memory_file([]), parse_address(member.address).host
+            Connection().receive(host, answer.port, answer.ticket, answer.key, answer.size_bytes, file)
             return file
     return None

@@ -25,7 +25,7 @@ _BACKLOG = 64
 class _Connection(Struct, frozen=False):
     channel: socket.socket
     queue: JobQueue = field(default_factory=JobQueue)
-    progress: Progress = field(default_factory=lambda: Progress(notes_bytes=MAX_RESULT_BYTES))
+    progress: Progress = field(default_factory=lambda: Progress(buffer_bytes=MAX_RESULT_BYTES))
     codes: dict[str, None] = field(default_factory=dict)
     """The digests of the functions that the process has."""
     open_count: int = 0

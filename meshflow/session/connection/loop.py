@@ -32,8 +32,8 @@ from typing import Any
 from meshflow.core.caller.call_batches import Call
 from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
-from meshflow.core.caller.lease_supply import Feed, HangUp
-from meshflow.core.caller.outcomes import Held
+from meshflow.core.caller.lease_supply import EndLease, SendCalls
+from meshflow.core.caller.outcomes import LargeResult
 from meshflow.errors import PeerError, UsageError
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.network.connections import SWEEPS, Connections, Target
@@ -124,7 +124,7 @@ class ClientLoop:
         self._connections = Connections(
             me, self._keys, settings, self._context, self._wakeups, self._problems, self._on_frames
         )
-        self._inbox: deque[Callable[[], Sequence[Effect | HangUp]]] = deque()
+        self._inbox: deque[Callable[[], Sequence[Effect | EndLease]]] = deque()
         self._received: list[tuple[NodeId, Message]] = []
         """The messages from nodes in this turn."""
         self._decoder = ChunkDecoder()
@@ -249,9 +249,9 @@ class ClientLoop:
             return
         flushed = threading.Event()
 
-        def release_leases() -> Sequence[HangUp]:
+        def release_leases() -> Sequence[EndLease]:
             self._flush_events.append(flushed)
-            return self._caller.leasing.let_go()
+            return self._caller.lease_supply.end_idle()
 
         self._post(release_leases)
         flushed.wait(_EXIT_S)
@@ -266,7 +266,7 @@ class ClientLoop:
         if threading.current_thread() is not self._thread:
             self._thread.join(timeout_s)
 
-    def _post(self, action: Callable[[], Sequence[Effect | HangUp]]) -> None:
+    def _post(self, action: Callable[[], Sequence[Effect | EndLease]]) -> None:
         if os.getpid() != self._pid:
             raise UsageError("a client cannot make calls in a process forked from the one that made it; make a new one")
         self._inbox.append(action)
@@ -306,10 +306,10 @@ class ClientLoop:
     def _drain_output(self) -> None:
         """The output of leased processes comes from their nodes, later than their results. If the output should be
         kept, wait for it."""
-        self._perform(self._caller.leasing.let_go())
+        self._perform(self._caller.lease_supply.end_idle())
         began_at = time.monotonic()
         while (waited_s := time.monotonic() - began_at) < ANSWER_S and (
-            self._cache.is_saving or (self._caller.leasing.leases.are_ending and waited_s < _LAST_OUTPUT_S)
+            self._cache.is_saving or (self._caller.lease_supply.leases.are_ending and waited_s < _LAST_OUTPUT_S)
         ):
             self._run_once(self._poll_descriptors(_LAST_POLL_MS))
 
@@ -360,12 +360,12 @@ class ClientLoop:
         if now - self._keys_checked_at >= _STATUS_S:
             self._check_keys(now)  # This comes first, because it may close sockets with unsent messages.
         for node in self._connections.broken():
-            self._perform(self._caller.broke(node))
+            self._perform(self._caller.disconnected(node))
             self._requests.broke(node)
         asked = self._flush_requests(now) if self._needs_store or self._cache.is_due else ()
         self._perform([*answers, *asked, *self._caller.flush(now)])
         self._deliver()
-        if self._flush_events and not self._caller.leasing.leases.are_ending:
+        if self._flush_events and not self._caller.lease_supply.leases.are_ending:
             for flushed in self._flush_events:
                 flushed.set()
             self._flush_events.clear()
@@ -408,25 +408,25 @@ class ClientLoop:
         answers, closed = self._lease_socket.answers(ready)
         for answer in answers:
             self._caller.lease_answered(answer.lease, answer.packet, answer.seconds, answer.results, now)
-            if self._caller.leasing.leases.is_busy(answer.lease):
+            if self._caller.lease_supply.leases.is_busy(answer.lease):
                 self._answered_at = now
         for lease in closed:
-            self._caller.leasing.broke(lease)
+            self._caller.lease_supply.disconnected(lease)
             self._lease_socket.disconnect(lease)
 
-    def _feed(self, feed: Feed) -> None:
+    def _feed(self, feed: SendCalls) -> None:
         arguments = [call.data for call in feed.calls]
         try:
             self._lease_socket.feed(feed.lease, feed.packet, feed.calls[0].function.digest, feed.code, arguments)
         except OSError:  # This is like a closed connection: after the report of its node, its calls are made again.
-            self._caller.leasing.broke(feed.lease)
+            self._caller.lease_supply.disconnected(feed.lease)
             self._lease_socket.hang_up(feed.lease)
 
-    def _perform(self, effects: Sequence[Effect | Feed | HangUp]) -> None:
+    def _perform(self, effects: Sequence[Effect | SendCalls | EndLease]) -> None:
         for effect in effects:
-            if isinstance(effect, Feed):
+            if isinstance(effect, SendCalls):
                 self._feed(effect)
-            elif isinstance(effect, HangUp):
+            elif isinstance(effect, EndLease):
                 self._lease_socket.hang_up(effect.lease)
             elif isinstance(effect, Send) and effect.to in self._addresses:
                 data = encode_message(effect.message)
@@ -477,7 +477,7 @@ class ClientLoop:
             if (completed_count := settle_batch(each)) < len(each.calls):
                 caller.cut_short(each.calls, completed_count)
 
-    def _fetch_result(self, held: Held) -> None:
+    def _fetch_result(self, held: LargeResult) -> None:
         """Fetch a large result, in a thread of its own."""
         results: list[object] = []
         problem = ""
@@ -527,7 +527,7 @@ class ClientLoop:
             self._connections.close(Target(self._addresses.pop(node), node))
         self._addresses.update((node, member.address) for node, member in alive.items())
         host = socket.gethostname()
-        self._caller.leasing.set_near([member.id for member in self._members if member.host == host])
+        self._caller.lease_supply.set_local([member.id for member in self._members if member.host == host])
         self._caller.set_members(self._members)
         self._requests.set_members(self._members)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakKeyDictionary
 
 from meshflow.core.run.provenance import instant
-from meshflow.core.upkeep.code import UNUSED_S, keep, note
+from meshflow.core.upkeep.code import UNUSED_S, mark_used, save_requests
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId
 from meshflow.packing.submission import Submission
@@ -86,8 +86,8 @@ def save_snapshot(client: "Session", snapshot: Snapshot) -> None:
     now, noted_at = time.time(), _noted_at.setdefault(client, {})
     if now - noted_at.get(snapshot.name, 0.0) < UNUSED_S / 2:
         return
-    if not client.ask(note(snapshot.name, now)):
-        for request in keep(snapshot.name, *snapshot.packed(), now):
+    if not client.ask(mark_used(snapshot.name, now)):
+        for request in save_requests(snapshot.name, *snapshot.packed(), now):
             if isinstance(answer := client.ask(request), Refused):
                 raise UsageError(f"the code of this program cannot be stored: {answer.reason}")
     noted_at[snapshot.name] = now

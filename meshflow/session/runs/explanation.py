@@ -61,7 +61,7 @@ class TaskFinder:
     def __init__(self, view: RunView) -> None:
         self._view = view
         self._places: dict[str, dict[str, int]] = {}
-        self._dags = {name: Dag(dag.spec, dag.tasks, is_still=True) for name, dag in view.dags.items() if dag.spec}
+        self._dags = {name: Dag(dag.spec, dag.tasks, is_frozen=True) for name, dag in view.dags.items() if dag.spec}
 
     def find(self, task: str) -> list[tuple[DagView, int]]:
         """The dag run and the place of the task `DAG/NAME`, or else of all tasks with this name."""

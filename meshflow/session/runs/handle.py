@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Protocol
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, dag_run_id, flow_run_id
 from meshflow.moved import former_names
@@ -33,7 +33,7 @@ from meshflow.views.run import RunView
 
 if TYPE_CHECKING:
     from meshflow.core.reasons import Reason
-    from meshflow.core.retry.retry import Again
+    from meshflow.core.retry.retry import Rerun
     from meshflow.models.datastore import DataStoreDocument
     from meshflow.session.runs.results import RunFile
     from meshflow.session.runs.session import Session
@@ -53,7 +53,7 @@ class RetryPlan(Protocol):
     """The differences in installed packages since the old run was submitted."""
 
     @property
-    def again(self) -> tuple["Again", ...]:
+    def again(self) -> tuple["Rerun", ...]:
         """The tasks that will run, each with the reason."""
 
     @property
@@ -331,7 +331,7 @@ class RunHandle:
         (place,) = (place for place, each in enumerate(spec.tasks) if each.name == spec.result)
         batches = self._client.ask(ReadLog(dag_run_id(self.id, f"{spec.name}:1")))
         assert isinstance(batches, tuple)
-        entries = [*singly([entry for batch in batches for entry in batch.entries])]
+        entries = [*expand_packs([entry for batch in batches for entry in batch.entries])]
         ends = [each for each in entries if isinstance(each, TaskEnded) and each.task == place]
         if len(ends) != 1 or spec.tasks[place].splits is not None or not isinstance(entries[-1], RunEnded):
             return None

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from contextlib import suppress
 
-from meshflow.core.notices import Late, of_wait
+from meshflow.core.notices import LongWait, wait_notice
 from meshflow.ids import RunId
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription
@@ -21,7 +21,7 @@ class LateRuns:
         self._followers: dict[RunId, Follower] = {}
         self._reported: dict[RunId, set[str]] = {}
 
-    def poll(self, runs: Sequence[RunId], now: float) -> list[Late]:
+    def poll(self, runs: Sequence[RunId], now: float) -> list[LongWait]:
         """The long waits of these open runs at the wall clock time `now`. Other runs are
         forgotten.
 
@@ -37,11 +37,11 @@ class LateRuns:
             follower.refresh()
             with suppress(NotFound):
                 RunSubscription(self._mesh, follower).catch_up()
-                late = of_wait(follower.view, nodes, now, self._longer_than_s, follower.view.arguments)
+                late = wait_notice(follower.view, nodes, now, self._longer_than_s, follower.view.arguments)
                 if late is not None and not follower.is_gone and late.key not in self._reported[run]:
                     found.append(late)
         return found
 
-    def mark_reported(self, late: Late) -> None:
+    def mark_reported(self, late: LongWait) -> None:
         """This wait is not returned again."""
         self._reported[late.notice.run].add(late.key)

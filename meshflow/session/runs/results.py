@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.blob_messages import AskBlob
@@ -235,7 +235,7 @@ def _read_ends(ask: Ask, run: RunId, wanted: Mapping[int, int]) -> dict[int, Tas
             raise NotFound(f"the log of {run} has been removed")
         for batch in batches:
             ends = [each for each in batch.entries if _may_end(each, wanted)]
-            for entry in singly(ends):
+            for entry in expand_packs(ends):
                 if not isinstance(entry, TaskEnded) or entry.retry or entry.task not in wanted:
                     continue
                 if entry.attempt in (0, wanted[entry.task]):

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
-from meshflow.core.spans import Parent, parent_of, parsed, span_id
+from meshflow.core.spans import Parent, parent_of, parse_traceparent, span_id
 from meshflow.ids import dag_run_id
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State
@@ -34,7 +34,7 @@ def current_traceparent() -> str:
         span = get_current_span().get_span_context()
         if span.is_valid:
             return str(Parent(span.trace_id, span.span_id, span.trace_flags.sampled))
-    return str(parsed(os.environ.get("TRACEPARENT", "")) or "")
+    return str(parse_traceparent(os.environ.get("TRACEPARENT", "")) or "")
 
 
 class Span(NamedTuple):

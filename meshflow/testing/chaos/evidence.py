@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.ids import NodeId, RunId, dag_run_id
 from meshflow.protocol import records, wire
 from meshflow.protocol.graph import DagDefinition, instance_name
@@ -68,7 +68,7 @@ def _dag(store: Store, workflow: RunId, started: records.DagStarted, names: dict
     assert isinstance(blob, bytes)
     tasks = [task.name for task in wire.decode(DagDefinition, blob).spec.tasks]
     for batch in _batches(store, run):
-        for entry in singly(batch.entries):
+        for entry in expand_packs(batch.entries):
             match entry:
                 case records.Claimed():
                     yield Claimed(run, batch.seq, entry.epoch, names.get(entry.node, entry.node))

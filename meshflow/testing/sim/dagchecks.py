@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
-from meshflow.core.run.packs import singly
+from meshflow.core.run.packs import expand_packs
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition
 from meshflow.protocol.records import Batch, Claimed, Entry, State, StopAsked, TaskEnded, TaskStarted, Value, ValuesLost
@@ -43,7 +43,7 @@ class DagHistory:
 
     def entries(self) -> list[Entry]:
         """The log of the dag run."""
-        return [entry for batch in self.batches for entry in singly(batch.entries)]
+        return [entry for batch in self.batches for entry in expand_packs(batch.entries)]
 
     def name(self, task: int) -> str:
         """The name of a task."""

@@ -176,7 +176,7 @@ class MembershipMesh:
     def change(self, number: int) -> None:
         """Change a property of a node."""
         machine = self._nodes[number].machine
-        self._perform(number, machine.change_me(self.now, slots=machine.me.slots + 1))
+        self._perform(number, machine.update_self(self.now, slots=machine.me.slots + 1))
 
     def leave(self, number: int) -> None:
         """Let a node announce its end, and end it."""

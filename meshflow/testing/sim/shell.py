@@ -17,14 +17,14 @@ from meshflow.protocol.effects import (
     Effect,
     Emit,
     Forget,
-    KeepBlobs,
     Kill,
+    NotifyStopping,
     Recall,
     Resize,
+    SaveBlobs,
     Send,
     SendTo,
     Start,
-    TellStopping,
 )
 from meshflow.protocol.messages import Message
 from meshflow.testing.sim.commits import Commits, StoreTrouble
@@ -120,7 +120,7 @@ class Shell:
         self.input(lambda core: core.answered(ask.token, answers, self._world.clock.now))
 
     def _kept(self, number: int) -> None:
-        self.input(lambda core: core.inventory.kept(number))
+        self.input(lambda core: core.inventory.note_saved(number))
 
     def _flush(self) -> None:
         now = self._world.clock.now
@@ -160,11 +160,11 @@ class Shell:
                     self._tasks.answer(effect)
                 case Emit(event=event):
                     self._world.emit(self.id, event)
-                case KeepBlobs(keys=keys, number=number):
+                case SaveBlobs(keys=keys, number=number):
                     self._shelf.keep(keys, partial(self._kept, number))
                 case DropBlobs(run=run, keys=keys):
                     self._shelf.drop(run, keys)
-                case TellStopping() | Forget():
+                case NotifyStopping() | Forget():
                     pass
                 case _:
                     assert_never(effect)

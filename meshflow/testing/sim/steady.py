@@ -81,7 +81,7 @@ class _GivenView(Membership):
     def join(self, addresses: Sequence[str], now: float) -> list[Effect]:
         return []
 
-    def heard_from(self, sender: NodeId, now: float) -> None:
+    def note_contact(self, sender: NodeId, now: float) -> None:
         pass
 
     def deadline(self) -> float:

@@ -150,7 +150,7 @@ class Tasks:
             else:
                 self._waiting[job.attempt] = (job, code, blobs)
                 if any(value.holder for value in values):
-                    self._core.inventory.fetched(job.attempt.run, self._world.clock.now)
+                    self._core.inventory.note_fetched(job.attempt.run, self._world.clock.now)
                 self._fill()
             self._heard()
 

@@ -14,9 +14,9 @@ from meshflow.protocol.keyspace_messages import (
     AskVote,
     Ballot,
     Decided,
-    Holding,
     Keeper,
     Layout,
+    ShardHolders,
     Vote,
     VoterMemory,
 )
@@ -27,7 +27,7 @@ ONE, TWO = Ballot(1, NodeId("one")), Ballot(1, NodeId("two"))
 
 def layout(number: int, *keepers: int) -> Layout:
     chosen = tuple(KEEPERS[each] for each in keepers)
-    return Layout(number, chosen, (Holding(number, (chosen[0].node,)),))
+    return Layout(number, chosen, (ShardHolders(number, (chosen[0].node,)),))
 
 
 BASE = layout(1, 0, 1, 2)

@@ -11,14 +11,14 @@ from meshflow.protocol.keyspace_messages import (
     AskToKeep,
     AskVote,
     Decided,
-    Holding,
     Keeper,
     Layout,
+    ShardHolders,
 )
 from tests.keyspace.cluster.world import Host
 
 OLD = tuple(Keeper(NodeId(f"old{number}"), f"host{number}") for number in range(3))
-SPREAD = Layout(5, OLD, tuple(Holding(1, (keeper.node,)) for keeper in OLD))
+SPREAD = Layout(5, OLD, tuple(ShardHolders(1, (keeper.node,)) for keeper in OLD))
 
 
 class Newcomer:
@@ -47,7 +47,7 @@ def test_keys_that_are_spread_are_brought_together_first() -> None:
     newcomer = Newcomer(SPREAD)
     assert newcomer.says(10.0, AskTogether, AskToKeep, AskVote) == [(OLD[0].node, AskTogether())]
 
-    together = Layout(6, OLD, (Holding(6, (OLD[1].node,)),))
+    together = Layout(6, OLD, (ShardHolders(6, (OLD[1].node,)),))
     newcomer.council.handle(OLD[0].node, Decided(together))
     assert newcomer.says(11.0, AskTogether, AskToKeep, AskVote) == [
         (node, AskToKeep(newcomer.me)) for node in (*(keeper.node for keeper in OLD), newcomer.me.node)
@@ -56,7 +56,7 @@ def test_keys_that_are_spread_are_brought_together_first() -> None:
 
 def test_who_comes_to_a_single_keeper_proposes_itself() -> None:
     """When asked, that one would spread the keys before it took in anybody."""
-    lone = Layout(6, OLD[:1], (Holding(3, (OLD[0].node,)),))
+    lone = Layout(6, OLD[:1], (ShardHolders(3, (OLD[0].node,)),))
     newcomer = Newcomer(lone)
     asks = newcomer.says(10.0, AskToKeep, AskVote)
     assert [(node, type(message)) for node, message in asks] == [(OLD[0].node, AskVote), (newcomer.me.node, AskVote)]

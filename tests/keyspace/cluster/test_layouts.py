@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.ids import NodeId
 from meshflow.keyspace.cluster import layouts
-from meshflow.protocol.keyspace_messages import Holding, Keeper, Layout
+from meshflow.protocol.keyspace_messages import Keeper, Layout, ShardHolders
 
 
 def keepers(count: int, on_each_host: int = 1) -> tuple[Keeper, ...]:
@@ -15,10 +15,10 @@ def keepers(count: int, on_each_host: int = 1) -> tuple[Keeper, ...]:
 
 def held_by(*numbers: int, of: tuple[Keeper, ...]) -> Layout:
     """The first of these leads."""
-    return Layout(7, of, (Holding(3, tuple(NodeId(f"node{each}") for each in numbers)),))
+    return Layout(7, of, (ShardHolders(3, tuple(NodeId(f"node{each}") for each in numbers)),))
 
 
-SPREAD = Layout(7, keepers(2), (Holding(3, (NodeId("node0"),)), Holding(4, (NodeId("node1"),))) * 128)
+SPREAD = Layout(7, keepers(2), (ShardHolders(3, (NodeId("node0"),)), ShardHolders(4, (NodeId("node1"),))) * 128)
 """As earlier builds had it."""
 
 
@@ -47,14 +47,14 @@ def test_the_keys_stay_where_they_are_until_their_leader_leaves(leader: int) -> 
 def test_where_the_leader_has_died_the_one_with_a_copy_leads() -> None:
     layout = held_by(0, 2, of=keepers(3))
     after = layouts.changed(layout, {NodeId("node0")}, [])
-    assert after == Layout(8, layout.keepers[1:], (Holding(8, (NodeId("node2"),)),))
-    assert layouts.changed(layout, {NodeId("node2")}, []).shards == (Holding(3, (NodeId("node0"),)),)
+    assert after == Layout(8, layout.keepers[1:], (ShardHolders(8, (NodeId("node2"),)),))
+    assert layouts.changed(layout, {NodeId("node2")}, []).shards == (ShardHolders(3, (NodeId("node0"),)),)
 
 
 def test_what_nobody_has_any_more_begins_anew_with_somebody_who_is_there() -> None:
     for layout in (held_by(0, 1, of=keepers(2)), SPREAD):
         after = layouts.changed(layout, {NodeId("node0"), NodeId("node1")}, keepers(3)[2:])
-        assert after == Layout(8, keepers(3)[2:], (Holding(8, (NodeId("node2"),)),))
+        assert after == Layout(8, keepers(3)[2:], (ShardHolders(8, (NodeId("node2"),)),))
 
 
 def test_who_comes_holds_nothing_yet_and_is_there_once() -> None:
@@ -65,5 +65,5 @@ def test_who_comes_holds_nothing_yet_and_is_there_once() -> None:
 def test_a_term_ends_when_another_one_leads_and_not_when_copies_move() -> None:
     one, two, three = (keeper.node for keeper in keepers(3))
     layout = held_by(0, 1, of=keepers(3))
-    assert layouts.moved(layout, (one, three)).shards == (Holding(3, (one, three)),)
-    assert layouts.moved(layout, (two, one)).shards == (Holding(8, (two, one)),)
+    assert layouts.moved(layout, (one, three)).shards == (ShardHolders(3, (one, three)),)
+    assert layouts.moved(layout, (two, one)).shards == (ShardHolders(8, (two, one)),)

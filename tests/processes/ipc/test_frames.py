@@ -12,14 +12,14 @@ from meshflow.errors import PeerError
 from meshflow.ids import RunId
 from meshflow.processes.ipc.frames import (
     READ_BYTES,
-    Answered,
     Frame,
     FrameReader,
-    NotBegun,
+    NotStarted,
+    Reply,
     RunTask,
-    Signalled,
-    StopAsked,
-    StoreAsked,
+    SignalRequest,
+    StopRequest,
+    StoreCall,
     TaskEnded,
     pack,
     pieces,
@@ -41,14 +41,14 @@ JOB = TaskJob(
 
 FRAMES: list[Frame] = [
     RunTask(1, JOB, {"digest": b"code"}, False),
-    Answered(1, b"answers"),
-    StopAsked(2),
+    Reply(1, b"answers"),
+    StopRequest(2),
     TaskEnded(1, State.COMPLETED, b"value", ("left", "right"), "", 1.0, 2.0, False),
     TaskEnded(1, State.FAILED, b"", None, "ValueError: no", 1.0, 2.0, True),
-    Signalled(1, 2, "start_dag", b"arguments", None),
-    Signalled(1, 2, "start_dag", b"arguments", b"data"),
-    StoreAsked(1, 3, b"request"),
-    NotBegun(4),
+    SignalRequest(1, 2, "start_dag", b"arguments", None),
+    SignalRequest(1, 2, "start_dag", b"arguments", b"data"),
+    StoreCall(1, 3, b"request"),
+    NotStarted(4),
 ]
 
 
@@ -76,7 +76,7 @@ def test_a_stream_may_be_cut_anywhere(sizes: list[int]) -> None:
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)
 def test_a_reader_that_has_had_much_may_be_cut_anywhere_too(frame: Frame) -> None:
     """Between two fields nothing of a frame is left to read, and yet it is not complete."""
-    much, data = Answered(1, bytes(2 * 1024 * 1024)), pack(frame)
+    much, data = Reply(1, bytes(2 * 1024 * 1024)), pack(frame)
     for cut in range(len(data)):
         feeder = FrameReader(10_000_000)
         assert list(feeder.feed(pack(much) + data[:cut])) == [much]
@@ -126,7 +126,7 @@ def test_random_bytes_raise_nothing_but_peer_error(data: bytes) -> None:
 
 def test_a_frame_that_is_too_large_is_refused_before_it_is_complete() -> None:
     feeder = reader()
-    part = pack(Answered(1, bytes(10_000)))[:600]
+    part = pack(Reply(1, bytes(10_000)))[:600]
 
     assert list(feeder.feed(part)) == []
     with pytest.raises(PeerError, match="not a frame: BufferFull"):
@@ -156,6 +156,6 @@ def test_a_reader_does_not_keep_the_room_that_a_large_frame_took() -> None:
 @pytest.mark.parametrize("size", [0, READ_BYTES - 1, READ_BYTES, 3 * READ_BYTES])
 def test_many_bytes_at_the_end_of_a_frame_are_sent_without_a_copy(size: int) -> None:
     data = bytes(size)
-    for frame in (Answered(1, data), StoreAsked(1, 2, data), Signalled(1, 2, "start_dag", b"", data)):
+    for frame in (Reply(1, data), StoreCall(1, 2, data), SignalRequest(1, 2, "start_dag", b"", data)):
         assert b"".join(pieces(frame)) == pack(frame)
         assert (pieces(frame)[-1] is data) == (size >= READ_BYTES)

@@ -6,8 +6,8 @@ import pytest
 
 from meshflow.errors import PeerError
 from meshflow.processes.ipc.frames import TasksCompleted
-from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES, Notes, ends, look
-from meshflow.system.shared_progress import BITS, NOTED, Progress
+from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES, ResultBuffer, parse_ends, read_buffered
+from meshflow.system.shared_progress import BITS, BUFFERED, Progress
 
 ENDS = [(b"one", 1.0, 1.001), (b"", 1.001, 1.002), (b"three", 1.002, 1.003)]
 
@@ -20,9 +20,9 @@ def progress() -> Iterator[Progress]:
     made.sent()
 
 
-def noted(progress: Progress, first: int = 7) -> Notes:
+def noted(progress: Progress, first: int = 7) -> ResultBuffer:
     """Notes with all of `ENDS`."""
-    notes = Notes(progress)
+    notes = ResultBuffer(progress)
     assert [notes.add(first + place, *end) for place, end in enumerate(ENDS)] == [False] * 3
     return notes
 
@@ -30,27 +30,27 @@ def noted(progress: Progress, first: int = 7) -> Notes:
 def test_the_node_sees_what_is_noted_as_it_will_be_said(progress: Progress) -> None:
     notes = noted(progress)
 
-    seen = look(progress)
+    seen = read_buffered(progress)
 
     assert seen is not None
     assert seen == notes.frame()
-    assert (seen.number, ends(seen)) == (7, ENDS)
+    assert (seen.number, parse_ends(seen)) == (7, ENDS)
 
 
 def test_what_was_said_is_seen_no_more_and_the_next_take_its_place(progress: Progress) -> None:
     notes = noted(progress)
     notes.clear()
-    assert (look(progress), notes.frame()) == (None, None)
+    assert (read_buffered(progress), notes.frame()) == (None, None)
 
     notes.add(20, *ENDS[0])
 
-    seen = look(progress)
+    seen = read_buffered(progress)
     assert seen is not None
-    assert (seen.number, ends(seen)) == (20, ENDS[:1])
+    assert (seen.number, parse_ends(seen)) == (20, ENDS[:1])
 
 
 def test_it_is_time_to_tell_after_a_tenth_of_a_second_or_when_there_is_no_room(progress: Progress) -> None:
-    notes = Notes(progress)
+    notes = ResultBuffer(progress)
     assert notes.add(1, b"", 100.0, 100.11)
     notes.clear()
 
@@ -58,28 +58,28 @@ def test_it_is_time_to_tell_after_a_tenth_of_a_second_or_when_there_is_no_room(p
     while not notes.add(count, bytes(MAX_VALUE_BYTES), 100.0, 100.0):
         count += 1
 
-    seen = look(progress)
+    seen = read_buffered(progress)
     assert seen is not None
-    assert len(ends(seen)) == count > 1
+    assert len(parse_ends(seen)) == count > 1
 
 
 def test_nothing_is_seen_once_the_memory_is_gone(progress: Progress) -> None:
     noted(progress)
     progress.close()
 
-    assert look(progress) is None
+    assert read_buffered(progress) is None
 
 
 @pytest.mark.parametrize("data", [b"x", bytes(20)[:-1], bytes(16) + b"\xff\xff\xff\xff", bytes(21)])
 def test_ends_that_make_no_sense_are_refused(data: bytes) -> None:
     with pytest.raises(PeerError, match="no ends of tasks"):
-        ends(TasksCompleted(1, data))
+        parse_ends(TasksCompleted(1, data))
 
 
 def test_a_size_that_a_task_made_up_reads_no_further_than_the_memory_goes(progress: Progress) -> None:
-    progress.cells[NOTED] = (1 << BITS) + (1 << BITS) - 1
+    progress.cells[BUFFERED] = (1 << BITS) + (1 << BITS) - 1
 
-    seen = look(progress)
+    seen = read_buffered(progress)
 
     assert seen is not None
-    assert len(seen.ends) == len(progress.notes)
+    assert len(seen.ends) == len(progress.buffer)

@@ -68,7 +68,7 @@ def first(bench: SupervisorBench, task: PythonTask, **options: Any) -> tuple[Fin
     attempt = bench.start(task, **options)
     call, looked = asked(bench, attempt)
     assert isinstance(looked, GetBlob)
-    bench.executor.answer(attempt, call, None)
+    bench.supervisor.answer(attempt, call, None)
     ended = bench.end(attempt)
     more = [request for each, _, request in bench.requests if each == attempt]
     bench.requests.clear()
@@ -89,7 +89,7 @@ def test_what_is_there_is_taken_with_its_action_and_nothing_runs(bench: Supervis
     call, _ = asked(bench, attempt)
     value = datasets.dump_inline(MultiTaskData())
     of = Attempt(RunId("ab" * 12 + "/main:1"), 7, 1, 1)
-    bench.executor.answer(
+    bench.supervisor.answer(
         attempt, call, wire.encode(Finished(of, State.COMPLETED, Value(value), ("other",), "", 1.0, 2.0))
     )
     ended = bench.end(attempt)
@@ -127,10 +127,10 @@ def test_the_result_of_a_task_that_writes_to_the_data_store_is_not_kept(bench: S
 
     attempt = bench.start(cached(write))
     call, _ = asked(bench, attempt)
-    bench.executor.answer(attempt, call, None)
+    bench.supervisor.answer(attempt, call, None)
     call, request = asked(bench, attempt)
     assert isinstance(request, SetFields)
-    bench.executor.answer(attempt, call, True)
+    bench.supervisor.answer(attempt, call, True)
     assert data_of(bench.end(attempt)) == {"x": True}
     assert not bench.requests
 
@@ -141,7 +141,7 @@ def test_a_node_that_does_not_answer_is_not_waited_for() -> None:
         attempt = bench.start(cached())
         call, _ = asked(bench, attempt)
         assert data_of(bench.end(attempt)) == {"x": 1}
-        bench.executor.answer(attempt, call, b"late")
+        bench.supervisor.answer(attempt, call, b"late")
         assert data_of(bench.run(cached())) == {"x": 1}
 
 
@@ -149,7 +149,7 @@ def test_what_is_no_result_is_not_taken_for_one(bench: SupervisorBench) -> None:
     for answer, error in ((b"nonsense", ""), (wire.encode(GetBlob(RunId("x"), "y")), ""), (None, "the store is away")):
         attempt = bench.start(cached())
         call, _ = asked(bench, attempt)
-        bench.executor.answer(attempt, call, answer, error)
+        bench.supervisor.answer(attempt, call, answer, error)
         assert data_of(bench.end(attempt)) == {"x": 1}
         bench.requests.clear()
 
@@ -158,7 +158,9 @@ def test_a_large_result_comes_whole(bench: SupervisorBench) -> None:
     attempt = bench.start(cached())
     call, _ = asked(bench, attempt)
     value = bytes(5_000_000)
-    bench.executor.answer(attempt, call, wire.encode(Finished(attempt, State.COMPLETED, Value(value), None, "", 0, 0)))
+    bench.supervisor.answer(
+        attempt, call, wire.encode(Finished(attempt, State.COMPLETED, Value(value), None, "", 0, 0))
+    )
     assert bench.end(attempt).value.inline == value
 
 
@@ -170,8 +172,8 @@ def test_a_task_is_told_to_stop_while_its_result_is_looked_for(bench: Supervisor
 
     attempt = bench.start(cached(wait))
     call, _ = asked(bench, attempt)
-    bench.executor.tell_stopping(attempt)
-    bench.executor.answer(attempt, call, None)
+    bench.supervisor.notify_stopping(attempt)
+    bench.supervisor.answer(attempt, call, None)
     assert data_of(bench.end(attempt)) == {"x": True}
     assert not bench.requests, "what a task makes of being stopped is not what it makes of its inputs"
 

@@ -6,7 +6,7 @@ from typing import Any
 import numpy
 
 from meshflow.core.caller.call_batches import Call, Function
-from meshflow.core.caller.shared_files import packed
+from meshflow.core.caller.shared_files import serialize_batch
 from meshflow.packing.calls import dump_arguments, dump_function, load_results
 from meshflow.processes.runner.calls import Callees
 
@@ -68,7 +68,7 @@ def test_calls_that_share_a_file_get_it_as_it_was_and_their_function_is_one() ->
     callees, (digest, code) = Callees(), dump_function(add_to_first)
     array = numpy.zeros(20_000)
     sent = [dump_arguments((array, number)) for number in (1, 2, 3)]  # The first has the file to itself.
-    line = packed(code, [Call(Function(digest, ""), each) for each in sent[1:]], len(code) + 1_000_000)
+    line = serialize_batch(code, [Call(Function(digest, ""), each) for each in sent[1:]], len(code) + 1_000_000)
     assert line.digest != digest
     assert sum(map(len, line.arguments)) < 1_000
 

@@ -12,7 +12,7 @@ def state(tmp_path, monkeypatch):
     monkeypatch.setattr(code_folder, "_checked", None)
     monkeypatch.setenv("MESHFLOW_STATE_DIR", str(tmp_path / "state"))
     monkeypatch.setenv("MESHFLOW_RUNTIME_DIR", str(tmp_path / "run"))
-    code_folder.remember()
+    code_folder.precheck()
     return tmp_path / "state"
 
 

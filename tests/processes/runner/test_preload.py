@@ -1,4 +1,4 @@
-"""Packages that the template imports for all task processes."""
+"""Packages that the fork server imports for all task processes."""
 
 import sys
 from collections.abc import Callable

@@ -11,7 +11,7 @@ import pytest
 HEAD = """
 import os, signal, sys
 from meshflow.processes.runner import reset as surroundings
-from meshflow.processes.runner.reset import Surroundings
+from meshflow.processes.runner.reset import ProcessState
 
 def found():
     umask = os.umask(0)
@@ -19,7 +19,7 @@ def found():
     handlers = signal.getsignal(signal.SIGTERM), signal.getsignal(signal.SIGINT)
     return os.getcwd(), dict(os.environ), list(sys.path), umask, signal.getitimer(signal.ITIMER_REAL)[0], handlers
 
-ours = Surroundings()
+ours = ProcessState()
 first = found()
 """
 
@@ -61,7 +61,7 @@ def test_a_folder_that_is_gone_is_left_without_an_error() -> None:
 import tempfile
 home = tempfile.mkdtemp()
 os.chdir(home)
-ours = Surroundings()
+ours = ProcessState()
 os.chdir("/")
 os.rmdir(home)
 ours.restore()
@@ -90,11 +90,11 @@ print("second", file=sys.stderr)
     assert printed == ("one two\n", "first second\n")
 
 
-def test_what_was_printed_is_heard_once_the_node_has_read_it() -> None:
+def test_what_was_printed_wait_for_output_once_the_node_has_read_it() -> None:
     printed, _ = run("""
 print("x" * 1000)
 ours.flush()
-assert ours.is_heard()
+assert ours.wait_for_output()
 """)
     assert len(printed) == 1001
 
@@ -110,14 +110,17 @@ assert ours.is_heard()
     ],
 )
 def test_it_is_told_when_the_node_cannot_have_read_all(harm: str) -> None:
-    run(f"surroundings._HEARD_S = 0.01\n{harm}\nours.flush()\nassert not ours.is_heard()\nos._exit(0)", is_read=False)
+    run(
+        f"surroundings._DRAIN_S = 0.01\n{harm}\nours.flush()\nassert not ours.wait_for_output()\nos._exit(0)",
+        is_read=False,
+    )
 
 
 def test_names_of_files_that_are_no_text_are_printed_as_they_are() -> None:
     program = r"""
 import logging
 logging.basicConfig(format="%(message)s")
-Surroundings()
+ProcessState()
 name = os.fsdecode(b"gr\xfcn.dat")
 print(name, "\ud800")
 logging.warning(name)

@@ -291,7 +291,7 @@ def test_a_segment_that_a_task_reads_outlives_its_process(make_bench: MakeBench)
         segment.buf[0] = 7
         assert data_of(bench.run(read, inputs=[("a", None, {"name": segment.name})]))["first"] == 7
         made = Path("/dev/shm") / data_of(bench.run(make))["name"]
-        bench.until_seen(lambda: not bench.executor._fleet.processes and not made.exists())
+        bench.until_seen(lambda: not bench.supervisor._pool.processes and not made.exists())
         shared_memory.SharedMemory(segment.name).close()
     finally:
         segment.close()
@@ -309,7 +309,7 @@ def test_libraries_share_the_cores_unless_the_user_has_said_how_many(
     if given is not None:
         monkeypatch.setenv("OMP_NUM_THREADS", given)
     bench = make_bench()
-    bench.executor.warm(1)
+    bench.supervisor.warm(1)
 
     def look(data: Given, *_: Given) -> None:
         data["threads"] = os.environ["OMP_NUM_THREADS"]

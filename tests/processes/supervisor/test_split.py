@@ -7,13 +7,13 @@ import weakref
 from types import SimpleNamespace
 from typing import cast
 
-from meshflow.processes.supervisor.assignment import Assigned
-from meshflow.processes.supervisor.split import part, watch
+from meshflow.processes.supervisor.assignment import Assignment
+from meshflow.processes.supervisor.split import divide, watch
 from meshflow.processes.supervisor.task_process import TaskProcess
 
 
 class Pack:
-    """As much of an `Assigned` as is looked at."""
+    """As much of an `Assignment` as is looked at."""
 
     first_number = 1
     timeout: asyncio.TimerHandle | None = None
@@ -25,10 +25,10 @@ def test_a_pack_that_has_ended_does_not_wait_for_the_collector() -> None:
     gc.disable()
     try:
         ended, parted = Pack(), Pack()
-        watch(loop, process, cast(Assigned, ended), os.getpid(), print)
+        watch(loop, process, cast(Assignment, ended), os.getpid(), print)
         assert ended.timeout is not None
         ended.timeout.cancel()
-        part(loop, process, cast(Assigned, parted), lambda _count: loop.stop())
+        divide(loop, process, cast(Assignment, parted), lambda _count: loop.stop())
         loop.run_forever()
         there = [weakref.ref(ended), weakref.ref(parted)]
         del ended, parted

@@ -130,11 +130,11 @@ def test_tasks_at_the_same_time_have_processes_of_their_own(bench: SupervisorBen
     bench.until(lambda: len({each.attempt for each in bench.signals} & set(attempts)) == 3)
     assert not set(attempts) & set(bench.ends)
     for each in bench.signals:
-        bench.executor.answer(each.attempt, each.call, None)
+        bench.supervisor.answer(each.attempt, each.call, None)
 
     pids = {data_of(bench.end(attempt))["pid"] for attempt in attempts}
     assert len(pids) == 3
-    assert pids <= set(bench.executor.process_ids)
+    assert pids <= set(bench.supervisor.process_ids)
 
 
 def test_processes_are_ready_before_the_first_task_and_replaced_when_used_or_lost(make_bench: MakeBench) -> None:
@@ -143,24 +143,24 @@ def test_processes_are_ready_before_the_first_task_and_replaced_when_used_or_los
     def die(*_: Given) -> None:
         os._exit(1)
 
-    bench.executor.warm(2)
-    bench.until_seen(lambda: len(bench.executor.process_ids) == 2)
-    before = set(bench.executor.process_ids)
+    bench.supervisor.warm(2)
+    bench.until_seen(lambda: len(bench.supervisor.process_ids) == 2)
+    before = set(bench.supervisor.process_ids)
 
     assert pid_of(bench) in before
-    bench.until_seen(lambda: len(bench.executor.process_ids) == 3)
+    bench.until_seen(lambda: len(bench.supervisor.process_ids) == 3)
     bench.run(die, run=OTHER_RUN)
-    bench.until_seen(lambda: len(bench.executor.process_ids) == 3)
+    bench.until_seen(lambda: len(bench.supervisor.process_ids) == 3)
 
 
 def test_idle_processes_end_but_for_those_that_are_ready(make_bench: MakeBench) -> None:
     bench = make_bench(idle_s=0.01)
-    bench.executor.warm(1)
+    bench.supervisor.warm(1)
 
     used = [pid_of(bench, run=run) for run in (RUN, OTHER_RUN)]
 
     assert used[0] != used[1]
-    bench.until_seen(lambda: [process.run for process in bench.executor._fleet.processes] == [""])
+    bench.until_seen(lambda: [process.run for process in bench.supervisor._pool.processes] == [""])
 
 
 # --- runs ---
@@ -169,8 +169,8 @@ def test_idle_processes_end_but_for_those_that_are_ready(make_bench: MakeBench) 
 def test_no_process_serves_two_runs(make_bench: MakeBench) -> None:
     """Nor do tasks wait behind those of another run, which may take long."""
     bench = make_bench()
-    bench.executor.resize(1)
-    bench.executor.warm(1)
+    bench.supervisor.resize(1)
+    bench.supervisor.warm(1)
     attempts = [bench.start(tell, run=run) for run in (RUN, RUN, OTHER_RUN, OTHER_RUN, RUN)]
 
     first, second, *others, last = pids_of(bench, attempts)
@@ -180,8 +180,8 @@ def test_no_process_serves_two_runs(make_bench: MakeBench) -> None:
 
 def test_a_process_that_waits_for_its_run_ends_when_others_have_the_slots(make_bench: MakeBench) -> None:
     bench = make_bench(idle_s=3600.0)
-    bench.executor.resize(1)
-    bench.executor.warm(1)
+    bench.supervisor.resize(1)
+    bench.supervisor.warm(1)
     pid = pid_of(bench)
 
     pid_of(bench, run=OTHER_RUN)
@@ -205,7 +205,7 @@ def test_what_a_run_has_left_open_is_written_and_finalized_at_its_end(make_bench
         atexit.register((tmp_path / "told").touch)
 
     assert bench.run(leave).reason == ""
-    bench.until_seen(lambda: not bench.executor._fleet.processes)
+    bench.until_seen(lambda: not bench.supervisor._pool.processes)
 
     assert sorted(path.name for path in tmp_path.iterdir()) == ["closed", "lines", "told"]
     assert (tmp_path / "lines").read_text() == "one"
@@ -385,4 +385,4 @@ def test_close_finishes_what_runs(make_bench: MakeBench, grace_s: float) -> None
 
     assert bench.ends[attempt].reason == "the node was stopped"
     assert not is_alive(pid)
-    assert bench.executor.process_ids == ()
+    assert bench.supervisor.process_ids == ()

@@ -39,7 +39,7 @@ def test_start_dag_sends_name_and_data_and_returns_the_name_of_the_run(bench: Su
     assert (signal.action, signal.arguments) == ("start_dag", {"name": "sub"})
     assert signal.data is not None
     assert datasets.load_data(signal.data)["x"] == 1
-    bench.executor.answer(attempt, signal.call, {"dag_name": "sub:1"})
+    bench.supervisor.answer(attempt, signal.call, {"dag_name": "sub:1"})
     assert data_of(bench.end(attempt))["name"] == "sub:1"
 
 
@@ -51,7 +51,7 @@ def test_start_dag_of_a_stopping_workflow_returns_none(bench: SupervisorBench) -
     signal = asked(bench, attempt)
 
     assert signal.data is None
-    bench.executor.answer(attempt, signal.call, {"dag_name": None})
+    bench.supervisor.answer(attempt, signal.call, {"dag_name": None})
     assert data_of(bench.end(attempt)) == {"name": None}
 
 
@@ -60,7 +60,7 @@ def test_start_dag_of_an_unknown_dag_raises_in_the_task(bench: SupervisorBench) 
         signal.start_dag("sub")
 
     attempt = bench.start(start)
-    bench.executor.answer(attempt, asked(bench, attempt).call, None, "no dag 'sub' in workflow 'flow'")
+    bench.supervisor.answer(attempt, asked(bench, attempt).call, None, "no dag 'sub' in workflow 'flow'")
 
     assert bench.end(attempt).reason.splitlines()[0] == "DagNameUnknown: no dag 'sub' in workflow 'flow'"
 
@@ -76,7 +76,7 @@ def test_join_dags_waits_for_its_answer(bench: SupervisorBench) -> None:
     bench.run(lambda *_: None)
     assert attempt not in bench.ends
 
-    bench.executor.answer(attempt, signal.call, {})
+    bench.supervisor.answer(attempt, signal.call, {})
     assert data_of(bench.end(attempt)) == {"joined": True}
 
 
@@ -95,7 +95,7 @@ def test_every_question_gets_its_own_kind_of_answer(bench: SupervisorBench) -> N
     for answer in ({"is_stopped": True}, {"is_completed": True}, {}, {}, {}):
         signal = asked(bench, attempt)
         actions.append((signal.action, signal.arguments))
-        bench.executor.answer(attempt, signal.call, answer)
+        bench.supervisor.answer(attempt, signal.call, answer)
 
     assert data_of(bench.end(attempt))["seen"] == [True] * 5
     assert actions == [
@@ -117,7 +117,7 @@ def test_threads_of_a_task_ask_at_the_same_time_and_each_gets_its_own_answer(ben
     attempt = bench.start(ask)
     signals = [asked(bench, attempt) for _ in range(4)]
     for signal in reversed(signals):
-        bench.executor.answer(attempt, signal.call, {"dag_name": f"{signal.arguments['name']}:1"})
+        bench.supervisor.answer(attempt, signal.call, {"dag_name": f"{signal.arguments['name']}:1"})
 
     assert data_of(bench.end(attempt))["names"] == ["a:1", "b:1", "c:1", "d:1"]
 
@@ -128,8 +128,8 @@ def test_an_answer_to_a_call_that_was_never_made_is_ignored(bench: SupervisorBen
 
     attempt = bench.start(ask)
     signal = asked(bench, attempt)
-    bench.executor.answer(attempt, signal.call + 1, "nonsense")
-    bench.executor.answer(attempt, signal.call, {"is_stopped": False})
+    bench.supervisor.answer(attempt, signal.call + 1, "nonsense")
+    bench.supervisor.answer(attempt, signal.call, {"is_stopped": False})
 
     assert data_of(bench.end(attempt)) == {"is": False}
 
@@ -139,7 +139,7 @@ def test_an_answer_that_cannot_travel_becomes_a_refusal(bench: SupervisorBench) 
         signal.join_dags()
 
     attempt = bench.start(ask)
-    bench.executor.answer(attempt, asked(bench, attempt).call, object())
+    bench.supervisor.answer(attempt, asked(bench, attempt).call, object())
 
     assert bench.end(attempt).reason.startswith("RequestFailed: the answer cannot be handed on")
 
@@ -223,7 +223,7 @@ def test_a_question_left_unanswered_by_the_end_of_its_task_is_given_up(bench: Su
     attempt = bench.start(leave)
     questions = [asked(bench, attempt), asked(bench, attempt)]
     (plain,) = [each for each in questions if each.action == "is_dag_stopped"]
-    bench.executor.answer(attempt, plain.call, {"is_stopped": False})
+    bench.supervisor.answer(attempt, plain.call, {"is_stopped": False})
     bench.end(attempt)
 
     assert data_of(bench.run(look)) == {"raised": "RequestFailed"}
@@ -245,7 +245,7 @@ def test_store_requests_are_passed_on_and_answered(bench: SupervisorBench) -> No
         who, call, request = bench.requests.pop()
         assert who == attempt
         seen.append(request)
-        bench.executor.answer(attempt, call, answer)
+        bench.supervisor.answer(attempt, call, answer)
 
     assert data_of(bench.end(attempt))["seen"] == ("quartz", "default")
     assert seen[0] == SetFields(WORKFLOW, "data", {"sample.name": "quartz"})
@@ -267,7 +267,7 @@ def test_a_store_that_refuses_or_does_not_answer_raises_in_the_task(bench: Super
     for answer, error in ((Refused("'a' is a list"), ""), (None, "the store is away")):
         bench.until(lambda: bench.requests)
         _, call, _ = bench.requests.pop()
-        bench.executor.answer(attempt, call, answer, error)
+        bench.supervisor.answer(attempt, call, answer, error)
 
     assert data_of(bench.end(attempt))["raised"] == [
         "DataStoreKeyError: the store refused the key 'a.b': 'a' is a list",
@@ -300,8 +300,8 @@ def test_a_task_that_waits_for_something_else_is_woken_by_the_stop(bench: Superv
 
     attempt = bench.start(wait)
     bench.until_printed(attempt)
-    bench.executor.tell_stopping(attempt)
-    bench.executor.tell_stopping(attempt)
+    bench.supervisor.notify_stopping(attempt)
+    bench.supervisor.notify_stopping(attempt)
 
     assert data_of(bench.end(attempt)) == {"before": True, "after": True, "stays": True}
 
@@ -316,7 +316,7 @@ def test_a_task_that_computes_finds_the_stop_when_it_looks(bench: SupervisorBenc
 
     attempt = bench.start(compute)
     bench.until_printed(attempt)
-    bench.executor.tell_stopping(attempt)
+    bench.supervisor.notify_stopping(attempt)
 
     assert bench.end(attempt).state is State.COMPLETED
 
@@ -334,8 +334,8 @@ def test_the_stop_of_one_task_is_not_seen_by_the_next(bench: SupervisorBench) ->
         attempt = bench.start(look)
         signal = asked(bench, attempt)
         if is_told:
-            bench.executor.tell_stopping(attempt)
-        bench.executor.answer(attempt, signal.call, {"is_stopped": False})
+            bench.supervisor.notify_stopping(attempt)
+        bench.supervisor.answer(attempt, signal.call, {"is_stopped": False})
         seen.append(data_of(bench.end(attempt)))
 
     assert [each["is told"] for each in seen] == [True, False, True, False]
@@ -355,7 +355,7 @@ def test_a_stop_that_nobody_listens_to_is_not_heard_by_a_later_task(bench: Super
         data["is told"] = select.select([signal.stop_fileno()], [], [], 0.05)[0] != []
 
     attempt = bench.start(deaf)
-    bench.executor.tell_stopping(attempt)
+    bench.supervisor.notify_stopping(attempt)
     bench.end(attempt)
 
     assert data_of(bench.run(listen)) == {"is told": False}
@@ -365,7 +365,7 @@ def test_a_stop_ends_the_command_of_a_bash_task(bench: SupervisorBench) -> None:
     attempt = bench.start(BashTask("sleep", "echo ready; sleep 60"))
     bench.until_printed(attempt)
 
-    bench.executor.tell_stopping(attempt)
+    bench.supervisor.notify_stopping(attempt)
 
     assert bench.end(attempt).state is State.STOPPED
 
@@ -380,7 +380,7 @@ def test_initial_data_of_a_sub_dag_survives_the_way_through_two_tasks(bench: Sup
     initial = MultiTaskData(dataset=TaskData({"x": 7}), aliases=["origin"])
     attempt = bench.start(start, initial=initial)
     signal = asked(bench, attempt)
-    bench.executor.answer(attempt, signal.call, {"dag_name": "sub:1"})
+    bench.supervisor.answer(attempt, signal.call, {"dag_name": "sub:1"})
     assert signal.data is not None
 
     assert data_of(bench.run(read, initial=datasets.load_data(signal.data)))["seen"] == 7

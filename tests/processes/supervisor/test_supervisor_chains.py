@@ -102,7 +102,7 @@ def test_behind_one_that_asks_its_run_none_begins(single: SupervisorBench) -> No
 
     attempts = start(single, stop, add)
     single.until(lambda: single.signals)
-    single.executor.answer(attempts[0], single.signals[0].call, {})
+    single.supervisor.answer(attempts[0], single.signals[0].call, {})
     assert single.end(attempts[0]).state is State.COMPLETED
     assert single.parts == [(attempts[1], 0)]
 
@@ -138,7 +138,7 @@ def test_a_chain_that_has_not_begun_can_be_recalled_as_a_whole(single: Superviso
     gate = str(tmp_path / "gate")
     running = single.start(wait)
     attempts = start(single, add, add)
-    assert single.executor.recall(attempts) == attempts
+    assert single.supervisor.recall(attempts) == attempts
     Path(gate).touch()
     single.end(running)
     assert single.still_works()
@@ -159,7 +159,7 @@ def test_one_that_is_killed_takes_none_with_it(single: SupervisorBench, tmp_path
 
     attempts = start(single, wait, add)
     single.until_printed(attempts[0])
-    single.executor.kill(attempts[0], "enough", 5.0)
+    single.supervisor.kill(attempts[0], "enough", 5.0)
     assert single.end(attempts[0]).reason == "enough"
     assert single.parts == [(attempts[1], 0)]
     assert single.still_works()

@@ -203,7 +203,7 @@ def test_what_a_process_that_died_had_started_is_dead_before_its_task_is_finishe
 
 
 def test_the_death_of_an_idle_process_is_no_ones_failure(bench: SupervisorBench) -> None:
-    pids = bench.executor.process_ids
+    pids = bench.supervisor.process_ids
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
     for pid in pids:
@@ -236,7 +236,7 @@ def test_a_task_that_writes_into_the_connection_fails(bench: SupervisorBench) ->
     assert bench.still_works()
 
 
-# --- the template dies ---
+# --- the fork server dies ---
 
 
 def test_when_the_template_dies_its_tasks_fail_with_all_they_started_and_the_next_ones_run(
@@ -245,7 +245,7 @@ def test_when_the_template_dies_its_tasks_fail_with_all_they_started_and_the_nex
     bench = make_bench()
     attempt = bench.start(BashTask("tree", "setsid sleep 60 & echo $!; echo $$; wait"))
     pids = [int(line) for line in bench.until_printed(attempt, 2)]
-    (task_process,) = bench.executor.process_ids
+    (task_process,) = bench.supervisor.process_ids
     with open(f"/proc/{task_process}/stat") as file:
         template = int(file.read().rpartition(")")[2].split()[1])
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from meshflow.protocol.records import State
-from meshflow.system.reaper import afterwards
+from meshflow.system.reaper import run_at_exit
 from meshflow.tasks.bash_task import BashTask
 from tests.processes.supervisor_bench import SupervisorBench, is_alive
 
@@ -42,8 +42,8 @@ def test_a_killed_task_can_clean_up_and_its_output_is_kept(bench: SupervisorBenc
 
     attempt = bench.start(careful)
     bench.until_printed(attempt)
-    bench.executor.kill(attempt, "cancelled", 30.0)
-    bench.executor.kill(attempt, "again", 30.0)
+    bench.supervisor.kill(attempt, "cancelled", 30.0)
+    bench.supervisor.kill(attempt, "again", 30.0)
 
     ended = bench.end(attempt)
 
@@ -71,7 +71,7 @@ def test_a_task_that_goes_on_after_being_told_to_end_is_failed_all_the_same(
 
     attempt = bench.start(stubborn)
     bench.until_printed(attempt)
-    bench.executor.kill(attempt, "cancelled", 0.1 if stubbornness == "ignore" else 30.0)
+    bench.supervisor.kill(attempt, "cancelled", 0.1 if stubbornness == "ignore" else 30.0)
 
     ended = bench.end(attempt)
 
@@ -85,7 +85,7 @@ def test_a_kill_reaches_all_that_a_task_has_started_in_whatever_session(bench: S
     pids = [int(line) for line in bench.until_printed(attempt, 4)]
     assert all(map(is_alive, pids))
 
-    bench.executor.kill(attempt, "cancelled", 0.1)
+    bench.supervisor.kill(attempt, "cancelled", 0.1)
 
     assert bench.end(attempt).reason == "cancelled"
     assert not any(map(is_alive, pids))
@@ -102,7 +102,7 @@ def test_what_a_task_has_started_is_given_the_time_to_clean_up_too(bench: Superv
     attempt = bench.start(leave_alone)
     bench.until_printed(attempt)
 
-    bench.executor.kill(attempt, "cancelled", 30.0)
+    bench.supervisor.kill(attempt, "cancelled", 30.0)
 
     bench.end(attempt)
     assert bench.printed(attempt).splitlines() == ["ready", "tidied"]
@@ -119,7 +119,7 @@ def test_a_kill_with_no_grace_is_at_once(bench: SupervisorBench) -> None:
     attempt = bench.start(stubborn)
     bench.until_printed(attempt)
 
-    bench.executor.kill(attempt, "cancelled", 0.0)
+    bench.supervisor.kill(attempt, "cancelled", 0.0)
 
     assert bench.end(attempt).reason == "cancelled"
 
@@ -128,7 +128,7 @@ def test_a_task_can_be_killed_before_its_process_is_forked(make_bench: MakeBench
     bench = make_bench()
     attempt = bench.start(lambda *_: None)
 
-    bench.executor.kill(attempt, "cancelled", 30.0)
+    bench.supervisor.kill(attempt, "cancelled", 30.0)
 
     assert bench.end(attempt).reason == "cancelled"
 
@@ -137,9 +137,9 @@ def test_orders_for_an_attempt_that_has_ended_do_nothing(bench: SupervisorBench)
     attempt = bench.start(lambda *_: None)
     bench.end(attempt)
 
-    bench.executor.kill(attempt, "too late", 0.0)
-    bench.executor.tell_stopping(attempt)
-    bench.executor.answer(attempt, 1, None)
+    bench.supervisor.kill(attempt, "too late", 0.0)
+    bench.supervisor.notify_stopping(attempt)
+    bench.supervisor.answer(attempt, 1, None)
 
     assert bench.still_works()
 
@@ -151,7 +151,7 @@ def test_what_is_to_run_afterwards_has_run_when_a_killed_task_is_reported(
     done = str(tmp_path / "done")
 
     def work(*_: Any) -> None:
-        with afterwards(["sh", "-c", f"sleep 0.2; touch {done}"], 10):
+        with run_at_exit(["sh", "-c", f"sleep 0.2; touch {done}"], 10):
             os.kill(os.getpid(), signal.SIGKILL)
 
     assert bench.run(work).state is State.FAILED

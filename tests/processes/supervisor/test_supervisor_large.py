@@ -10,7 +10,7 @@ from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.packing.datasets import dump_data
 from meshflow.protocol.records import State
 from meshflow.system import linux
-from meshflow.system.memory_file import MemoryFile, filed
+from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.packet_queue import MAX_FILES
 from tests.processes.supervisor.test_supervisor_queue_harm import hostile
 from tests.processes.supervisor_bench import SupervisorBench, data_of
@@ -47,7 +47,7 @@ def test_more_values_than_go_with_one_packet_some_of_them_in_one_file(bench: Sup
     many = {f"{number}": handed_on(number) for number in range(2 * MAX_FILES)}
     pair = [handed_on(number).flatten() for number in (201, 202)]
     gap = bytes(-len(pair[0]) % 4096)
-    both = filed([pair[0], gap, pair[1]])
+    both = write_memory_file([pair[0], gap, pair[1]])
     many |= {"a": both.part(0, len(pair[0])), "b": both.part(len(pair[0] + gap), len(pair[1]))}
 
     assert data_of(bench.run(add, files=many))["seen"] == sum(range(2 * MAX_FILES)) + 403

@@ -70,7 +70,7 @@ def test_output_is_seen_while_the_task_runs(bench: SupervisorBench) -> None:
 
     assert bench.until_printed(attempt) == ["are you there?"]
     bench.until(lambda: bench.signals and bench.signals[-1].attempt == attempt)
-    bench.executor.answer(attempt, bench.signals[-1].call, None)
+    bench.supervisor.answer(attempt, bench.signals[-1].call, None)
     bench.end(attempt)
 
 

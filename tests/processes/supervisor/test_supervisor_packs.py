@@ -96,7 +96,7 @@ def test_each_task_of_a_pack_may_ask_and_gets_its_own_answers(single: Supervisor
         single.until(lambda: single.signals)
         asked = single.signals.pop()
         assert (asked.attempt, asked.arguments["name"]) == (attempts[number], str(number))
-        single.executor.answer(asked.attempt, asked.call, {"dag_name": f"sub:{number}"})
+        single.supervisor.answer(asked.attempt, asked.call, {"dag_name": f"sub:{number}"})
 
     assert [data_of(single.end(each)) for each in attempts[1::2]] == [{"name": f"sub:{n}"} for n in range(1, COUNT, 2)]
 
@@ -113,7 +113,7 @@ def test_a_stop_told_to_a_task_of_a_pack_is_seen_by_that_task_alone(single: Supe
         )
 
     attempts = start(single, look, 4)
-    single.executor.tell_stopping(attempts[2])
+    single.supervisor.notify_stopping(attempts[2])
     single.until(lambda: single.signals)
     let_go(single, single.signals[0])
 
@@ -189,8 +189,8 @@ def test_a_task_that_writes_nonsense_where_ends_are_noted_fails_and_the_others_o
         if context.task_name == "5":
             from meshflow.processes.runner import runner
 
-            notes = runner.node_link._notes  # type: ignore[union-attr]
-            notes._room[:100] = b"\xff" * 100
+            notes = runner.node_link._results  # type: ignore[union-attr]
+            notes._buffer[:100] = b"\xff" * 100
             notes._size = 100
 
     attempts = start(single, work)
@@ -232,7 +232,7 @@ def test_nothing_waits_for_a_task_of_its_pack_that_takes_long(make_bench: MakeBe
 
 def test_a_pack_of_which_each_task_takes_a_while_ends_exactly_once(make_bench: MakeBench, tmp_path: Path) -> None:
     bench, path = make_bench(), tmp_path / "runs"
-    bench.executor.resize(3)
+    bench.supervisor.resize(3)
 
     def work(_data: Given, _store: Given, _signal: Given, context: Given) -> None:
         import time
@@ -257,7 +257,7 @@ def test_of_a_pack_only_the_task_that_is_killed_fails(single: SupervisorBench, v
     attempts = start(single, wait_for(path))
     single.until(lambda: single.signals)
 
-    single.executor.kill(attempts[victim], "cancelled", 30.0)
+    single.supervisor.kill(attempts[victim], "cancelled", 30.0)
     if victim != ODD:
         let_go(single, single.signals[0])
 
@@ -277,7 +277,7 @@ def test_a_pack_that_waits_is_recalled_as_a_whole_and_one_that_runs_is_not(singl
     first, second = start(single, work), start(single, work)
     single.until(lambda: single.signals)
 
-    assert single.executor.recall([first[0], second[0]]) == second
+    assert single.supervisor.recall([first[0], second[0]]) == second
     let_go(single, single.signals[0])
 
     assert ends_of(single, first) == [State.COMPLETED] * COUNT
@@ -295,7 +295,7 @@ def test_a_task_of_a_pack_that_waits_is_killed_before_it_begins(single: Supervis
     holder = held(single)
     attempts = start(single, work)
 
-    single.executor.kill(attempts[ODD], "cancelled", 30.0)
+    single.supervisor.kill(attempts[ODD], "cancelled", 30.0)
     let_go(single, holder)
 
     assert ends_of(single, [holder.attempt, *attempts]) == [State.COMPLETED, *all_but_odd(State.FAILED)]

@@ -125,7 +125,7 @@ def test_a_process_whose_pipes_never_are_empty_is_replaced(single: SupervisorBen
     def fill(data: Given, *_: Given) -> None:
         from meshflow.processes.runner import reset
 
-        reset._HEARD_S = 0.05
+        reset._DRAIN_S = 0.05
         reset.are_pipes_empty = lambda: False
         data["pid"] = os.getpid()
         print("heard")
@@ -166,10 +166,10 @@ def test_a_recall_returns_what_has_not_begun_and_nothing_is_heard_of_it(single: 
     attempts = [single.start(lambda *_: print("ran")) for _ in range(60)]
     unknown = Attempt(holder.attempt.run, 9, 1, 1)
 
-    recalled = single.executor.recall([unknown, holder.attempt, *attempts[::2]])
+    recalled = single.supervisor.recall([unknown, holder.attempt, *attempts[::2]])
 
     assert recalled == attempts[::2]
-    assert single.executor.recall(attempts[::2]) == []
+    assert single.supervisor.recall(attempts[::2]) == []
     let_go(single, holder)
     for attempt in attempts[1::2]:
         single.end(attempt)
@@ -181,7 +181,7 @@ def test_code_that_came_with_a_job_that_was_recalled_is_sent_again(single: Super
     task = PythonTask("tell", tell)
     holder = held(single)
     attempts = [single.start(task) for _ in range(3)]
-    assert single.executor.recall(attempts) == attempts
+    assert single.supervisor.recall(attempts) == attempts
 
     again = [single.start(task) for _ in range(3)]
     let_go(single, holder)
@@ -199,7 +199,7 @@ def recall_first_of(bench: SupervisorBench, attempts: list[Attempt], monkeypatch
 
     with monkeypatch.context() as patched:
         patched.setattr(JobQueue, "recall", take_one)
-        assert bench.executor.recall(attempts) == attempts[:1]
+        assert bench.supervisor.recall(attempts) == attempts[:1]
 
 
 def test_jobs_that_a_process_takes_while_that_with_their_code_is_taken_back_run(
@@ -239,11 +239,11 @@ def test_a_process_whose_only_job_was_recalled_is_idle(make_bench: MakeBench) ->
     stop(pid)
     for _number in range(20):
         attempt = bench.start(tell)
-        assert bench.executor.recall([attempt]) == [attempt]
+        assert bench.supervisor.recall([attempt]) == [attempt]
     os.kill(pid, signal.SIGCONT)
 
     assert pids_of(bench, [bench.start(tell)]) == [pid]
-    assert bench.executor.process_ids == (pid,)
+    assert bench.supervisor.process_ids == (pid,)
 
 
 def test_while_tasks_run_each_is_either_finished_or_recalled(single: SupervisorBench, tmp_path: Path) -> None:
@@ -259,7 +259,7 @@ def test_while_tasks_run_each_is_either_finished_or_recalled(single: SupervisorB
     recalled: list[Attempt] = []
     for number in range(0, 500, 50):
         single.end(attempts[number])
-        recalled += single.executor.recall(attempts[950 - number : 999 - number])
+        recalled += single.supervisor.recall(attempts[950 - number : 999 - number])
     gate.touch()
     for attempt in attempts:
         if attempt not in recalled:
@@ -279,7 +279,7 @@ def test_jobs_with_megabytes_are_given_ahead_and_taken_back(single: SupervisorBe
     attempts = [single.start(measure, inputs=[("a", None, {"blob": LARGE})]) for _ in range(8)]
     before = len(os.listdir("/proc/self/fd"))
 
-    assert single.executor.recall(attempts[:4]) == attempts[:4]
+    assert single.supervisor.recall(attempts[:4]) == attempts[:4]
 
     let_go(single, holder)
     assert [data_of(single.end(attempt)) for attempt in attempts[4:]] == [{"is same": True}] * 4
@@ -335,9 +335,9 @@ def test_behind_a_task_that_takes_away_a_pipe_all_is_captured(
 
 def test_a_process_gets_no_more_jobs_than_it_may_do(make_bench: MakeBench) -> None:
     bench = make_bench(max_tasks_per_process=2)
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     attempts = [bench.start(tell) for _ in range(10)]
-    bench.executor.recall(attempts[:1])
+    bench.supervisor.recall(attempts[:1])
 
     pids = pids_of(bench, attempts[1:])
 
@@ -347,7 +347,7 @@ def test_a_process_gets_no_more_jobs_than_it_may_do(make_bench: MakeBench) -> No
 
 def test_code_is_forgotten_and_sent_again_also_across_a_recall(make_bench: MakeBench) -> None:
     bench = make_bench(max_code_bytes=3000)
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     ballast = "x" * 2000
     tasks = []
     for number in range(3):
@@ -362,9 +362,9 @@ def test_code_is_forgotten_and_sent_again_also_across_a_recall(make_bench: MakeB
     wanted = [0, 1, 1, 2, 0, 0, 2, 1, 0]
 
     recalled = [bench.start(tasks[number]) for number in wanted]
-    bench.executor.recall(recalled[1:])
+    bench.supervisor.recall(recalled[1:])
     attempts = [bench.start(tasks[number]) for number in wanted]
-    bench.executor.recall([recalled[0], attempts[3]])
+    bench.supervisor.recall([recalled[0], attempts[3]])
     let_go(bench, holder)
 
     numbers = [data_of(bench.end(attempt))["is"] - 2000 for attempt in attempts if attempt != attempts[3]]

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from meshflow.ids import RunId
-from meshflow.processes.ipc.frames import StoreAsked, TaskEnded, pack
+from meshflow.processes.ipc.frames import StoreCall, TaskEnded, pack
 from meshflow.processes.supervisor.allocation import _MAX_QUEUED
 from meshflow.protocol import wire
 from meshflow.protocol.records import State
@@ -42,7 +42,7 @@ def test_a_queued_task_that_is_killed_fails_without_having_run_and_the_others_go
     holder = held(single)
     first, second, third = [single.start(lambda *_: print("ran")) for _ in range(3)]
 
-    single.executor.kill(second, "cancelled", 30.0)
+    single.supervisor.kill(second, "cancelled", 30.0)
 
     ended = single.end(second)
     assert (ended.state, ended.reason) == (State.FAILED, "cancelled")
@@ -68,7 +68,7 @@ def test_what_is_queued_behind_a_task_that_is_killed_runs_elsewhere(single: Supe
     others = [single.start(tell) for _ in range(5)]
     (pid,) = map(int, single.until_printed(attempt))
 
-    single.executor.kill(attempt, "cancelled", 30.0)
+    single.supervisor.kill(attempt, "cancelled", 30.0)
 
     assert pid not in pids_of(single, others)
     assert single.end(attempt).reason == "cancelled"
@@ -97,7 +97,7 @@ def test_nothing_new_is_given_to_a_process_whose_task_is_about_to_be_killed(
     assert select.select([listening], [], [], PATIENCE_S)[0]  # The node hears nothing in the meantime.
     os.close(listening)
 
-    single.executor.kill(attempt, "cancelled", 30.0)
+    single.supervisor.kill(attempt, "cancelled", 30.0)
 
     assert single.end(before).state is State.COMPLETED
     assert single.end(attempt).reason == "cancelled"
@@ -125,8 +125,8 @@ def test_the_death_of_a_process_fails_the_task_that_ran_and_no_other(
 
 def test_a_process_that_dies_before_it_begins_loses_no_job(make_bench: MakeBench) -> None:
     bench = make_bench()
-    bench.executor.warm(1)
-    bench.executor.resize(1)
+    bench.supervisor.warm(1)
+    bench.supervisor.resize(1)
     (pid,) = pids_of(bench, [bench.start(tell)])
     stop(pid)
     attempts = [bench.start(tell) for _ in range(5)]
@@ -140,7 +140,7 @@ def test_a_job_fails_when_three_processes_have_died_before_they_began_it(
     make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bench = make_bench()
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     with monkeypatch.context() as broken:
         broken.setattr(sys, "executable", "/bin/false")
         attempts = [bench.start(tell) for _ in range(3)]
@@ -180,11 +180,11 @@ def test_jobs_that_cannot_be_handed_over_wait_until_they_can_be(
     def refuse(*_: object) -> None:
         raise OSError(24, "Too many open files")
 
-    single.executor.resize(0)
+    single.supervisor.resize(0)
     attempts = [single.start(tell, inputs=[("a", None, {"blob": LARGE[:20_000]})]) for _ in range(100)]
     with monkeypatch.context() as broken:
         broken.setattr(linux, "memfd_create", refuse)
-        single.executor.resize(1)
+        single.supervisor.resize(1)
     assert {single.end(attempt).state for attempt in attempts} == {State.COMPLETED}
 
 
@@ -199,8 +199,8 @@ def test_a_stop_told_to_a_queued_task_is_seen_by_that_task_alone(single: Supervi
 
     holder = held(single)
     attempts = [single.start(look, inputs=[("a", None, {"wait_s": wait_s})]) for wait_s in (0, PATIENCE_S, 0.05, 0.05)]
-    single.executor.tell_stopping(attempts[1])
-    single.executor.recall([attempts[0]])  # The others are given anew, and the notice with them.
+    single.supervisor.notify_stopping(attempts[1])
+    single.supervisor.recall([attempts[0]])  # The others are given anew, and the notice with them.
     let_go(single, holder)
 
     told = [data_of(single.end(attempt))["is told"] for attempt in attempts[1:]]
@@ -235,13 +235,13 @@ def test_a_job_that_an_idle_process_did_not_take_has_no_timeout_any_more_when_it
     stop(pid)
     attempt = single.start(tell, timeout_s=60.0)
 
-    single.executor.resize(0)
+    single.supervisor.resize(0)
     late_s[0] += 61.0
     turn(single)
 
     assert attempt not in single.ends
     os.kill(pid, signal.SIGCONT)
-    single.executor.resize(1)
+    single.supervisor.resize(1)
     assert single.end(attempt).state is State.COMPLETED
 
 
@@ -270,7 +270,7 @@ def hostile() -> dict[str, Callable[..., None]]:
         use(socket.SOCK_STREAM, lambda talk: talk.sendall(end))
 
     def flood() -> None:
-        data = pack(StoreAsked(10**6, 1, wire.encode(GetField(RunId("0" * 24), "data", "x")))) * 100
+        data = pack(StoreCall(10**6, 1, wire.encode(GetField(RunId("0" * 24), "data", "x")))) * 100
         while True:
             use(socket.SOCK_STREAM, lambda talk: talk.sendall(data))
 
@@ -357,14 +357,14 @@ def test_what_a_task_has_stolen_from_the_queue_fails_and_the_rest_runs(single: S
 
 def test_many_tasks_and_crashes_leave_no_descriptor_behind(make_bench: MakeBench) -> None:
     bench = make_bench(idle_s=0.01)
-    bench.executor.warm(2)
-    bench.executor.resize(2)
+    bench.supervisor.warm(2)
+    bench.supervisor.resize(2)
     assert bench.still_works()
-    fleet = bench.executor._fleet
+    fleet = bench.supervisor._pool
 
     def is_at_rest() -> bool:
-        are_ready = [process.run for process in fleet.processes] == ["", ""] and len(bench.executor.process_ids) == 2
-        return are_ready and not any(capture.is_open for capture in fleet._strays)
+        are_ready = [process.run for process in fleet.processes] == ["", ""] and len(bench.supervisor.process_ids) == 2
+        return are_ready and not any(capture.is_open for capture in fleet._orphan_output)
 
     bench.until_seen(is_at_rest)
     before = len(os.listdir("/proc/self/fd"))
@@ -394,16 +394,16 @@ def test_the_node_is_never_blocked_by_a_process_that_takes_nothing(
 ) -> None:
     """Its sockets are full then, in both directions."""
     bench = make_bench()
-    bench.executor.warm(1)
-    bench.executor.resize(1)
+    bench.supervisor.warm(1)
+    bench.supervisor.resize(1)
     (pid,) = pids_of(bench, [bench.start(tell)])
     stop(pid)
     attempts = [bench.start(tell, inputs=[("a", None, {"blob": LARGE[:15_000]})]) for _ in range(100)]
     for _number in range(10_000):
-        bench.executor.tell_stopping(attempts[0])
+        bench.supervisor.notify_stopping(attempts[0])
     turn(bench)
 
-    recalled = bench.executor.recall(attempts[1:])
+    recalled = bench.supervisor.recall(attempts[1:])
 
     assert recalled == attempts[1:]
     os.kill(pid, signal.SIGCONT)

@@ -32,7 +32,7 @@ def try_fork():
 
 os.fork = try_fork
 """
-"""Goes before the program of the template: as long as the file `short` is there, it cannot fork."""
+"""Goes before the program of the fork server: as long as the file `short` is there, it cannot fork."""
 
 
 @pytest.fixture(autouse=True)
@@ -41,7 +41,7 @@ def _short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Host:
-    """A host on which templates cannot fork for a while."""
+    """A host on which fork servers cannot fork for a while."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self._folder = folder
@@ -100,7 +100,7 @@ def test_tasks_wait_until_the_template_can_fork_again(
     make_bench: MakeBench, host: Host, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     bench = make_bench()
-    bench.executor.resize(2)
+    bench.supervisor.resize(2)
     host.run_short(number)
     attempts = [bench.start(tell, timeout_s=60.0) for _ in range(5)]
 
@@ -110,7 +110,7 @@ def test_tasks_wait_until_the_template_can_fork_again(
     host.recover()
 
     assert {bench.end(attempt).state for attempt in attempts} == {State.COMPLETED}
-    assert len(bench.executor.process_ids) <= 2
+    assert len(bench.supervisor.process_ids) <= 2
 
 
 def test_forks_that_are_refused_do_not_follow_each_other_without_a_pause(
@@ -118,13 +118,13 @@ def test_forks_that_are_refused_do_not_follow_each_other_without_a_pause(
 ) -> None:
     monkeypatch.setattr(allocation, "_PAUSE_S", 3600.0)
     bench = make_bench()
-    bench.executor.resize(2)
+    bench.supervisor.resize(2)
     host.run_short()
     bench.start(tell)
     bench.until_seen(lambda: host.fork_count)
     for _ in range(20):
         bench.start(tell)
-    bench.until_seen(lambda: not bench.executor._fleet.processes)
+    bench.until_seen(lambda: not bench.supervisor._pool.processes)
 
     assert host.fork_count <= 4
     assert bench.ends == {}
@@ -132,12 +132,12 @@ def test_forks_that_are_refused_do_not_follow_each_other_without_a_pause(
 
 def test_what_processes_there_are_do_the_work_meanwhile(make_bench: MakeBench, host: Host) -> None:
     bench = make_bench()
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     host.run_short()
     host.recover()
     (pid,) = pids_of(bench, [bench.start(tell)])
     (Path(host._folder) / "short").touch()
-    bench.executor.resize(3)
+    bench.supervisor.resize(3)
     attempts = [bench.start(tell) for _ in range(30)]
 
     assert set(pids_of(bench, attempts)) == {pid}
@@ -156,7 +156,7 @@ def test_a_template_that_cannot_be_started_for_want_of_processes_is_waited_for(
 
     monkeypatch.setattr(subprocess, "Popen", refuse)
     bench = make_bench()
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
 
     assert bench.still_works()
     assert left == []
@@ -164,7 +164,7 @@ def test_a_template_that_cannot_be_started_for_want_of_processes_is_waited_for(
 
 def test_a_fork_that_is_refused_for_good_fails_the_task_with_the_reason(make_bench: MakeBench, host: Host) -> None:
     bench = make_bench()
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     host.run_short(errno.EPERM)
 
     ended = bench.run(tell)

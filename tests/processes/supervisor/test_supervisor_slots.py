@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import pytest
 
-from meshflow.processes.supervisor.assignment import Assigned
+from meshflow.processes.supervisor.assignment import Assignment
 from meshflow.processes.supervisor.task_process import TaskProcess
 from meshflow.protocol.records import State
 from tests.processes.queueing import held, hold, let_go, pids_of, tell
@@ -16,7 +16,7 @@ MakeBench = Callable[..., SupervisorBench]
 
 def test_an_idle_process_takes_over_what_is_queued_behind_a_long_task(make_bench: MakeBench) -> None:
     bench = make_bench()
-    bench.executor.resize(2)
+    bench.supervisor.resize(2)
     holder = held(bench)
     attempts = [bench.start(tell) for _ in range(40)]
 
@@ -26,11 +26,11 @@ def test_an_idle_process_takes_over_what_is_queued_behind_a_long_task(make_bench
 
 def test_when_one_of_two_processes_dies_its_successor_takes_over_too(make_bench: MakeBench) -> None:
     bench = make_bench()
-    bench.executor.resize(2)
+    bench.supervisor.resize(2)
     first, second = held(bench), held(bench)
     attempts = [bench.start(tell) for _ in range(8)]
 
-    bench.executor.kill(first.attempt, "cancelled", 30.0)
+    bench.supervisor.kill(first.attempt, "cancelled", 30.0)
 
     assert len(set(pids_of(bench, attempts))) == 1
     assert second.attempt not in bench.ends
@@ -40,7 +40,7 @@ def test_a_slot_that_a_waiting_task_lends_starts_what_is_queued_behind_it(single
     holder = held(single)
     attempts = [single.start(tell) for _ in range(5)]
 
-    single.executor.resize(2)
+    single.supervisor.resize(2)
 
     assert len(set(pids_of(single, attempts))) == 1
     assert holder.attempt not in single.ends
@@ -48,12 +48,12 @@ def test_a_slot_that_a_waiting_task_lends_starts_what_is_queued_behind_it(single
 
 def test_slots_that_several_waiting_tasks_lend_at_once_start_what_is_queued_behind_each(make_bench: MakeBench) -> None:
     bench = make_bench()
-    bench.executor.resize(2)
+    bench.supervisor.resize(2)
     for _number in range(2):
         held(bench)
     attempts = [bench.start(hold) for _ in range(2)]
 
-    bench.executor.resize(4)
+    bench.supervisor.resize(4)
 
     bench.until(lambda: {each.attempt for each in bench.signals} >= set(attempts))
 
@@ -63,7 +63,7 @@ def test_no_more_is_taken_back_than_there_are_free_slots_for(
 ) -> None:
     """Each call of a task that waits for others changes the slots; to take back a full queue costs 0.3 ms."""
     bench = make_bench()
-    bench.executor.resize(3)
+    bench.supervisor.resize(3)
     for _number in range(3):
         held(bench)
     for _number in range(9):
@@ -71,29 +71,29 @@ def test_no_more_is_taken_back_than_there_are_free_slots_for(
     taken_back: list[int] = []
     recall = TaskProcess.recall
 
-    def noted(process: TaskProcess) -> list[Assigned]:
+    def noted(process: TaskProcess) -> list[Assignment]:
         recalled = recall(process)
         taken_back.append(len(recalled))
         return recalled
 
     monkeypatch.setattr(TaskProcess, "recall", noted)
 
-    bench.executor.resize(3)
+    bench.supervisor.resize(3)
     assert taken_back == []
-    bench.executor.resize(4)
+    bench.supervisor.resize(4)
     assert taken_back == [3]
     bench.until(lambda: len(bench.signals) == 4)
-    bench.executor.resize(3)
+    bench.supervisor.resize(3)
     assert sum(taken_back) == 3 + 8, "those that are too many get nothing more"
 
 
 def test_with_fewer_slots_what_runs_goes_on_and_the_queued_wait_for_their_turn(make_bench: MakeBench) -> None:
     bench = make_bench()
-    bench.executor.resize(3)
+    bench.supervisor.resize(3)
     holders = [held(bench) for _ in range(3)]
     attempts = [bench.start(tell) for _ in range(30)]
 
-    bench.executor.resize(1)
+    bench.supervisor.resize(1)
     for holder in holders[:2]:
         let_go(bench, holder)
         assert bench.end(holder.attempt).state is State.COMPLETED
@@ -108,11 +108,11 @@ def test_with_fewer_slots_what_runs_goes_on_and_the_queued_wait_for_their_turn(m
 def test_with_no_slots_nothing_begins_until_there_is_one(single: SupervisorBench) -> None:
     holder = held(single)
     attempts = [single.start(tell) for _ in range(5)]
-    single.executor.resize(0)
+    single.supervisor.resize(0)
     let_go(single, holder)
     single.end(holder.attempt)
     resized_at = time.time()
-    single.executor.resize(1)
+    single.supervisor.resize(1)
 
     assert len(set(pids_of(single, attempts))) == 1
     assert all(single.end(attempt).started_at >= resized_at for attempt in attempts)

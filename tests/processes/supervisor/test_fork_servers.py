@@ -1,4 +1,4 @@
-"""When the templates of a node end, and what happens to their tasks."""
+"""When the fork servers of a node end, and what happens to their tasks."""
 
 import os
 import signal
@@ -31,7 +31,7 @@ def test_an_idle_template_ends_and_spares_what_its_tasks_left_running(make_bench
         data["pids"] = os.getppid(), subprocess.Popen(["sleep", "60"]).pid
 
     bench = make_bench(keep_s=0.05, idle_s=0.01)
-    bench.executor.warm(1)
+    bench.supervisor.warm(1)
     template, program = data_of(bench.run(leave, profile=with_module("yaml")))["pids"]
     bench.until_gone(template)
     assert parent_in(bench, "later", with_module("yaml")) != template
@@ -84,7 +84,7 @@ def test_an_import_that_hangs_delays_neither_other_runs_nor_a_kill(make_bench, t
     attempt = bench.start(lambda *_: None, profile=with_module("endless"))
     assert parent_in(bench, "other", with_module("yaml"))
     bench.until_seen((tmp_path / "hangs").exists)
-    bench.executor.kill(attempt, "cancelled", 60.0)
+    bench.supervisor.kill(attempt, "cancelled", 60.0)
     assert bench.end(attempt).reason == "cancelled"
     (site / "endless.py").write_text("")
     assert parent_in(bench, "later", with_module("endless"))
@@ -107,9 +107,9 @@ def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_ben
 
     os.mkfifo(pipe := tmp_path / "pipe")
     bench, profile = make_bench(), with_module("yaml")
-    bench.executor.resize(2)
+    bench.supervisor.resize(2)
     with monkeypatch.context() as patch:
-        for name in ("_PATIENCE_S", "_SHORT_S"):
+        for name in ("_SECOND_PROCESS_S", "_SHORT_S"):
             patch.setattr(allocation, name, 600.0)
         attempts = [bench.start(look, profile=profile) for _ in range(2)]
         assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1

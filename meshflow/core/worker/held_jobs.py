@@ -9,11 +9,11 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.structs import Struct
 
-NOBODY = NodeId("")
+NO_OWNER = NodeId("")
 """The owner of calls whose client is gone."""
 
 
-class Assignment(Struct, frozen=False):
+class HeldJob(Struct, frozen=False):
     """One attempt, from its arrival until it has ended or was returned."""
 
     job: Job
@@ -28,12 +28,12 @@ class Assignment(Struct, frozen=False):
     is_cancelled: bool = False
 
 
-class Assignments:
+class HeldJobs:
     """All attempts on a node, in the order of their arrival. Those of a pack or chain share their data."""
 
     def __init__(self) -> None:
-        self._held: dict[Attempt, Assignment] = {}
-        self._behind: dict[Attempt, Assignment] = {}
+        self._held: dict[Attempt, HeldJob] = {}
+        self._behind: dict[Attempt, HeldJob] = {}
         """Attempts of chains that wait for the one before them. They need no slot, and are not counted."""
         self._waiting: deque[Attempt] = deque()
         """The first attempts of jobs that were not passed to the task processes."""
@@ -59,39 +59,39 @@ class Assignments:
         return len(self._held) - self.started_count
 
     @property
-    def first(self) -> Assignment | None:
+    def first(self) -> HeldJob | None:
         """The first job that waits here; None: no job waits."""
         return self._held[self._waiting[0]] if self._waiting else None
 
     @property
-    def last(self) -> Assignment | None:
+    def last(self) -> HeldJob | None:
         """The last job that waits here."""
         return self._held[self._waiting[-1]] if self._waiting else None
 
-    def get(self, attempt: Attempt) -> Assignment | None:
+    def get(self, attempt: Attempt) -> HeldJob | None:
         """The data of an attempt; None: it is not on this node."""
         return self._held.get(attempt) or self._behind.get(attempt)
 
-    def items(self) -> Iterable[tuple[Attempt, Assignment]]:
+    def items(self) -> Iterable[tuple[Attempt, HeldJob]]:
         """All attempts with their data."""
         return [*self._held.items(), *self._behind.items()] if self._behind else self._held.items()
 
-    def add(self, job: Job, codes: dict[str, bytes], owner: NodeId, now: float) -> Assignment:
+    def add(self, job: Job, codes: dict[str, bytes], owner: NodeId, now: float) -> HeldJob:
         """Add a job that has arrived. None of its attempts may be on this node."""
-        held, attempts = Assignment(job, codes, owner, now), job.attempts
+        held, attempts = HeldJob(job, codes, owner, now), job.attempts
         self._held.update(dict.fromkeys(attempts[: job.width], held))
         self._behind.update(dict.fromkeys(attempts[job.width :], held))
         self._waiting.append(job.attempt)
         return held
 
-    def start(self, slots: int, now: float) -> Assignment:
+    def start(self, slots: int, now: float) -> HeldJob:
         """Pass the first waiting job to the task processes, which run this number of tasks at the same time."""
         held = self._held[self._waiting.popleft()]
         self.started_count += held.job.width
         held.is_started, held.since, held.turn = True, now, max(1.0, self.started_count / slots)
         return held
 
-    def end(self, attempts: Iterable[Attempt]) -> list[Assignment]:
+    def end(self, attempts: Iterable[Attempt]) -> list[HeldJob]:
         """These attempts have left the task processes and this node. Returns the data of those that were here."""
         # If there are several attempts, they belong to one job.
         ran = [held for attempt in attempts if (held := self._held.pop(attempt, None)) is not None]
@@ -100,12 +100,12 @@ class Assignments:
             return ran
         behind = [held for attempt in attempts if (held := self._behind.pop(attempt, None)) is not None]
         following = ran[0].job.attempts[ran[0].job.width :] if ran else ()
-        if heir := next((attempt for attempt in following if attempt in self._behind), None):
-            self._held[heir] = self._behind.pop(heir)
+        if successor := next((attempt for attempt in following if attempt in self._behind), None):
+            self._held[successor] = self._behind.pop(successor)
             self.started_count += 1
         return ran + behind
 
-    def remove(self, held: Assignment) -> tuple[Attempt, ...]:
+    def remove(self, held: HeldJob) -> tuple[Attempt, ...]:
         """Remove a waiting job with all its attempts."""
         self._waiting.remove(held.job.attempt)
         for attempt in held.job.attempts:
@@ -145,10 +145,6 @@ class Assignments:
         for outbox in outboxes:
             found.setdefault(outbox.owner, []).extend(outbox.ended)
         for attempt, held in self.items():
-            if held.owner != NOBODY:
+            if held.owner != NO_OWNER:
                 found.setdefault(held.owner, []).append(attempt)
         return {owner: tuple(attempts) for owner, attempts in found.items()}
-
-
-Held, Holdings = Assignment, Assignments
-"""Their names in the first release."""

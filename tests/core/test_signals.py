@@ -2,7 +2,7 @@
 
 import math
 
-from meshflow.core.worker.lent_slots import Calls
+from meshflow.core.worker.signals import PendingSignals
 from meshflow.ids import RunId
 from meshflow.protocol.effects import AnswerTask
 from meshflow.protocol.keys import call_key, start_key
@@ -13,16 +13,16 @@ from tests.core.builders import RUN, attempt
 OTHER = RunId("other/d:1")
 
 
-def calls(*actions: str) -> Calls:
+def calls(*actions: str) -> PendingSignals:
     """The first attempt at task 0 makes these calls, numbered from 1."""
-    made = Calls()
+    made = PendingSignals()
     for number, action in enumerate(actions, 1):
         made.add(attempt(0), number, action, {}, None)
     return made
 
 
 def test_a_call_is_sent_as_a_signal_to_the_run_of_the_task() -> None:
-    made = Calls()
+    made = PendingSignals()
     made.add(attempt(0), 4, "stop_dag", {"name": "d:1"}, Value(b"data"))
     (call,) = made.due(0.0)
     assert call.signal == Signal(RUN, call_key(attempt(0), 4), "stop_dag", {"name": "d:1"}, Value(b"data"))
@@ -45,7 +45,7 @@ def test_an_answer_goes_to_the_task_once() -> None:
 
 
 def test_nothing_open_is_nothing_to_wait_for() -> None:
-    assert (Calls().is_empty, Calls().due(0.0), Calls().deadline()) == (True, [], math.inf)
+    assert (PendingSignals().is_empty, PendingSignals().due(0.0), PendingSignals().deadline()) == (True, [], math.inf)
 
 
 def test_starts_of_dags_are_named_by_their_number_whatever_the_attempt() -> None:
@@ -83,5 +83,5 @@ def test_only_the_calls_of_a_run_that_has_another_owner_are_sent_at_once() -> No
     made = calls("stop_dag")
     made.add(attempt(0, run=OTHER), 1, "stop_dag", {}, None)
     made.due(0.0)
-    made.send_again(RUN)
+    made.resend(RUN)
     assert [call.attempt.run for call in made.due(0.1)] == [RUN]

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from meshflow.core.owner.admission import birth_of
+from meshflow.core.owner.admission import admit
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.messages import RunOpen
@@ -111,8 +111,8 @@ def test_what_is_out_of_the_ordinary_is_only_stored(record: Any) -> None:
 def test_a_run_without_the_definition_of_its_dag_is_left_to_who_says_so() -> None:
     blueprints = Blueprints(dag("a"))
     whole = CreateRun(workflow_record(), blueprints.blobs)
-    assert birth_of(whole, ME, blueprints, lambda *_: True, 0.0) is not None
-    assert birth_of(replace(whole, blobs={"workflow": b""}), ME, blueprints, lambda *_: True, 0.0) is None
+    assert admit(whole, ME, blueprints, lambda *_: True, 0.0) is not None
+    assert admit(replace(whole, blobs={"workflow": b""}), ME, blueprints, lambda *_: True, 0.0) is None
 
 
 @pytest.mark.parametrize(("state", "has_timings"), [(State.COMPLETED, False), (State.FAILED, True)])

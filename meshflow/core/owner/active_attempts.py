@@ -14,7 +14,7 @@ from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
 
 
-class _Handout(NamedTuple):
+class _SentJob(NamedTuple):
     """One job that was sent. The tasks of a pack share it."""
 
     first: Attempt
@@ -27,15 +27,15 @@ class _Handout(NamedTuple):
         return first if task == first.task else Attempt(first.run, task, first.attempt, first.epoch)
 
 
-class Handouts:
+class ActiveAttempts:
     """The current attempts of one dag run. `lost_s`: the number of seconds for which a job may be on its way, so that
     its node does not list it yet."""
 
     def __init__(self, lost_s: float) -> None:
         self._lost_s = lost_s
-        self._current: dict[int, _Handout] = {}
+        self._current: dict[int, _SentJob] = {}
         self._by_node: dict[NodeId, dict[int, None]] = {}
-        self._heard_at: dict[NodeId, float] = {}
+        self._contact_at: dict[NodeId, float] = {}
         """The time of the last message from each node that has attempts."""
 
     def __len__(self) -> int:
@@ -51,7 +51,7 @@ class Handouts:
     @property
     def attempts(self) -> tuple[Attempt, ...]:
         """The current attempts, one for each task."""
-        return tuple(handout.attempt(task) for task, handout in self._current.items())
+        return tuple(sent.attempt(task) for task, sent in self._current.items())
 
     def has(self, node: NodeId) -> bool:
         """Whether the node has any current attempts."""
@@ -63,48 +63,49 @@ class Handouts:
         return tuple(self._by_node)
 
     def put(
-        self, attempt: Attempt, node: NodeId, now: float, more: Sequence[int] = (), *, has_left: bool = True
+        self, attempt: Attempt, node: NodeId, now: float, more: Sequence[int] = (), *, is_sent: bool = True
     ) -> None:
         """Make `attempt` the current one of its task, and also of the `more` tasks of its pack. These tasks must have
-        no current attempt. `has_left`: whether the job was already sent. If not, `left` must be called when it is."""
+        no current attempt. `is_sent`: whether the job was already sent. If not, `note_sent` must be called when it
+        is."""
         tasks = dict.fromkeys((attempt.task, *more))
         assert self._current.keys().isdisjoint(tasks), attempt
-        self._current.update(dict.fromkeys(tasks, _Handout(attempt, node, now if has_left else math.inf)))
+        self._current.update(dict.fromkeys(tasks, _SentJob(attempt, node, now if is_sent else math.inf)))
         self._by_node.setdefault(node, {}).update(tasks)
-        self._heard_at.setdefault(node, now)
+        self._contact_at.setdefault(node, now)
 
     @property
-    def under_way(self) -> list[tuple[int, NodeId, float]]:
+    def in_flight(self) -> list[tuple[int, NodeId, float]]:
         """(task, node, when the job left) of the current attempts whose job has left."""
         return [(task, item.node, item.at) for task, item in self._current.items() if item.at < math.inf]
 
-    def left(self, attempt: Attempt, now: float) -> None:
+    def note_sent(self, attempt: Attempt, now: float) -> None:
         """The job of the attempt was sent. This changes nothing if the attempt is no longer current."""
-        handout = self._current.get(attempt.task)
-        if handout is not None and handout.attempt(attempt.task) == attempt:
-            self._current[attempt.task] = handout._replace(at=now)
+        sent = self._current.get(attempt.task)
+        if sent is not None and sent.attempt(attempt.task) == attempt:
+            self._current[attempt.task] = sent._replace(at=now)
 
     def get(self, task: int) -> tuple[Attempt, NodeId]:
         """The task's current attempt, and its node."""
-        handout = self._current[task]
-        return handout.attempt(task), handout.node
+        sent = self._current[task]
+        return sent.attempt(task), sent.node
 
     def take(self, task: int) -> tuple[Attempt, NodeId]:
         """Remove the task's current attempt. Returns the attempt and its node."""
-        handout = self._current.pop(task)
-        left = self._by_node[handout.node]
+        sent = self._current.pop(task)
+        left = self._by_node[sent.node]
         del left[task]
         if not left:
-            del self._by_node[handout.node]
-            del self._heard_at[handout.node]
-        return handout.attempt(task), handout.node
+            del self._by_node[sent.node]
+            del self._contact_at[sent.node]
+        return sent.attempt(task), sent.node
 
     def is_current(self, attempt: Attempt, node: NodeId) -> bool:
         """Whether the attempt is the current one of its task, on this node (invariant 1)."""
-        handout = self._current.get(attempt.task)
-        if handout is None or handout.node != node:
+        sent = self._current.get(attempt.task)
+        if sent is None or sent.node != node:
             return False
-        run, _, number, epoch = handout.first
+        run, _, number, epoch = sent.first
         return attempt.attempt == number and attempt.epoch == epoch and attempt.run == run
 
     def take_pack(self, node: NodeId, first: Attempt, tasks: Sequence[int]) -> list[bool]:
@@ -113,26 +114,26 @@ class Handouts:
         counted: list[bool] = []
         left, known = self._by_node.get(node, {}), None
         for task in tasks:
-            handout = self._current.get(task)
+            sent = self._current.get(task)
             # All attempts of a pack have the same state.
-            counts = handout is not None and (handout is known or self.is_current(first._replace(task=task), node))
+            counts = sent is not None and (sent is known or self.is_current(first._replace(task=task), node))
             if counts:
-                known = handout
+                known = sent
                 del self._current[task], left[task]
             counted.append(counts)
         if not left:
             self._by_node.pop(node, None)
-            self._heard_at.pop(node, None)
+            self._contact_at.pop(node, None)
         return counted
 
     def at(self, node: NodeId) -> tuple[tuple[int, Attempt], ...]:
         """The current attempts on `node`, as (task, attempt)."""
         return tuple((task, self._current[task].attempt(task)) for task in self._by_node.get(node, ()))
 
-    def heard(self, node: NodeId, now: float) -> None:
+    def note_contact(self, node: NodeId, now: float) -> None:
         """The node has sent a message about this run."""
-        if node in self._heard_at:
-            self._heard_at[node] = now
+        if node in self._contact_at:
+            self._contact_at[node] = now
 
     def missing(self, node: NodeId, listed: Sequence[Attempt], epoch: int, now: float) -> list[int]:
         """The tasks whose attempts `node` should have but does not list (invariant 2). An attempt with an epoch before
@@ -147,9 +148,9 @@ class Handouts:
 
     def silent(self, since: float) -> tuple[NodeId, ...]:
         """Nodes with attempts that have sent nothing after `since`."""
-        return tuple(node for node, at in self._heard_at.items() if at <= since)
+        return tuple(node for node, at in self._contact_at.items() if at <= since)
 
     @property
-    def earliest_heard_at(self) -> float:
+    def earliest_contact_at(self) -> float:
         """The time of the oldest last message among nodes with attempts; `math.inf` if there are none."""
-        return min(self._heard_at.values(), default=math.inf)
+        return min(self._contact_at.values(), default=math.inf)

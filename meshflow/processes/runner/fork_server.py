@@ -1,27 +1,27 @@
-"""The template: a small process that has imported all modules that task processes need, and forks one on request.
+"""The fork server: a small process that has imported all modules that task processes need, and forks one on request.
 
-A forked process is ready in milliseconds and shares the memory of the template, page by page, until one of them writes
-to a page. Python does this even when it only reads an object, and this is the main cost of a task process. So as much
-work as possible is done here, before the fork. The node itself must not be forked, because it has threads, sockets and
-keys. The template has one thread, and only a socket to its node.
+A forked process is ready in milliseconds and shares the memory of the fork server, page by page, until one of them
+writes to a page. Python does this even when it only reads an object, and this is the main cost of a task process. So as
+much work as possible is done here, before the fork. The node itself must not be forked, because it has threads, sockets
+and keys. The fork server has one thread, and only a socket to its node.
 
-A template can also fork another template, which imports more modules (`processes/supervisor/templates.py`). To its
-parent, this is a process like any other.
+A fork server can also fork another fork server, which imports more modules (`processes/supervisor/fork_servers.py`). To
+its parent, this is a process like any other.
 
 Invariants:
-1. Processes of tasks never outlive the node. The template sees the end of its node as the end of this socket, kills all
-   processes below it, and ends. If the template is killed, the node kills the task processes and everything below them
-   (except processes that ended tasks have left running, which can no longer be found). If both are killed, the kernel
-   sends SIGTERM to the task processes. Only processes with the mark `SPARED` outlive the node; they clean up when no
-   other process can (`system/reaper.py`).
-2. No process of a task gets lost. Task processes adopt the orphans below them, and the template adopts those of ended
-   task processes ("strays"). If a process ended normally, its strays continue, because its tasks have left them running
-   on purpose. If it has died or was killed, its strays are killed before its end is reported. A mark in the
+1. Processes of tasks never outlive the node. The fork server sees the end of its node as the end of this socket, kills
+   all processes below it, and ends. If the fork server is killed, the node kills the task processes and everything
+   below them (except processes that ended tasks have left running, which can no longer be found). If both are killed,
+   the kernel sends SIGTERM to the task processes. Only processes with the mark `SPARED` outlive the node; they clean up
+   when no other process can (`system/reaper.py`).
+2. No process of a task gets lost. Task processes adopt the orphans below them, and the fork server adopts those of
+   ended task processes ("orphans"). If a process ended normally, its orphans continue, because its tasks have left them
+   running on purpose. If it has died or was killed, its orphans are killed before its end is reported. A mark in the
    environment, which child processes inherit, shows to which process a program belongs. Without this mark, the session
    or the order of events must decide, and in case of doubt it is killed. A process with the mark `SPARED` is waited
    for.
-3. Only the template sends signals to task processes, because only it knows which of them still exist. Until it has read
-   the exit status of a process, no other process can have the same id.
+3. Only the fork server sends signals to task processes, because only it knows which of them still exist. Until it has
+   read the exit status of a process, no other process can have the same id.
 """
 
 import _signal  # type: ignore[import-not-found]
@@ -44,10 +44,10 @@ from typing import NamedTuple
 from meshflow.ids import RunId
 from meshflow.interpreter import process_environment
 from meshflow.packing import bundles
-from meshflow.processes.ipc.fork_requests import ORDER, REPORT, Birth, Endpoints, Imports, Order, Report
+from meshflow.processes.ipc.fork_requests import COMMAND, REPORT, Command, Endpoints, Imports, ProcessSetup, Report
 from meshflow.processes.ipc.frames import RunTask, pack
-from meshflow.processes.runner import code_folder, entry_points, preload, shared_memory, taint
-from meshflow.processes.runner.exit import ALONE
+from meshflow.processes.runner import code_folder, preload, shared_memory, taint
+from meshflow.processes.runner.exit import NO_CHILDREN
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.processes.runner.runner import TaskRunner, run_tasks
 from meshflow.protocol.attempts import Attempt
@@ -62,18 +62,18 @@ from meshflow.tasks.python_task import PythonTask
 _ENDPOINT_COUNT = len(Endpoints._fields)
 _PROGRAM = "meshflow-task"
 """The program name in `sys.argv` of tasks."""
-_STRAYS_S = 1.0
-"""The time, in seconds, that the template waits for strays that do not die, because they are stuck in the kernel or
+_ORPHANS_S = 1.0
+"""The time, in seconds, that the fork server waits for orphans that do not die, because they are stuck in the kernel or
 belong to another user."""
 _LAST_KILLS_S = 5.0
 """The same time for all processes when the node is gone."""
 _KILLS_EVERY_S = 0.002
-_REHEARSALS = 20
+_WARM_UP_COUNT = 20
 """Python adapts code that has run about ten times."""
 
 
-class NewTemplate(NamedTuple):
-    """The data that a forked template gets from its parent."""
+class ServerSetup(NamedTuple):
+    """The data that a forked fork server gets from its parent."""
 
     control: int
     imports: int
@@ -89,34 +89,34 @@ def main(control_fileno: int) -> None:
     # Log messages of a task are part of its output. A task may change this, for example with `basicConfig(force=True)`.
     logging.basicConfig(level=logging.INFO, format="%(levelname)s %(name)s: %(message)s")
     taint.watch()
-    shared_memory.watch()
+    shared_memory.install()
     process_environment.watch_packages()
-    node_name = _hear_of_node()
+    node_name = _read_node_settings()
     if node_name is None:
         os._exit(0)
-    code_folder.remember()
+    code_folder.precheck()
     gc.collect()
-    control, victims = socket.socket(fileno=control_fileno), out_of_memory.Victims()
+    control, oom_kills = socket.socket(fileno=control_fileno), out_of_memory.OomKills()
     pages = None
     while True:
-        runner, packet = rehearse(node_name)
+        runner, packet = warm_up(node_name)
         # The existing objects are never garbage. Collecting them in each fork would only copy their memory.
         gc.freeze()
-        match Template(control, victims).serve():
+        match ForkServer(control, oom_kills).serve():
             case None:
                 os._exit(0)  # Everything is cleaned up. Python would remove every module first, while the node waits.
-            case NewTemplate() as new:
+            case ServerSetup() as new:
                 control = socket.socket(fileno=new.control)
                 _import(new.imports, control)
                 pages = HotPages()
-            case Birth() as birth:
-                return run_tasks(birth, runner, packet, pages)
+            case ProcessSetup() as setup:
+                return run_tasks(setup, runner, packet, pages)
 
 
 def _import(fileno: int, control: socket.socket) -> None:
     """Make the imports in this file, and tell the node of each. If one is refused, this process ends."""
 
-    def say(*words: object) -> None:
+    def report(*words: object) -> None:
         control.sendall(json.dumps(words).encode() + b"\n")
 
     with open(fileno, "rb") as file:
@@ -124,28 +124,28 @@ def _import(fileno: int, control: socket.socket) -> None:
         imports = msgspec.msgpack.decode(file.read(), type=Imports)
     gc.disable()
     try:
-        with preload.as_in_run(imports.variables, imports.folder):
+        with preload.run_environment(imports.variables, imports.folder):
             if any(name.partition(".")[0] not in sys.stdlib_module_names for name in imports.modules):
-                entry_points.remember()
-            preloading = preload.Preloading()
+                preload.cache_entry_points()
+            preloader = preload.Preloader()
             for name in imports.modules:
-                say("importing", name)
-                if reason := preloading.add(name):
-                    say("left out", reason)
-            stamps = preloading.finish()
-        say("ready", *stamps)
-    except (preload.Refused, OSError, ValueError) as problem:
+                report("importing", name)
+                if reason := preloader.add(name):
+                    report("left out", reason)
+            stamps = preloader.finish()
+        report("ready", *stamps)
+    except (preload.ImportRefused, OSError, ValueError) as problem:
         with suppress(OSError):  # The node is gone.
-            say("left out", str(problem))
-        preload.give_up()
+            report("left out", str(problem))
+        preload.abort()
     gc.enable()
 
 
-def _hear_of_node() -> str | None:
-    """Read the data of the node from standard input (`StartedTemplate.tell`), and apply it. Returns the name of the
+def _read_node_settings() -> str | None:
+    """Read the data of the node from standard input (`ServerProcess.configure`), and apply it. Returns the name of the
     node; None: the node is gone."""
-    with open(0, "rb", buffering=0, closefd=False) as told:
-        data = told.readall()
+    with open(0, "rb", buffering=0, closefd=False) as stdin:
+        data = stdin.readall()
     with open(os.devnull, "rb") as nothing:
         os.dup2(nothing.fileno(), 0)
     if not data:
@@ -161,10 +161,10 @@ def _hear_of_node() -> str | None:
     return str(node_name)
 
 
-class Template:
-    """The state of the template process."""
+class ForkServer:
+    """The state of the fork server process."""
 
-    def __init__(self, control: socket.socket, victims: out_of_memory.Victims | None = None) -> None:
+    def __init__(self, control: socket.socket, oom_kills: out_of_memory.OomKills | None = None) -> None:
         self._control = control
         self._me = os.getpid()
         self._pids: dict[int, int] = {}
@@ -174,12 +174,12 @@ class Template:
         self._retiring: dict[int, None] = {}
         self._ended: list[tuple[Report, int, int]] = []
         """The reports of reaped processes that were not sent yet."""
-        self._victims = victims or out_of_memory.Victims()
-        self._left_alone: dict[int, None] = {}
-        """The process ids of strays that may continue."""
+        self._oom_kills = oom_kills or out_of_memory.OomKills()
+        self._spared: dict[int, None] = {}
+        """The process ids of orphans that may continue."""
         self._wake_reader, self._wake_writer = os.pipe()
 
-    def serve(self) -> Birth | NewTemplate | None:
+    def serve(self) -> ProcessSetup | ServerSetup | None:
         """Follow the orders of the node. Returns None when the node is gone and all processes have ended. In a forked
         process, this returns its initial data."""
         process_tree.adopt_orphans()
@@ -194,18 +194,18 @@ class Template:
             while True:
                 ready = [fileno for fileno, _ in poll.poll()]
                 if self._control.fileno() in ready:
-                    birth = self._obey()
-                    if birth is not None:
-                        return birth
+                    setup = self._execute()
+                    if setup is not None:
+                        return setup
                 elif self._wake_reader in ready:
                     with suppress(BlockingIOError):
                         os.read(self._wake_reader, 4096)
                     self._reap()
         except (EOFError, ConnectionError):
-            self._end_all()
+            self._kill_all()
         return None
 
-    def _obey(self) -> Birth | NewTemplate | None:
+    def _execute(self) -> ProcessSetup | ServerSetup | None:
         """Carry out one order. Returns a value only in a forked process.
 
         Raises:
@@ -214,32 +214,32 @@ class Template:
         data, filenos = _receive(self._control)
         if not data:
             raise EOFError
-        order, number = ORDER.unpack(data)
-        match Order(order):
-            case Order.SPAWN:
+        command, number = COMMAND.unpack(data)
+        match Command(command):
+            case Command.SPAWN:
                 if self._fork(number, filenos):
-                    preload.renew()
-                    return Birth(Endpoints(*filenos), self._me, self._mark(number))
-            case Order.FORK_TEMPLATE:
+                    preload.reseed()
+                    return ProcessSetup(Endpoints(*filenos), self._me, self._mark(number))
+            case Command.FORK_SERVER:
                 if self._fork(number, filenos):
-                    process_tree.hear_of_parents_end(self._me)
-                    return NewTemplate(*filenos)
-            case Order.LEAVE:
+                    process_tree.exit_with_parent(self._me)
+                    return ServerSetup(*filenos)
+            case Command.EXIT:
                 os._exit(0)
-            case Order.TERMINATE if number in self._pids:
+            case Command.TERMINATE if number in self._pids:
                 root = self._pids[number]
                 for pid in (root, *process_tree.descendants(root, process_tree.children_by_parent())):
                     process_tree.send_signal(pid, signal.SIGTERM)
-            case Order.KILL if number in self._pids:
+            case Command.KILL if number in self._pids:
                 process_tree.send_signal(self._pids[number], signal.SIGKILL)
-            case Order.RETIRE if number in self._pids:
+            case Command.RETIRE if number in self._pids:
                 self._retiring[number] = None
             case _:
                 pass  # The process has ended. The node will soon read the report.
         return None
 
     def _fork(self, number: int, filenos: Sequence[int]) -> bool:
-        """Returns True in the new process, which keeps the descriptors, and has none of the template's."""
+        """Returns True in the new process, which keeps the descriptors, and has none of the fork server's."""
         try:
             pid = os.fork()
         except OSError as problem:
@@ -264,7 +264,7 @@ class Template:
         return f"{self._me}.{number}"
 
     def _reap(self) -> None:
-        """Reap the processes that have ended, and handle the strays that they have left."""
+        """Reap the processes that have ended, and handle the orphans that they have left."""
         while (ended := self._next_dead()) is not None:
             dead = ended.si_pid
             if select.select([self._control], [], [], 0)[0]:
@@ -273,77 +273,77 @@ class Template:
                 return
             # This comes before the process is reaped: another program that waits for its end may then let further
             # processes die.
-            if ended.si_code != os.CLD_EXITED or ended.si_status != ALONE:
-                self._spare_strays(dead)
+            if ended.si_code != os.CLD_EXITED or ended.si_status != NO_CHILDREN:
+                self._spare_orphans(dead)
             _, status, usage = os.wait4(dead, 0)
             number = self._numbers.pop(dead)
             del self._pids[number]
-            if ended.si_code == os.CLD_KILLED and ended.si_status == signal.SIGKILL and self._victims.take():
+            if ended.si_code == os.CLD_KILLED and ended.si_status == signal.SIGKILL and self._oom_kills.take():
                 self._ended.append((Report.OUT_OF_MEMORY, number, usage.ru_maxrss // 1024))
             else:
                 self._ended.append((Report.EXITED, number, status))
         if died := [number for _, number, _ in self._ended if number not in self._retiring]:
-            self._kill_strays(died)
+            self._kill_orphans(died)
         for report, number, detail in self._ended:
             self._retiring.pop(number, None)
             self._report(report, number, detail)
         self._ended.clear()
 
     def _next_dead(self) -> os.waitid_result | None:
-        """A task process that has ended but was not reaped yet. Strays that have ended are reaped at the same time."""
+        """A task process that has ended but was not reaped yet. Orphans that have ended are reaped at the same time."""
         with suppress(ChildProcessError):
             while (dead := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
                 if dead.si_pid in self._numbers:
                     return dead
                 os.waitpid(dead.si_pid, 0)
-                self._left_alone.pop(dead.si_pid, None)
+                self._spared.pop(dead.si_pid, None)
         return None
 
-    def _spare_strays(self, dead: int) -> None:
-        """Let strays without a mark continue if `dead` was retired, and all other processes that have ended were
-        retired, too. Otherwise their origin is unknown, and only strays in the session of `dead` may continue."""
+    def _spare_orphans(self, dead: int) -> None:
+        """Let orphans without a mark continue if `dead` was retired, and all other processes that have ended were
+        retired, too. Otherwise their origin is unknown, and only orphans in the session of `dead` may continue."""
         if self._numbers[dead] not in self._retiring:
             return
-        strays = self._strays(process_tree.children_by_parent())
+        orphans = self._orphans(process_tree.children_by_parent())
         ended = [number for _, number, _ in self._ended]
         ended += [number for pid, number in self._numbers.items() if process_tree.has_ended(pid)]
         if any(number not in self._retiring for number in ended):
-            strays = [pid for pid in strays if process_tree.session_of(pid) == dead]
-        self._left_alone.update(dict.fromkeys(strays))
+            orphans = [pid for pid in orphans if process_tree.session_of(pid) == dead]
+        self._spared.update(dict.fromkeys(orphans))
 
-    def _strays(self, table: Mapping[int, list[int]]) -> list[int]:
+    def _orphans(self, table: Mapping[int, list[int]]) -> list[int]:
         children = table.get(self._me, ())
-        return [pid for pid in children if pid not in self._numbers and pid not in self._left_alone]
+        return [pid for pid in children if pid not in self._numbers and pid not in self._spared]
 
-    def _kill_strays(self, died: Sequence[int]) -> None:
-        """Kill the strays of the processes that have died, and strays that may belong to them. Returns when these and
-        all their child processes, which become strays themselves, are dead, and when the programs that may outlive them
-        have ended."""
+    def _kill_orphans(self, died: Sequence[int]) -> None:
+        """Kill the orphans of the processes that have died, and orphans that may belong to them. Returns when these and
+        all their child processes, which become orphans themselves, are dead, and when the programs that may outlive
+        them have ended."""
         marks = ("", SPARED, *map(self._mark, died))
-        give_up_at = time.monotonic() + _STRAYS_S
-        while strays := self._strays(table := process_tree.children_by_parent()):
-            others = [pid for pid in strays if process_tree.mark_of(pid) not in marks]
+        give_up_at = time.monotonic() + _ORPHANS_S
+        while orphans := self._orphans(table := process_tree.children_by_parent()):
+            others = [pid for pid in orphans if process_tree.mark_of(pid) not in marks]
             if time.monotonic() > give_up_at:
-                others = strays
-            self._left_alone.update(dict.fromkeys(others))
-            for stray in strays:
-                if stray not in self._left_alone and process_tree.mark_of(stray) != SPARED:
-                    for pid in (stray, *process_tree.descendants(stray, table)):
+                others = orphans
+            self._spared.update(dict.fromkeys(others))
+            for orphan in orphans:
+                if orphan not in self._spared and process_tree.mark_of(orphan) != SPARED:
+                    for pid in (orphan, *process_tree.descendants(orphan, table)):
                         process_tree.send_signal(pid, signal.SIGKILL)
             time.sleep(_KILLS_EVERY_S)
-            for stray in strays:
+            for orphan in orphans:
                 with suppress(ChildProcessError):
-                    os.waitpid(stray, os.WNOHANG)
+                    os.waitpid(orphan, os.WNOHANG)
 
-    def _end_all(self) -> None:
+    def _kill_all(self) -> None:
         """Kill all child processes. Each death may create further orphans, so this continues until there are none."""
         give_up_at = time.monotonic() + _LAST_KILLS_S
         while process_tree.has_children() and time.monotonic() < give_up_at:
             found = process_tree.descendants(self._me, process_tree.children_by_parent()) or list(self._numbers)
-            doomed = [pid for pid in found if process_tree.mark_of(pid) != SPARED]
-            if not doomed:
+            targets = [pid for pid in found if process_tree.mark_of(pid) != SPARED]
+            if not targets:
                 return
-            for pid in doomed:
+            for pid in targets:
                 process_tree.send_signal(pid, signal.SIGKILL)
             time.sleep(_KILLS_EVERY_S)
 
@@ -357,7 +357,7 @@ def _receive(control: socket.socket) -> tuple[bytes, list[int]]:
     The kernel never joins bytes that came with descriptors to those of another order, and orders are of one size.
     """
     filenos = array.array("i")
-    data, ancillary, _, _ = control.recvmsg(ORDER.size, socket.CMSG_SPACE(_ENDPOINT_COUNT * filenos.itemsize))
+    data, ancillary, _, _ = control.recvmsg(COMMAND.size, socket.CMSG_SPACE(_ENDPOINT_COUNT * filenos.itemsize))
     for level, kind, content in ancillary:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
             filenos.frombytes(content[: len(content) - len(content) % filenos.itemsize])
@@ -366,10 +366,10 @@ def _receive(control: socket.socket) -> tuple[bytes, list[int]]:
     return data, list(filenos)
 
 
-def rehearse(node_name: str) -> tuple[TaskRunner, bytes]:
+def warm_up(node_name: str) -> tuple[TaskRunner, bytes]:
     """Run tasks that do nothing. Python adapts code and classes while it runs them. If this happens before the fork,
     the forked processes need not do it in copied pages. Returns the task runner, and the packet for
-    `TaskRunner.rehearse`. A forked process without work uses the time to run this packet, and so copies the pages that
+    `TaskRunner.warm_up`. A forked process without work uses the time to run this packet, and so copies the pages that
     it will need in any case."""
     digests, codes = bundles.pack_tasks([PythonTask("rehearsal", lambda *_: None)])
     job = TaskJob(
@@ -379,21 +379,21 @@ def rehearse(node_name: str) -> tuple[TaskRunner, bytes]:
     with ExitStack() as opened:
         for fileno in (1, 2):
             _swap(opened, fileno)
-        jobs, talk = map(opened.enter_context, socket.socketpair())
+        jobs, channel = map(opened.enter_context, socket.socketpair())
         progress = Progress()
         progress.sent()
         runner = TaskRunner(node_name)
-        runner.join(NodeLink(jobs, talk, progress), progress)
-        for _ in range(_REHEARSALS):
-            runner.rehearse(packet)
+        runner.attach(NodeLink(jobs, channel, progress), progress)
+        for _ in range(_WARM_UP_COUNT):
+            runner.warm_up(packet)
     return runner, packet
 
 
 def _swap(opened: ExitStack, fileno: int) -> None:
     """Replace a descriptor by a pipe, until `opened` is closed."""
-    kept, (reader, writer) = os.dup(fileno), os.pipe()
+    saved, (reader, writer) = os.dup(fileno), os.pipe()
     os.dup2(writer, fileno)
     os.close(writer)
-    opened.callback(os.close, kept)
-    opened.callback(os.dup2, kept, fileno)
+    opened.callback(os.close, saved)
+    opened.callback(os.dup2, saved, fileno)
     opened.callback(os.close, reader)

@@ -1,4 +1,5 @@
-"""A template that was started before the rest of its node. Its tasks find what the node has now, and not had then."""
+"""A fork server that was started before the rest of its node. Its tasks find what the node has now, and not had
+then."""
 
 import os
 import sys

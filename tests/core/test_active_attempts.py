@@ -4,14 +4,14 @@ import math
 
 import pytest
 
-from meshflow.core.owner.handouts import Handouts
+from meshflow.core.owner.active_attempts import ActiveAttempts
 from tests.core.builders import ANN, BOB, attempt
 
 LOST_S = 2.0
 
 
-def handouts(*tasks: int, at: float = 0.0) -> Handouts:
-    made = Handouts(LOST_S)
+def handouts(*tasks: int, at: float = 0.0) -> ActiveAttempts:
+    made = ActiveAttempts(LOST_S)
     for task in tasks:
         made.put(attempt(task), ANN, at)
     return made
@@ -48,26 +48,26 @@ def test_an_attempt_that_its_node_does_not_list_is_lost_when_it_can_not_be_on_it
 
 def test_an_attempt_that_has_not_left_can_not_get_lost_on_its_way() -> None:
     made = handouts()
-    made.put(attempt(0), ANN, 0.0, has_left=False)
+    made.put(attempt(0), ANN, 0.0, is_sent=False)
     assert made.missing(ANN, [], epoch=1, now=1e9) == []
-    made.left(attempt(0), 10.0)
-    made.left(attempt(1), 10.0)
+    made.note_sent(attempt(0), 10.0)
+    made.note_sent(attempt(1), 10.0)
     assert made.missing(ANN, [], epoch=1, now=10.0 + LOST_S) == []
     assert made.missing(ANN, [], epoch=1, now=10.1 + LOST_S) == [0]
 
 
 def test_what_is_under_way_has_left() -> None:
     made = handouts(0, at=5.0)
-    made.put(attempt(1), BOB, 6.0, has_left=False)
-    assert made.under_way == [(0, ANN, 5.0)]
-    made.left(attempt(1), 7.0)
-    assert made.under_way == [(0, ANN, 5.0), (1, BOB, 7.0)]
+    made.put(attempt(1), BOB, 6.0, is_sent=False)
+    assert made.in_flight == [(0, ANN, 5.0)]
+    made.note_sent(attempt(1), 7.0)
+    assert made.in_flight == [(0, ANN, 5.0), (1, BOB, 7.0)]
 
 
 def test_a_job_that_leaves_late_says_nothing_of_the_attempt_that_followed() -> None:
     made = handouts()
     made.put(attempt(0, 2), ANN, 0.0)
-    made.left(attempt(0, 1), 10.0)
+    made.note_sent(attempt(0, 1), 10.0)
     assert made.missing(ANN, [], epoch=1, now=LOST_S + 0.1) == [0]
 
 
@@ -78,22 +78,22 @@ def test_an_attempt_of_an_earlier_owner_is_lost_as_soon_as_it_is_not_listed() ->
 def test_a_node_is_silent_if_it_has_attempts_and_was_not_heard_of_since() -> None:
     made = handouts(0)
     made.put(attempt(1), BOB, 1.0)
-    made.heard(ANN, 3.0)
+    made.note_contact(ANN, 3.0)
     assert (made.silent(0.9), made.silent(1.0), made.silent(3.0)) == ((), (BOB,), (ANN, BOB))
 
 
 def test_a_further_job_is_no_word_from_the_node() -> None:
     made = handouts(0)
     made.put(attempt(1), ANN, 5.0)
-    assert made.earliest_heard_at == 0.0
+    assert made.earliest_contact_at == 0.0
 
 
 def test_the_earliest_word_is_that_of_the_nodes_that_have_attempts() -> None:
     made = handouts()
-    made.heard(ANN, 1.0)
-    assert made.earliest_heard_at == math.inf
+    made.note_contact(ANN, 1.0)
+    assert made.earliest_contact_at == math.inf
     made.put(attempt(0), ANN, 2.0)
     made.put(attempt(1), BOB, 1.0)
-    assert made.earliest_heard_at == 1.0
+    assert made.earliest_contact_at == 1.0
     made.take(1)
-    assert made.earliest_heard_at == 2.0
+    assert made.earliest_contact_at == 2.0

@@ -1,14 +1,14 @@
-"""The templates of a node: which modules each has imported, which one serves a job, and when they end.
+"""The fork servers of a node: which modules each has imported, which one serves a job, and when they end.
 
-The *root* has only MeshFlow. Every other template is forked from the one that has its first modules, and imports the
+The *root* has only MeshFlow. Every other fork server is forked from the one that has its first modules, and imports the
 rest (`processes/runner/preload.py`). A job needs the modules of its profile, and those that jobs of its kind have
 imported before.
 
 Invariants:
 1. A job gets no module that it does not need, and none that was imported in another order or with other variables than
-   its own. Only the modules of `node.preload` are in all templates, with the variables of the node.
-2. A template whose files have changed before a run begins gets no processes for it.
-3. A template ends after its last process and the last template that was forked from it, never before.
+   its own. Only the modules of `node.preload` are in all fork servers, with the variables of the node.
+2. A fork server whose files have changed before a run begins gets no processes for it.
+3. A fork server ends after its last process and the last fork server that was forked from it, never before.
 """
 
 import asyncio
@@ -19,41 +19,39 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from itertools import count
 
-from meshflow.processes.ipc.fork_requests import FIRST_TEMPLATE, Imports
-from meshflow.processes.supervisor.launcher import Launcher, LauncherEvents, TemplateLink
+from meshflow.processes.ipc.fork_requests import FIRST_SERVER, Imports
+from meshflow.processes.supervisor.launcher import Launcher, LauncherEvents, ServerLink
 from meshflow.protocol import wire
 from meshflow.protocol.profile import NO_PROFILE, Profile
 from meshflow.system.file_stamps import Stamp, are_current
 from meshflow.system.folder_watch import FolderWatch
-from meshflow.system.memory_file import filed
+from meshflow.system.memory_file import write_memory_file
 
 _MAX_KINDS = 256
 _MAX_LEARNED = 512
 """The number of modules that are learned for one kind."""
 
 _MAX_DEPTH = 8
-"""A template with this many ancestors gets no descendants, because each of them is a process."""
+"""A fork server with this many ancestors gets no descendants, because each of them is a process."""
 
 _MAX_REFUSALS = 4
-"""After this number, a template goes without all later modules too. Each refusal repeats the imports before it."""
+"""After this number, a fork server goes without all later modules too. Each refusal repeats the imports before it."""
 
-_numbers = count(FIRST_TEMPLATE)
+_numbers = count(FIRST_SERVER)
 
 
-class ForkedTemplate(TemplateLink):
-    """The node's side of a template that another one has forked. Orders wait until it has made its imports."""
+class ChildServer(ServerLink):
+    """The node's side of a fork server that another one has forked. Orders wait until it has made its imports."""
 
     def __init__(
-        self, parent: TemplateLink, imports: Imports, loop: asyncio.AbstractEventLoop, events: LauncherEvents
+        self, parent: ServerLink, imports: Imports, loop: asyncio.AbstractEventLoop, events: LauncherEvents
     ) -> None:
         """Raises:
         OSError: no descriptors are left.
         """
         super().__init__(loop, events)
         self.parent = parent
-        self.ancestors: tuple[ForkedTemplate, ...] = (
-            (parent, *parent.ancestors) if isinstance(parent, ForkedTemplate) else ()
-        )
+        self.ancestors: tuple[ChildServer, ...] = (parent, *parent.ancestors) if isinstance(parent, ChildServer) else ()
         self.modules: tuple[str, ...] = (*(self.ancestors[0].modules if self.ancestors else ()), *imports.modules)
         """All modules that were asked of it and its ancestors, including those that were left out."""
         self.has_packages = any(name.partition(".")[0] not in sys.stdlib_module_names for name in self.modules)
@@ -73,7 +71,7 @@ class ForkedTemplate(TemplateLink):
         """Whether the process has ended, and is not replaced."""
         return self._control is None
 
-    def begins(self, modules: tuple[str, ...]) -> bool:
+    def is_prefix_of(self, modules: tuple[str, ...]) -> bool:
         """Whether it has the first of these modules, and no others."""
         return not self.is_ending and modules[: len(self.modules)] == self.modules
 
@@ -86,8 +84,8 @@ class ForkedTemplate(TemplateLink):
         """Whether it is still importing, although a task that waited for it was ended."""
         return self._was_too_slow and not self._is_ready
 
-    def doubt(self) -> None:
-        """A task that has a process of this template must end, perhaps because the imports take too long."""
+    def suspect_hang(self) -> None:
+        """A task that has a process of this fork server must end, perhaps because the imports take too long."""
         for each in (self, *self.ancestors):
             each._was_too_slow = True
 
@@ -101,7 +99,7 @@ class ForkedTemplate(TemplateLink):
         """End it. Programs that its tasks left running continue."""
         if self._is_ready:
             self.parent.retire(self._number)
-            self.dismiss()
+            self.shut_down()
         else:
             self.parent.kill(self._number)
         self.drop()
@@ -109,16 +107,16 @@ class ForkedTemplate(TemplateLink):
     def _fork(self) -> None:
         with ExitStack() as opened:
             control, theirs = map(opened.enter_context, socket.socketpair())
-            imports = filed([wire.write(tuple(self.imports))])
+            imports = write_memory_file([wire.write(tuple(self.imports))])
             filenos = theirs.fileno(), imports.fileno
             self._number = next(_numbers)
-            self.parent.fork_template(self._number, filenos)
+            self.parent.fork_server(self._number, filenos)
             self._connect(control.dup(), is_ready=False)
 
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         """Until it is ready, it sends lines of JSON."""
         if self._is_ready:
-            return super()._take(data)
+            return super()._feed(data)
         *lines, self._partial = (self._partial + data).split(b"\n")
         for line in lines:
             match json.loads(line):
@@ -130,7 +128,7 @@ class ForkedTemplate(TemplateLink):
                     self._stamps, self._watch = stamps, FolderWatch(folders) if folders else None
                     self._become_ready()
 
-    def _lose_template(self) -> None:
+    def _lose_server(self) -> None:
         """If it has ended during an import, another one goes without this module."""
         refused, self._importing, modules = self._importing, "", self.imports.modules
         if modules and not self._is_ready:
@@ -143,96 +141,96 @@ class ForkedTemplate(TemplateLink):
                 return self._fork()
             except OSError:
                 pass
-        super()._lose_template()
+        super()._lose_server()
 
 
-class Templates:
-    """Chooses and makes the templates for jobs."""
+class ForkServers:
+    """Chooses and makes the fork servers for jobs."""
 
     def __init__(
         self,
         root: Launcher,
         preload: Sequence[str],
-        most: int,
+        max_count: int,
         loop: asyncio.AbstractEventLoop,
         events: LauncherEvents,
         on_change: Callable[[], None],
     ) -> None:
-        """`most` is the number of templates that are kept, without their ancestors; 0: jobs get none of their own.
-        `on_change` is called when a package has changed."""
+        """`max_count` is the number of fork servers that are kept, without their ancestors; 0: jobs get none of their
+        own. `on_change` is called when a package has changed."""
         self._root = root
         self._preload = tuple(dict.fromkeys(preload))
-        self._most = most
+        self._max_count = max_count
         self._loop = loop
         self._events = events
         self._on_change = on_change
-        self._forked: list[ForkedTemplate] = []
+        self._forked: list[ChildServer] = []
         """Parents come before their children."""
         self._learned: dict[str, dict[str, None] | None] = {}
         """The modules that jobs of each kind have imported; None: nothing must be learned from them."""
 
-    def __iter__(self) -> Iterator[ForkedTemplate]:
+    def __iter__(self) -> Iterator[ChildServer]:
         return iter(self._forked)
 
     def __len__(self) -> int:
         return len(self._forked)
 
     def check(self, profile: Profile) -> None:
-        """Notice it if a package has changed that jobs with this profile use. This makes no template."""
+        """Notice it if a package has changed that jobs with this profile use. This makes no fork server."""
         needed = self._needed(profile)
-        for template in self._forked:
-            if template.begins(needed):
-                self._use(template)
-                if not template.is_current():
-                    self._give_up(template)
+        for server in self._forked:
+            if server.is_prefix_of(needed):
+                self._use(server)
+                if not server.is_current():
+                    self._invalidate(server)
                     self._on_change()
 
-    def of(self, profile: Profile) -> TemplateLink:
-        """The template for jobs with this profile. It is made if necessary, and accepts orders at once.
+    def server_for(self, profile: Profile) -> ServerLink:
+        """The fork server for jobs with this profile. It is made if necessary, and accepts orders at once.
 
         Raises:
             OSError: no descriptors are left.
         """
-        base = self._with(self._root, Imports(self._preload, {}, b"", is_setting=True))
-        if profile is NO_PROFILE or not self._most:
+        base = self._server_with(self._root, Imports(self._preload, {}, b"", is_setting=True))
+        if profile is NO_PROFILE or not self._max_count:
             return base
         needed = self._needed(profile)
         if len(needed) == len(self._preload):
             return base
-        return self._with(base, Imports(needed, profile.variables, profile.folder))
+        return self._server_with(base, Imports(needed, profile.variables, profile.folder))
 
-    def learn(self, kind: str, modules: Sequence[str], is_spoiled: bool) -> None:
-        """A job has imported these modules. `is_spoiled`: it had changed its environment before."""
+    def learn(self, kind: str, modules: Sequence[str], is_tainted: bool) -> None:
+        """A job has imported these modules. `is_tainted`: it had changed its environment before."""
         if not kind:
             return
         learned = self._learned.pop(kind, {})
         if learned is not None and len(learned) + len(modules) <= _MAX_LEARNED:
             learned |= dict.fromkeys(modules)
-        self._learned[kind] = None if is_spoiled else learned
+        self._learned[kind] = None if is_tainted else learned
         if len(self._learned) > _MAX_KINDS:
             del self._learned[next(iter(self._learned))]
 
-    def shrink(self, busy: Sequence[TemplateLink], unused_since: float) -> None:
-        """Give up the templates that were last used before this time, and the oldest ones if there are too many. Those
-        that are `busy` with tasks stay."""
-        for template in busy:
-            self._use(template)
+    def shrink(self, busy: Sequence[ServerLink], unused_since: float) -> None:
+        """Give up the fork servers that were last used before this time, and the oldest ones if there are too many.
+        Those that are `busy` with tasks stay."""
+        for server in busy:
+            self._use(server)
         while leaves := sorted(self._leaves(), key=lambda each: each.used_at):
             oldest = leaves[0]
-            if oldest in busy or (len(leaves) <= self._most and oldest.used_at >= unused_since):
+            if oldest in busy or (len(leaves) <= self._max_count and oldest.used_at >= unused_since):
                 break
             oldest.is_ending = True
 
-    def tidy(self) -> None:
-        """End the templates that were given up, and that nothing needs any more."""
-        for template in reversed(self._forked):
-            is_needed = template.has_processes or any(each.parent is template for each in self._forked)
-            if template.is_gone or (template.is_ending and not is_needed):
-                template.close()
-                self._forked.remove(template)
+    def close_unused(self) -> None:
+        """End the fork servers that were given up, and that nothing needs any more."""
+        for server in reversed(self._forked):
+            is_needed = server.has_processes or any(each.parent is server for each in self._forked)
+            if server.is_gone or (server.is_ending and not is_needed):
+                server.close()
+                self._forked.remove(server)
 
     def close(self) -> None:
-        """End all templates, and at once all processes that were ever started below them."""
+        """End all fork servers, and at once all processes that were ever started below them."""
         self._root.close()
         while self._forked:
             self._forked.pop().drop()
@@ -240,37 +238,37 @@ class Templates:
     def _needed(self, profile: Profile) -> tuple[str, ...]:
         return tuple(dict.fromkeys((*self._preload, *profile.modules, *(self._learned.get(profile.kind) or ()))))
 
-    def _with(self, base: TemplateLink, imports: Imports) -> TemplateLink:
-        """A template with exactly these modules. `base` has the first of them."""
+    def _server_with(self, base: ServerLink, imports: Imports) -> ServerLink:
+        """A fork server with exactly these modules. `base` has the first of them."""
         if not imports.modules:
             return base
         wanted = imports.modules
         for each in self._forked:
             if each.is_gone or each.may_hang:
-                self._give_up(each)
+                self._invalidate(each)
         fitting = [
             each
             for each in self._forked
-            if each.begins(wanted) and each.imports[1:] == imports[1:]
+            if each.is_prefix_of(wanted) and each.imports[1:] == imports[1:]
             if each.modules == wanted or len(each.ancestors) < _MAX_DEPTH
         ]
         best = max(fitting, key=lambda each: len(each.modules), default=None)
         if best is None or best.modules != wanted:
             parent = best or base
-            rest = wanted[len(parent.modules) :] if isinstance(parent, ForkedTemplate) else wanted
-            best = ForkedTemplate(parent, imports._replace(modules=rest), self._loop, self._events)
+            rest = wanted[len(parent.modules) :] if isinstance(parent, ChildServer) else wanted
+            best = ChildServer(parent, imports._replace(modules=rest), self._loop, self._events)
             self._forked.append(best)
         self._use(best)
         return best
 
-    def _give_up(self, template: ForkedTemplate) -> None:
+    def _invalidate(self, server: ChildServer) -> None:
         for each in self._forked:
-            each.is_ending |= each is template or template in each.ancestors
+            each.is_ending |= each is server or server in each.ancestors
 
-    def _use(self, template: TemplateLink) -> None:
-        for each in (template, *template.ancestors) if isinstance(template, ForkedTemplate) else ():
+    def _use(self, server: ServerLink) -> None:
+        for each in (server, *server.ancestors) if isinstance(server, ChildServer) else ():
             each.used_at = self._loop.time()
 
-    def _leaves(self) -> list[ForkedTemplate]:
+    def _leaves(self) -> list[ChildServer]:
         kept = [each for each in self._forked if not each.is_ending and not each.imports.is_setting]
         return [each for each in kept if not any(other.parent is each for other in kept)]

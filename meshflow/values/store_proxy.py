@@ -16,13 +16,13 @@ from meshflow.protocol.requests import Refused
 from meshflow.system.memory_file import MemoryFile
 from meshflow.values.exchange import Exchange
 
-_AGAIN_S = 1.0
+_RETRY_S = 1.0
 """The pause, in seconds, before the next search for a node with the store."""
 
 T = TypeVar("T", MemoryFile | None, bool)
 
 
-class FarStore:
+class StoreProxy:
     """The store, as `node` reaches it through an exchange. `max_bytes` is the largest value for a message."""
 
     def __init__(self, node: Node, exchange: Exchange, max_bytes: int, loop: asyncio.AbstractEventLoop) -> None:
@@ -31,20 +31,20 @@ class FarStore:
         self._max_bytes = max_bytes
         self._loop = loop
 
-    def is_way_for(self, size_bytes: int) -> bool:
+    def is_needed_for(self, size_bytes: int) -> bool:
         """Whether a value of this size must be transferred in this way."""
         return size_bytes > self._max_bytes and not self._node.membership.me.has_store
 
-    def put(self, run: RunId, key: str, parcel: MemoryFile, then: Callable[[Value | Refused], object]) -> None:
+    def put(self, run: RunId, key: str, memory_file: MemoryFile, then: Callable[[Value | Refused], object]) -> None:
         """Save a value from the shelf of this node in the store. The shelf keeps it in the meantime."""
 
         def stored(is_stored: bool) -> None:
             problem = Refused(
                 "it is too large for a message, and the node with the store cannot fetch it from this one"
             )
-            then(Value(b"", key, len(parcel)) if is_stored else problem)
+            then(Value(b"", key, len(memory_file)) if is_stored else problem)
 
-        self._ask(partial(self._exchange.give, run, key), stored)
+        self._ask(partial(self._exchange.offer_to_store, run, key), stored)
 
     def get(self, run: RunId, key: str, then: Callable[[MemoryFile | None], None]) -> None:
         """Get a value from the store. None: it is not there."""
@@ -53,15 +53,15 @@ class FarStore:
     def _ask(self, ask: Callable[[NodeId, Callable[[T], None]], None], then: Callable[[T], None]) -> None:
         """Send a request to a node with the store. If this node leaves before it has answered, the next one gets the
         request."""
-        keepers = [each.id for each in self._node.membership.alive() if each.has_store and not each.is_draining]
-        if not keepers:
-            self._loop.call_later(_AGAIN_S, self._ask, ask, then)
+        store_nodes = [each.id for each in self._node.membership.alive() if each.has_store and not each.is_draining]
+        if not store_nodes:
+            self._loop.call_later(_RETRY_S, self._ask, ask, then)
             return
 
         def answered(outcome: T) -> None:
-            if outcome or any(each.id == keepers[0] for each in self._node.membership.alive()):
+            if outcome or any(each.id == store_nodes[0] for each in self._node.membership.alive()):
                 then(outcome)
             else:
                 self._ask(ask, then)
 
-        ask(keepers[0], answered)
+        ask(store_nodes[0], answered)

@@ -45,7 +45,7 @@ class Lab:
         return run.result()
 
     def count(self):
-        """How often a task process or a template has passed a NOTE."""
+        """How often a task process or a fork server has passed a NOTE."""
         return sum(pid != str(os.getpid()) for pid in self.notes.read_text().split())
 
 
@@ -66,7 +66,7 @@ def lab(standing, tmp_path):
     sys.modules.pop(made.name, None)
 
 
-# --- templates ---
+# --- fork servers ---
 
 
 def test_what_a_script_imports_is_imported_once_for_all_slots_and_runs(lab):
@@ -336,7 +336,7 @@ def test_a_file_of_flows_cannot_be_warm(lab):
         lab.client.submit(lab.folder / "flows.yaml", warm=True)
 
 
-# --- what a template prepares besides imports ---
+# --- what a fork server prepares besides imports ---
 
 
 def test_entry_points_are_those_of_the_packages_that_a_task_can_find(lab):

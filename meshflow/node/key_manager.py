@@ -27,7 +27,7 @@ than this. Lost messages are sent again, as after any broken connection. Only th
 the change is sent in the meantime."""
 
 
-class KeyKeeper:
+class KeyManager:
     """Keeps the keys of `transport` the same as those of `ring`. `wake` is called after a change, so that the sockets
     are read."""
 
@@ -45,17 +45,17 @@ class KeyKeeper:
     def handle(self, sender: NodeId, message: AskKeys | UseKeys) -> None:
         """Perform a request, and answer it."""
         self._transport.send(sender, answer(self._ring, message))
-        self._follow()
+        self._apply_changes()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Check whether the key file has changed, and use its keys. Must be called about once per second."""
         try:
             self._ring.look()
         except UsageError as problem:
             log_problem(f"the keys of the mesh did not change: {problem}")
-        self._follow()
+        self._apply_changes()
 
-    def _follow(self) -> None:
+    def _apply_changes(self) -> None:
         """Use the current keys of `ring`, if they have changed."""
         if self._due is not None or self._ring.keys == self._used:
             return
@@ -85,8 +85,8 @@ class KeyKeeper:
         self._due = None
         self._transport.release()
         self._wake()
-        if self._ring.keys[0] == self._used[0]:  # use changes from the meantime; otherwise `look` tries again later
-            self._follow()
+        if self._ring.keys[0] == self._used[0]:  # use changes from the meantime; otherwise `poll` tries again later
+            self._apply_changes()
 
     def close(self) -> None:
         """Make no further changes."""

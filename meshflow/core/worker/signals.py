@@ -24,7 +24,7 @@ _FIRST_PAUSE_S, _LAST_PAUSE_S = 1.0, 8.0
 """Seconds until a signal is sent again. The time doubles each time, because some signals wait for hours."""
 
 
-class Call(Struct, frozen=False):
+class PendingSignal(Struct, frozen=False):
     """A signal that waits for its answer. `attempt` has sent it with the number `call`."""
 
     signal: Signal
@@ -34,11 +34,11 @@ class Call(Struct, frozen=False):
     pause_s: float = _FIRST_PAUSE_S
 
 
-class Calls:
+class PendingSignals:
     """The open calls of all tasks that run here."""
 
     def __init__(self) -> None:
-        self._open: dict[str, Call] = {}
+        self._open: dict[str, PendingSignal] = {}
         self._starts: dict[Attempt, int] = {}
         self._waiting: dict[Attempt, int] = {}
         """For each task that lends its slot, the number of places in which it waits at the same time."""
@@ -57,18 +57,18 @@ class Calls:
         """Add a request of a task. The key of `start_dag` contains its number within the task and not the attempt, so
         that a repeated task finds the dag run that it started before."""
         if action == LEND_SLOT:
-            self._waits(attempt)
+            self._begin_wait(attempt)
             return
         if action == WANT_SLOT:
-            self._waits_no_more(attempt)
+            self._end_wait(attempt)
             return
         key = call_key(attempt, call)
         if action == "start_dag":
             self._starts[attempt] = self._starts.get(attempt, 0) + 1
             key = start_key(attempt, self._starts[attempt])
         if action == "join_dags":
-            self._waits(attempt)
-        self._open[key] = Call(Signal(attempt.run, key, action, arguments, data), attempt, call)
+            self._begin_wait(attempt)
+        self._open[key] = PendingSignal(Signal(attempt.run, key, action, arguments, data), attempt, call)
 
     def answered(self, answer: SignalAnswer) -> list[Effect]:
         """The run has answered. A repeated answer changes nothing."""
@@ -76,13 +76,13 @@ class Calls:
         if call is None:
             return []
         if call.signal.action == "join_dags":
-            self._waits_no_more(call.attempt)
+            self._end_wait(call.attempt)
         return [AnswerTask(call.attempt, call.call, answer.result, answer.error)]
 
-    def _waits(self, attempt: Attempt) -> None:
+    def _begin_wait(self, attempt: Attempt) -> None:
         self._waiting[attempt] = self._waiting.get(attempt, 0) + 1
 
-    def _waits_no_more(self, attempt: Attempt) -> None:
+    def _end_wait(self, attempt: Attempt) -> None:
         left = self._waiting.pop(attempt, 1) - 1
         if left:
             self._waiting[attempt] = left
@@ -102,13 +102,13 @@ class Calls:
         for key in [key for key, call in self._open.items() if call.attempt.run == run]:
             del self._open[key]
 
-    def send_again(self, run: RunId) -> None:
+    def resend(self, run: RunId) -> None:
         """The run has a new owner, which must receive all calls now."""
         for call in self._open.values():
             if call.attempt.run == run:
                 call.due_at = -math.inf
 
-    def due(self, now: float) -> list[Call]:
+    def due(self, now: float) -> list[PendingSignal]:
         """The messages to send now. They count as sent afterwards."""
         due = [call for call in self._open.values() if now >= call.due_at]
         for call in due:

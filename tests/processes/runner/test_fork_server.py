@@ -1,7 +1,7 @@
 """What becomes of the strays of a task process when its end and an order of the node, or another end, meet.
 
-The template runs alone here, with a program of the test in the place of a task process. The order always comes after
-the template has heard of an end, and before it looks who has ended; the other end as soon as the first is reaped.
+The fork server runs alone here, with a program of the test in the place of a task process. The order always comes after
+the fork server has heard of an end, and before it looks who has ended; the other end as soon as the first is reaped.
 """
 
 import os
@@ -14,7 +14,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from meshflow.processes.ipc.fork_requests import ORDER, REPORT, Endpoints, Order, Report
+from meshflow.processes.ipc.fork_requests import COMMAND, REPORT, Command, Endpoints, Report
 from meshflow.system import linux
 from meshflow.system.reaper import MARK
 from tests.processes.supervisor_bench import PATIENCE_S, is_alive
@@ -23,7 +23,7 @@ PROGRAM = """
 import os, select, signal, socket, subprocess, sys
 from meshflow.system import process_tree
 from meshflow.system import out_of_memory
-from meshflow.processes.runner.template import Template
+from meshflow.processes.runner.fork_server import Template
 
 class Late(Template):
     is_late = True
@@ -38,17 +38,17 @@ class Late(Template):
 
 def wait4(pid, options, wait4=os.wait4):
     reaped = wait4(pid, options)
-    if pid == template.first and template.second in template._numbers:
-        os.kill(template.second, signal.SIGKILL)
-        os.waitid(os.P_PID, template.second, os.WEXITED | os.WNOWAIT)
+    if pid == fork server.first and fork server.second in fork server._numbers:
+        os.kill(fork server.second, signal.SIGKILL)
+        os.waitid(os.P_PID, fork server.second, os.WEXITED | os.WNOWAIT)
     return reaped
 
 if "out of memory" in sys.argv:
     counts = iter([0, 1])
     out_of_memory._count = lambda root: next(counts)
 os.wait4 = wait4
-template = Late(socket.socket(fileno=int(sys.argv[1])))
-birth = template.serve()
+fork server = Late(socket.socket(fileno=int(sys.argv[1])))
+birth = fork server.serve()
 if birth is not None:
     os.setsid()
     if "marks" in sys.argv:
@@ -64,7 +64,8 @@ if birth is not None:
 
 
 class LateTemplate:
-    """The node's end of a template that takes an order between hearing of the end of process 1 and looking for it."""
+    """The node's end of a fork server that takes an order between hearing of the end of process 1 and looking for
+    it."""
 
     def __init__(self, opened: ExitStack, *flags: str) -> None:
         self._control, theirs = (opened.enter_context(end) for end in socket.socketpair())
@@ -81,7 +82,7 @@ class LateTemplate:
     def spawn(self, number: int) -> tuple[int, int]:
         """Have a process forked; gives the process id of what it started, and what to close so that it ends."""
         (jobs, until), (heard, stdout) = os.pipe(), os.pipe()
-        socket.send_fds(self._control, [ORDER.pack(Order.SPAWN, number)], Endpoints(jobs, *[stdout] * 4))
+        socket.send_fds(self._control, [COMMAND.pack(Command.SPAWN, number)], Endpoints(jobs, *[stdout] * 4))
         os.close(jobs)
         os.close(stdout)
         report, told, self._pids[number] = self.report()
@@ -104,9 +105,9 @@ class LateTemplate:
         assert select.select([watch], [], [], PATIENCE_S)[0]
         os.close(watch)
 
-    def order(self, order: Order, number: int) -> None:
+    def order(self, order: Command, number: int) -> None:
         """Give an order."""
-        self._control.sendall(ORDER.pack(order, number))
+        self._control.sendall(COMMAND.pack(order, number))
 
     def report(self) -> tuple[int, int, int]:
         """The next report."""
@@ -116,7 +117,7 @@ class LateTemplate:
 
 @pytest.fixture
 def template() -> Iterator[LateTemplate]:
-    """A template without task processes, which will leave something running in a session of its own."""
+    """A fork server without task processes, which will leave something running in a session of its own."""
     with ExitStack() as opened:
         yield LateTemplate(opened, "own session")
 
@@ -126,7 +127,7 @@ def test_what_a_process_left_running_is_spared_if_the_order_to_retire_it_comes_w
 ) -> None:
     stray = template.stray_of_process()
 
-    template.order(Order.RETIRE, 1)
+    template.order(Command.RETIRE, 1)
 
     assert template.report() == (Report.EXITED, 1, 0)
     assert is_alive(stray)
@@ -137,7 +138,7 @@ def test_what_a_process_left_running_is_dead_when_its_end_is_told_whatever_else_
 ) -> None:
     stray = template.stray_of_process()
 
-    template.order(Order.RETIRE, 99)
+    template.order(Command.RETIRE, 99)
 
     assert template.report() == (Report.EXITED, 1, 0)
     assert not is_alive(stray)
@@ -149,7 +150,7 @@ def test_what_a_process_left_running_is_spared_if_another_is_killed_as_soon_as_i
     of_killed, until = template.spawn(2)
     stray = template.stray_of_process()
 
-    template.order(Order.RETIRE, 1)
+    template.order(Command.RETIRE, 1)
 
     assert {template.report()[1], template.report()[1]} == {1, 2}
     os.close(until)
@@ -168,7 +169,7 @@ def test_by_session_or_mark_what_a_retired_process_left_is_told_from_what_anothe
         os.close(until)
         template.until_ended(2)
 
-        template.order(Order.RETIRE, 1)
+        template.order(Command.RETIRE, 1)
 
         assert {template.report()[1], template.report()[1]} == {1, 2}
         assert is_alive(stray)
@@ -179,7 +180,7 @@ def test_a_process_that_the_kernel_killed_for_lack_of_memory_is_reported_with_it
     with ExitStack() as opened:
         template = LateTemplate(opened, "out of memory")
         template.stray_of_process()
-        template.order(Order.KILL, 2)  # Any order lets it go on.
+        template.order(Command.KILL, 2)  # Any order lets it go on.
         report, number, peak_mib = template.report()
     assert (report, number) == (Report.OUT_OF_MEMORY, 1)
     assert 64 <= peak_mib < 1024
