@@ -22,6 +22,7 @@ from meshflow.protocol.records import State
 from meshflow.session.calls.async_calls import AsyncFuture
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs import notebook, unserved_queues
+from meshflow.session.runs.handle import RetryPlan
 from meshflow.system import linux
 from meshflow.views.notebook import DisplayContent
 from meshflow.views.references import WaitTimeout
@@ -349,6 +350,7 @@ def test_a_failed_run_is_explained_and_retried_by_a_plan(run: Run) -> None:
         plan = await failed.plan_retry(same_code=True)
         assert ([each.task for each in plan.again], plan.document()["kept"]) == (["reciprocal"], 0)
         assert "reciprocal" in str(plan)
+        assert {name for name in (*RetryPlan.__annotations__, *dir(RetryPlan)) if name[0] != "_"} <= {*dir(plan)}
         retried = await plan.start()
         await retried.wait()
         assert (await client.handle(await client.load(retried.id)).record()).retry_of == failed.id

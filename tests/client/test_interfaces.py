@@ -11,7 +11,7 @@ import pytest
 
 import meshflow
 from meshflow.client.async_client import AsyncClient, AsyncPageClient
-from meshflow.client.async_run_handle import AsyncRetryPlan, AsyncRunHandle
+from meshflow.client.async_run_handle import AsyncRunHandle
 from meshflow.client.async_wrappers import AsyncDocument, AsyncSchedules
 from meshflow.client.client import Client, PageClient
 from meshflow.client.schedules import Schedules
@@ -20,7 +20,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture
 from meshflow.session.calls.calls import CallScope
 from meshflow.session.calls.future import CallFuture
-from meshflow.session.runs.handle import RetryPlan, RunHandle
+from meshflow.session.runs.handle import RunHandle
 
 PAIRS = [
     (Client, AsyncClient),
@@ -63,10 +63,6 @@ def test_an_async_client_takes_all_arguments_of_a_client(blocking: Any, asynchro
 
 def test_instances_have_no_further_attributes(client: Client) -> None:
     assert public(client) - public(AsyncClient) == set()
-    assert {*RetryPlan.__annotations__, *public(RetryPlan)} <= {
-        *public(AsyncRetryPlan),
-        *AsyncRetryPlan.__init__.__code__.co_names,
-    }
 
 
 def test_an_async_future_has_all_that_a_caller_uses() -> None:
@@ -77,9 +73,9 @@ def test_an_async_future_has_all_that_a_caller_uses() -> None:
 
 
 def test_help_shows_generated_methods_with_their_signatures() -> None:
-    text = pydoc.plain(pydoc.render_doc(AsyncClient))
+    text = pydoc.plain(pydoc.render_doc(AsyncClient)).replace("'", "")
     assert "async stop_node(self, reference: str) -> bool" in text
-    assert "async run(self, reference: str = '@last') -> 'AsyncRunHandle'" in text
+    assert "async run(self, reference: str = @last) -> AsyncRunHandle" in text
     assert "Drain a node" in text
 
 
