@@ -59,8 +59,7 @@ class LocalClient(Client):
         self._resources = ExitStack()
 
     def __repr__(self) -> str:
-        text = super().__repr__().replace(type(self).__name__, "Client", 1)
-        return "<Client: not started>" if self._connections is None else text
+        return "<Client: not started>" if self._connections is None else super().__repr__()
 
     def __enter__(self) -> Self:
         """Raises:
@@ -77,6 +76,9 @@ class LocalClient(Client):
 
     def __exit__(self, *exception: object) -> None:
         self._resources.close()
+
+
+LocalClient.__name__ = "Client"  # In displays and messages, it is a client like any other.
 
 
 def shared_client(connect: str | None = None) -> Client:
