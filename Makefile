@@ -44,7 +44,7 @@ NOT_QUICK := tests/test_tidy.py tests/sim tests/containers tests/store/test_mong
 QUICK_SYSTEM := $(addprefix tests/system/test_,examples.py code_of_runs.py odd_modules.py)
 
 quick: $(VENV)/.test ## Run the quick tests and the examples, for example on another Python (VENV=... PYTHON=...)
-	@$(BIN)/python -m pytest $(PARALLEL) -m "not system and not slow" $(addprefix --ignore ,$(NOT_QUICK))
+	@$(BIN)/python -m pytest $(PARALLEL) -m "not system" $(addprefix --ignore ,$(NOT_QUICK))
 	@$(BIN)/python -m pytest $(PARALLEL) $(QUICK_SYSTEM)
 
 LIBRARIES := astropy h5py jax matplotlib numba polars pyarrow pydantic torch xarray

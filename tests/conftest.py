@@ -2,10 +2,13 @@
 
 import gc
 import os
+from collections.abc import Generator
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+
+from tests.skips import REMEDIES, SkipsPlugin
 
 # The contract of stores is imported by tests in several folders; its assertions must explain themselves in all of them.
 for part in ("runs", "log", "document"):
@@ -24,6 +27,26 @@ settings.register_profile("patient", deadline=None, derandomize=True, suppress_h
 settings.load_profile("patient")
 
 
-def pytest_collection_finish() -> None:
-    """What collecting thousands of tests has made stays until the end: it need not be looked through for garbage."""
-    gc.freeze()
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--require",
+        action="append",
+        default=[],
+        choices=list(REMEDIES),
+        help="fail tests that skip for lack of it",
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(SkipsPlugin(frozenset(config.getoption("--require"))))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """What collecting thousands of tests makes stays until the end: it need not be searched for garbage."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -22,6 +22,8 @@ import pytest
 import meshflow
 from meshflow.client.client import Client
 from meshflow.pickling import pickler
+from tests.patience import IS_LONG
+from tests.skips import needs
 
 pytestmark = pytest.mark.system
 
@@ -44,7 +46,6 @@ PARTS = (
 SLOTS = 6
 """Of the mesh; CPython's tests make executors of at most five workers."""
 
-LONG = bool(os.environ.get("MESHFLOW_LONG"))
 
 INTERNALS = "it looks into CPython's implementation"
 THEIRS = "it is of CPython's own class; test_executor.py has one of ours"
@@ -80,9 +81,9 @@ DO_NOT_APPLY = {
 }
 """`{mixin of CPython: {test: why it cannot apply}}`."""
 
-SECONDS = "it waits for seconds; MESHFLOW_LONG=1 runs it"
+SECONDS = needs("MESHFLOW_LONG", "it waits for seconds")
 
-if not LONG:
+if not IS_LONG:
     DO_NOT_APPLY["ProcessPoolExecutorTest"]["test_map_timeout"] = SECONDS
     DO_NOT_APPLY["WaitTests"] = dict.fromkeys(
         (
@@ -163,7 +164,7 @@ def make_tests() -> Iterator[tuple[str, type]]:
     modules = parts()
     names = {name: value for module in modules for name, value in vars(module).items()}
     if "BaseTestCase" not in names:
-        skipped = {"test_all": unittest.skip(f"this Python has no {PACKAGE}")(nothing)}
+        skipped = {"test_all": unittest.skip(needs(f"test.{PACKAGE}"))(nothing)}
         yield "TestCPython", type("TestCPython", (unittest.TestCase,), skipped)
         return
     for module in modules:

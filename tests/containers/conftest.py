@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.containers import stand_in
+from tests.skips import needs
 from tests.tasks.conftest import context, data, owner, run, signal, store, watch
 
 __all__ = ["context", "data", "owner", "run", "signal", "store", "watch"]
@@ -96,13 +97,13 @@ def _configure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def _build(runtime: str, tmp_path: Path) -> None:
     """Make the image from the busybox of this machine; nothing is fetched."""
     if shutil.which(runtime) is None:
-        pytest.skip(f"{runtime} is not installed")
+        pytest.skip(needs(runtime, "it is not installed"))
     if subprocess.run([runtime, "info"], capture_output=True).returncode:
-        pytest.skip(f"{runtime} does not answer")
+        pytest.skip(needs(runtime, "it does not answer"))
     if not subprocess.run([runtime, "image", "inspect", REAL_IMAGE], capture_output=True).returncode:
         return
     if BUSYBOX is None:
-        pytest.skip("there is no busybox to make an image of; install busybox-static")
+        pytest.skip(needs("busybox", "the image is made of it"))
     archive = tmp_path / "image.tar"
     with tarfile.open(archive, "w") as tar:
         for name, mode in (("bin", 0o755), ("tmp", 0o1777)):  # Without these docker lets nobody but root in.

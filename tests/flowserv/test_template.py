@@ -258,7 +258,7 @@ def test_a_directory_that_a_step_writes_has_the_outputs_of_the_workflow(tmp_path
 
 def test_files_go_from_step_to_step_on_the_volume(tmp_path: Path) -> None:
     """The second step does not say which files it has: it gets what there is, and writes what nobody else does."""
-    pytest.importorskip("fsspec", reason="the extra 'volumes' is not installed")
+    pytest.importorskip("fsspec")
     disk = tmp_path / "disk"
     (disk / "code").mkdir(parents=True)
     (disk / "code" / "analyze.py").write_text("import sys; open(sys.argv[2], 'w').write(open(sys.argv[1]).read() * 2)")
@@ -291,7 +291,7 @@ workflow:
 
 
 def test_steps_that_do_not_say_which_files_they_have_share_them(tmp_path: Path) -> None:
-    pytest.importorskip("fsspec", reason="the extra 'volumes' is not installed")
+    pytest.importorskip("fsspec")
     pool = {
         "executors": [{"name": "host", "type": "subprocess"}],
         "tasks": dict.fromkeys(("sort", "pick", "look"), "host"),

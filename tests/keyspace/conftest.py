@@ -8,13 +8,14 @@ from pathlib import Path
 import pytest
 
 from tests.keyspace.oracle import Both, Redis, redis_server
+from tests.skips import needs
 
 
 @pytest.fixture(scope="session")
 def redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Redis]:
     """A real Redis, to compare with."""
     if shutil.which("redis-server") is None:
-        pytest.skip("needs redis-server to compare with (on Debian: apt install redis-server)")
+        pytest.skip(needs("redis-server"))
     with redis_server(Path(tmp_path_factory.mktemp("redis"))) as path, closing(Redis(path)) as redis:
         yield redis
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.protocol.records import State
+from tests.skips import needs_library
 from tests.system.conftest import calm_pair as calm_pair
 from tests.system.real_mesh import RealMesh, finish
 
@@ -98,7 +99,7 @@ USES = {
 @pytest.mark.parametrize(("library", "top", "body", "writing"), USES.values(), ids=USES)
 def test_a_result_holds_until_its_number_changes(calm_pair: RealMesh, tmp_path: Path, library, top, body, writing):
     if not find_spec(library.partition(".")[0]):
-        pytest.skip(f"needs {library}: make libraries")
+        pytest.skip(needs_library(library))
     script = tmp_path / "scan.py"
 
     def submitted():

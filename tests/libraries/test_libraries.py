@@ -8,11 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.skips import needs
 from tests.system.real_mesh import RealMesh
 
 pytestmark = [
     pytest.mark.system,
-    pytest.mark.skipif(not os.environ.get("MESHFLOW_TEST_LIBRARIES"), reason="needs large libraries: make libraries"),
+    pytest.mark.skipif(not os.environ.get("MESHFLOW_TEST_LIBRARIES"), reason=needs("large libraries")),
 ]
 
 SCRIPTS = sorted(Path(__file__).with_name("workflows").glob("with_*.py"))

@@ -7,13 +7,14 @@ from pathlib import Path
 import pytest
 
 from tests.libraries.test_libraries import IMPORTING_S, mesh
+from tests.skips import needs, needs_library
 from tests.system.real_mesh import RealMesh
 
 __all__ = ["mesh"]
 
 pytestmark = [
     pytest.mark.system,
-    pytest.mark.skipif(not os.environ.get("MESHFLOW_TEST_LIBRARIES"), reason="needs large libraries: make libraries"),
+    pytest.mark.skipif(not os.environ.get("MESHFLOW_TEST_LIBRARIES"), reason=needs("large libraries")),
 ]
 
 SCRIPT = """
@@ -72,7 +73,7 @@ ROWS = {
 @pytest.mark.parametrize("library", ROWS)
 def test_each_task_has_the_settings_of_its_script(mesh: RealMesh, library: str, tmp_path: Path) -> None:
     if find_spec(library) is None:
-        pytest.skip(f"{library} is not installed")
+        pytest.skip(needs_library(library))
     look, choose = ROWS[library]
     (script := tmp_path / "flow.py").write_text(SCRIPT.format(library=library, look=look, choose=choose))
     submitted = mesh.cli("submit", str(script), "--follow", timeout=IMPORTING_S)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.network.private import BadFolder, BadMeshName, PrivateFolder, runtime_place, state_place
+from tests.skips import needs_root
 
 
 def place(base: Path, mesh: str = "default") -> PrivateFolder:
@@ -105,7 +106,7 @@ def test_a_link_of_our_own_to_a_private_folder_will_do(tmp_path: Path) -> None:
     assert place(tmp_path / "meshflow").ready().resolve() == tmp_path / "large" / "default"
 
 
-@pytest.mark.skipif(os.getuid() != 0, reason="only root can give a link to another user")
+@needs_root
 def test_a_link_that_another_user_made_is_a_trap(tmp_path: Path) -> None:
     (tmp_path / "ours").mkdir(0o700)
     (tmp_path / "meshflow").symlink_to(tmp_path / "ours")

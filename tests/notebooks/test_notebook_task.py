@@ -26,8 +26,8 @@ from tests.containers.conftest import put_stand_in
 from tests.system.real_mesh import eventually, is_running
 from tests.tasks.task_fakes import FakeDocument, FakeRun
 
-pytest.importorskip("nbclient", reason="the extra 'notebook' is not installed")
-pytest.importorskip("ipykernel", reason="the extra 'notebook' is not installed")
+pytest.importorskip("nbclient")
+pytest.importorskip("ipykernel")
 
 Run = Callable[[BaseTask], Action | None]
 

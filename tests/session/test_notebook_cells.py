@@ -49,9 +49,9 @@ updating[0].join()""",
 def test_a_notebook_shows_under_each_cell_what_its_calls_printed_and_the_lines_that_failed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    pytest.importorskip("ipykernel", reason="ipykernel is not installed")
-    nbclient = pytest.importorskip("nbclient", reason="nbclient is not installed")
-    nbformat = pytest.importorskip("nbformat", reason="nbformat is not installed")
+    pytest.importorskip("ipykernel")
+    nbclient = pytest.importorskip("nbclient")
+    nbformat = pytest.importorskip("nbformat")
     for name in ("MESHFLOW_RUNTIME_DIR", "MESHFLOW_STATE_DIR", "IPYTHONDIR", "JUPYTER_RUNTIME_DIR"):
         monkeypatch.setenv(name, str(tmp_path / name))
     monkeypatch.setenv("PYTHONPATH", os.pathsep.join(sys.path))

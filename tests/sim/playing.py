@@ -1,13 +1,7 @@
 """Playing scenarios in tests."""
 
-import os
-
-import pytest
-
 from meshflow.testing.sim.scenario import Scenario, Story
 from meshflow.testing.sim.violation import Violation
-
-LONG = pytest.mark.skipif(not os.environ.get("MESHFLOW_LONG"), reason="more of the same; MESHFLOW_LONG=1 plays it, too")
 
 VARIED = range(40)
 """Seeds that catch broken variants, and pass without."""

@@ -11,7 +11,8 @@ import sys
 import pytest
 
 from meshflow.testing.sim.scenario import Scenario
-from tests.sim.playing import LONG, VARIED, play
+from tests.sim.playing import VARIED, play
+from tests.skips import LONG
 from tests.source_tree import ROOT
 
 CHUNK = 20

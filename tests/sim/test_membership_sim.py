@@ -43,7 +43,7 @@ from meshflow.testing.sim.membership import (
     slow,
 )
 from meshflow.testing.sim.membership_mesh import Link, MembershipMesh, message_bytes
-from tests.sim.playing import LONG
+from tests.skips import LONG
 from tests.source_tree import ROOT
 
 LAN = PRESETS["lan"]

@@ -14,7 +14,7 @@ from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.measures import executed_between, longest_idle_wait_s, messages_about_runs
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.workloads import flat
-from tests.sim.playing import LONG
+from tests.skips import LONG
 
 ROUND_TRIP_S = 0.004
 

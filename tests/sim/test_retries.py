@@ -17,7 +17,8 @@ from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
 from meshflow.testing.sim.scenario import Scenario, Story
 from meshflow.testing.sim.violation import Violation
-from tests.sim.playing import LONG, play
+from tests.sim.playing import play
+from tests.skips import LONG
 
 CHUNK = 15
 SEEDS = 30

@@ -8,8 +8,9 @@ from meshflow.testing.sim.checks import check_all
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.scenario import Scenario
 from meshflow.testing.sim.workloads import chain, flat
-from tests.sim.playing import LONG, play
+from tests.sim.playing import play
 from tests.sim.test_quality import mesh
+from tests.skips import LONG
 
 COUNT = 30
 FRAME = Program(0.03, is_large=True)

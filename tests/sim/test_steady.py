@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from meshflow.testing.sim.steady import Load, Outcome, SteadyMesh, Tasks, starts
-from tests.sim.playing import LONG
+from tests.skips import LONG
 
 ROUND_TRIP_S = 0.004
 

@@ -12,6 +12,7 @@ import pytest
 
 from meshflow.dependencies.states import of_module
 from meshflow.sources.snapshot import taken, unpacked
+from tests.skips import needs
 
 TAKE = """
 import pickle, site, sys
@@ -133,7 +134,7 @@ plugins = [each.load() for each in entry_points(group="beam.readers")]
 def build(path: Path, source: str, *needed: Path, folder: str = "") -> Path:
     include = sysconfig.get_path("include")
     if not shutil.which("cc") or not Path(include, "Python.h").exists():
-        pytest.skip("needs a C compiler and the headers of Python")
+        pytest.skip(needs("cc"))
     path.parent.mkdir(parents=True, exist_ok=True)
     options = ["-shared", "-fPIC", f"-I{include}", f"-Wl,-soname,{path.name}", f"-Wl,-rpath,$ORIGIN/{folder}"]
     subprocess.run(["cc", *options, "-o", path, "-xc", "-", "-xnone", *needed], input=source, text=True, check=True)

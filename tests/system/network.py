@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.patience import PATIENCE_S
+from tests.skips import needs
 
 ADDRESSES = ("10.213.77.1", "10.213.77.2")
 
@@ -36,7 +37,7 @@ def why_not() -> str:
 def hosts() -> Iterator[list[str]]:
     """The names of two network namespaces that reach each other and nobody else."""
     if reason := why_not():
-        pytest.skip(reason)
+        pytest.skip(needs("namespaces", reason))
     mark = secrets.token_hex(3)
     names = [f"mf-{mark}-{side}" for side in "ab"]
     ends = [f"v{mark}{side}" for side in "ab"]
@@ -64,7 +65,7 @@ def hosts() -> Iterator[list[str]]:
 def three_hosts() -> Iterator[dict[str, str]]:
     """Three network namespaces on one switch, and their addresses."""
     if reason := why_not():
-        pytest.skip(reason)
+        pytest.skip(needs("namespaces", reason))
     mark = secrets.token_hex(3)
     switch = f"mf-{mark}-switch"
     addresses = {f"mf-{mark}-{side}": f"10.213.78.{number}" for number, side in enumerate("abc", 1)}

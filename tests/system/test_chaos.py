@@ -15,6 +15,7 @@ from meshflow.testing.chaos.faults import apply
 from meshflow.testing.chaos.hosts import Host, Hosts, run
 from meshflow.testing.chaos.schedule import CELLS, Fault
 from tests.patience import PATIENCE_S
+from tests.skips import LONG, needs
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, is_running
 
@@ -49,7 +50,7 @@ def play(shell: RealMesh, seed: int, *arguments: str, timeout: float = 3 * PATIE
 def need_sandbox() -> None:
     """Skip where there can be no namespaces."""
     if reason := sandbox.why_not():
-        pytest.skip(f"no namespaces: {reason}")
+        pytest.skip(needs("namespaces", reason))
 
 
 def test_hosts_that_are_killed_cut_off_full_or_without_their_store_lose_nothing(shell: RealMesh) -> None:
@@ -66,7 +67,7 @@ def test_hosts_that_are_killed_cut_off_full_or_without_their_store_lose_nothing(
     ]
 
 
-@pytest.mark.skipif(not os.environ.get("MESHFLOW_LONG"), reason="takes ten minutes; set MESHFLOW_LONG=1")
+@LONG
 @pytest.mark.parametrize("fault", CELLS)
 def test_every_fault_can_have_every_victim_and_nothing_is_lost(shell: RealMesh, fault: Fault) -> None:
     """The long matrix."""

@@ -4,7 +4,6 @@ import os
 import pty
 import select
 import shlex
-import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 
@@ -12,9 +11,10 @@ import pytest
 
 import meshflow
 from tests.patience import PATIENCE_S
+from tests.skips import needs_program
 from tests.system.real_mesh import RealMesh
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(not shutil.which("bash"), reason="there is no bash")]
+pytestmark = [pytest.mark.system, needs_program("bash")]
 
 
 @pytest.fixture

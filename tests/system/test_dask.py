@@ -13,7 +13,7 @@ import meshflow
 from meshflow.client.client import Client
 from meshflow.packing.calls import RemoteTraceback
 
-dask = pytest.importorskip("dask", minversion="2025.1", reason="dask is not installed")
+dask = pytest.importorskip("dask", minversion="2025.1")
 from dask.callbacks import Callback  # noqa: E402
 
 from meshflow.dask_get import get  # noqa: E402
@@ -58,7 +58,7 @@ def test_delayed_calls_are_made_in_other_processes(on_mesh: Get) -> None:
 
 
 def test_bags_come_out_as_without_a_mesh(on_mesh: Get) -> None:
-    bags = pytest.importorskip("dask.bag", reason="dask's bags are not installed")
+    bags = pytest.importorskip("dask.bag")
     bag = bags.from_sequence("abca" * 50, npartitions=5)
     assert sorted(bag.frequencies().compute(scheduler=on_mesh)) == [("a", 100), ("b", 50), ("c", 50)]
     groups = bag.groupby(str.upper, shuffle="tasks").compute(scheduler=on_mesh)
@@ -66,8 +66,8 @@ def test_bags_come_out_as_without_a_mesh(on_mesh: Get) -> None:
 
 
 def test_arrays_and_what_is_kept_of_them_come_out_as_without_a_mesh(on_mesh: Get) -> None:
-    pytest.importorskip("numpy", reason="numpy is not installed")
-    array = pytest.importorskip("dask.array", reason="dask's arrays are not installed")
+    pytest.importorskip("numpy")
+    array = pytest.importorskip("dask.array")
     numbers = array.arange(10_000, chunks=2000).reshape(100, 100)
     with dask.config.set(scheduler=on_mesh):
         assert int((numbers + numbers.T).sum().compute()) == 2 * sum(range(10_000))
@@ -75,16 +75,16 @@ def test_arrays_and_what_is_kept_of_them_come_out_as_without_a_mesh(on_mesh: Get
 
 
 def test_what_is_stored_is_in_the_array_of_the_program(on_mesh: Get) -> None:
-    numpy = pytest.importorskip("numpy", reason="numpy is not installed")
-    array = pytest.importorskip("dask.array", reason="dask's arrays are not installed")
+    numpy = pytest.importorskip("numpy")
+    array = pytest.importorskip("dask.array")
     numbers, target = array.arange(100, chunks=10), numpy.zeros(100)
     (numbers + 1).store(target, scheduler=on_mesh)
     assert target.tolist() == list(range(1, 101))
 
 
 def test_xarray_comes_out_as_without_a_mesh(on_mesh: Get) -> None:
-    xarray = pytest.importorskip("xarray", reason="xarray is not installed")
-    pytest.importorskip("dask.array", reason="dask's arrays are not installed")
+    xarray = pytest.importorskip("xarray")
+    pytest.importorskip("dask.array")
     values = xarray.DataArray([[1.0, 2.0], [3.0, 4.0]], dims=("x", "y"))
     with dask.config.set(scheduler=on_mesh):
         assert values.chunk({"x": 1}).mean("x").values.tolist() == [2.0, 3.0]

@@ -292,7 +292,7 @@ def test_half_life(mesh: RealMesh, tmp_path: Path) -> None:
     found, where, *_ = printed(handle)
     assert found == "The half-life is 5.90 ± 0.09 hours"
     assert len(list(tmp_path.glob("spectrum_*.txt"))) == len(handle.result("area")) == 5
-    pytest.importorskip("nbclient", reason="the extra 'notebook' is not installed")
+    pytest.importorskip("nbclient")
     report = tmp_path / "report.out.ipynb"
     assert where == f"The report is {report}"
     title, _, table, plot = json.loads(report.read_text())["cells"]
@@ -321,7 +321,7 @@ def test_container(mesh: RealMesh) -> None:
 
 def test_notebook(mesh: RealMesh) -> None:
     """A value of the notebook reaches the next task."""
-    pytest.importorskip("nbclient", reason="the extra 'notebook' is not installed")
+    pytest.importorskip("nbclient")
     assert printed(run(mesh, "notebook"))[-1] == "It grows by 2 a day"
 
 

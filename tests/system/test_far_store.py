@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sim.playing import LONG
+from tests.skips import LONG
 from tests.system.conftest import FIRST
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually

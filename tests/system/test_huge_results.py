@@ -12,7 +12,7 @@ from benchmarks import huge_results
 from meshflow.client.client import Client
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import State
-from tests.sim.playing import LONG
+from tests.skips import LONG
 from tests.system.conftest import FIRST
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually, finish

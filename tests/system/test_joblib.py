@@ -16,7 +16,7 @@ from meshflow.client.client import Client
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
 
-joblib = pytest.importorskip("joblib", minversion="1.5", reason="joblib is not installed")
+joblib = pytest.importorskip("joblib", minversion="1.5")
 from joblib import Parallel, delayed, parallel_config  # noqa: E402
 
 import meshflow.joblib_backend  # noqa: E402
@@ -193,7 +193,7 @@ def test_an_unknown_option_is_refused() -> None:
 
 
 def test_scikit_learn_finds_on_the_mesh_what_it_finds_without() -> None:
-    pytest.importorskip("sklearn", reason="scikit-learn is not installed")
+    pytest.importorskip("sklearn")
     from sklearn.datasets import load_iris
     from sklearn.ensemble import RandomForestClassifier
     from sklearn.model_selection import GridSearchCV, cross_val_score

@@ -148,7 +148,6 @@ def test_every_program_is_tried() -> None:
     assert {path.stem.removeprefix("test_") for path in PROGRAMS.glob("*.py")} <= {*tests}
 
 
-@pytest.mark.slow
 def test_a_program_of_a_user_is_checked_by_types(tmp_path: Path) -> None:
     """mypy finds all as asserted, and the two mistakes."""
     pytest.importorskip("mypy")

@@ -1,6 +1,5 @@
 """A mesh whose store is a real replica set of MongoDB, where the program `mongod` is installed."""
 
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -10,11 +9,11 @@ import pymongo
 import pytest
 
 from meshflow.protocol.records import State
-from meshflow.testing.chaos.hosts import free_port
-from tests.patience import PATIENCE_S
+from tests.skips import needs_program
+from tests.store.mongod import run_command, running_mongod
 from tests.system.real_mesh import RealMesh, events, eventually, finish, printed
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(not shutil.which("mongod"), reason="mongod is not installed")]
+pytestmark = [pytest.mark.system, needs_program("mongod")]
 
 PUSHING = """
 from meshflow.models import Dag
@@ -35,19 +34,12 @@ d.define(dict(zip(tasks, tasks[1:])))
 def servers(tmp_path: Path) -> Iterator[dict[int, subprocess.Popen[bytes]]]:
     """The three members of the replica set `lab`, by their ports."""
     with ExitStack() as opened:
-        started = {}
-        for port in (free_port() for _ in range(3)):
-            folder = tmp_path / f"mongod{port}"
-            folder.mkdir()
-            command = f"mongod --replSet lab --bind_ip 127.0.0.1 --port {port} --nounixsocket --logpath log --dbpath ."
-            started[port] = opened.enter_context(subprocess.Popen(command.split(), cwd=folder))
-            opened.callback(started[port].kill)
+        started = dict(opened.enter_context(running_mongod(tmp_path / name, "--replSet", "lab")) for name in "xyz")
         for port in started:
-            one = pymongo.MongoClient("127.0.0.1", port, directConnection=True, timeoutMS=int(1000 * PATIENCE_S))
-            opened.enter_context(one).admin.command("ping")
+            run_command(port, "ping")
         members = [{"_id": number, "host": f"127.0.0.1:{port}"} for number, port in enumerate(started)]
         settings = {"electionTimeoutMillis": 2000, "heartbeatIntervalMillis": 500}
-        one.admin.command("replSetInitiate", {"_id": "lab", "members": members, "settings": settings})
+        run_command(port, "replSetInitiate", {"_id": "lab", "members": members, "settings": settings})
         yield started
 
 

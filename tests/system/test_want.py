@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.protocol.records import State
+from tests.skips import needs
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, events, eventually, finish, printed
 
@@ -46,7 +47,7 @@ def counted(mesh: RealMesh, size_bytes: int = 0) -> Path:
 def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 4 MB."""
     if os.geteuid() != 0:
-        pytest.skip("only root may mount a small file system")
+        pytest.skip(needs("root"))
     folder = tmp_path / "disk"
     folder.mkdir()
     mount = ["mount", "-t", "tmpfs", "-o", "size=4m", "tmpfs", str(folder)]

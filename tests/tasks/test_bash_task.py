@@ -17,12 +17,11 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.tasks import BashTask
+from tests.skips import needs_root
 from tests.tasks.task_fakes import FakeRun, Watched
 
 Run = Callable[[BaseTask], Action | None]
 Watch = Callable[[int], Watched]
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root may become somebody else")
 
 
 class Ended:

@@ -14,6 +14,7 @@ from meshflow.tasks.pipes import guarded
 from meshflow.tasks.shell_template import ShellTemplate
 from meshflow.tasks.step_result import StepFailed
 from tests.patience import PATIENCE_S
+from tests.skips import needs, needs_program
 
 Shell = Callable[[str], tuple[int, str]]
 
@@ -24,7 +25,7 @@ PRINTER = f"{sys.executable} -S -c 'while True: print(1)'"
 def shell(request: pytest.FixtureRequest, tmp_path: Path) -> Shell:
     program = request.param.split()
     if shutil.which(program[0]) is None:
-        pytest.skip(f"{program[0]} is not installed")
+        pytest.skip(needs(program[0]))
 
     def shell(text: str) -> tuple[int, str]:
         ended = subprocess.run(
@@ -118,7 +119,7 @@ def test_a_text_that_tests_a_pipe_sees_its_failure_and_goes_on(shell: Shell, tex
     assert shell(guarded(text)) == (0, "seen\n")
 
 
-@pytest.mark.skipif(shutil.which("bash") is None, reason="bash is not installed")
+@needs_program("bash")
 def test_the_additions_of_bash_are_understood() -> None:
     text = (
         "function f { a=(1 2); }; f; [[ a =~ (a|b) ]] && (( 1 | 2 )) && cat <(echo ${a[1]} | cat) <<< x |& cat; "
@@ -134,7 +135,7 @@ def test_a_step_names_the_part_that_failed(run: Callable[[BaseTask], object], co
         run(ShellTask("task", [command]))
 
 
-@pytest.mark.skipif(shutil.which("bash") is None, reason="bash is not installed")
+@needs_program("bash")
 def test_a_pipe_for_both_streams_fails_too() -> None:
     text = "{ echo a; echo b >&2; } |& tac; (echo c >&2; exit 3) >/dev/null |&\n cat; echo late"
     ended = subprocess.run(["bash", "-c", guarded(text)], capture_output=True, text=True)

@@ -62,8 +62,8 @@ def run(store: FakeDocument) -> Iterator[Run]:
 @pytest.fixture(scope="session")
 def s3_endpoint() -> Iterator[str]:
     """A stand-in for S3, with the bucket `lab`."""
-    pytest.importorskip("s3fs", reason="the extra 'test' is not installed")
-    server = pytest.importorskip("moto.server", reason="the extra 'test' is not installed")
+    pytest.importorskip("s3fs")
+    server = pytest.importorskip("moto.server")
     import s3fs
 
     logging.getLogger("werkzeug").setLevel(logging.WARNING)
@@ -79,8 +79,8 @@ def s3_endpoint() -> Iterator[str]:
 @pytest.fixture(scope="session")
 def sftp_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     """That of `sftp_server.py`."""
-    pytest.importorskip("paramiko", reason="the extra 'test' is not installed")
-    pytest.importorskip("asyncssh", reason="the extra 'test' is not installed")
+    pytest.importorskip("paramiko")
+    pytest.importorskip("asyncssh")
     script = Path(__file__).with_name("sftp_server.py")
     with subprocess.Popen([sys.executable, str(script)], stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None

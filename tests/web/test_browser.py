@@ -13,15 +13,16 @@ import pytest
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S
+from tests.skips import needs
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually, finish
 
-pytest.importorskip("playwright", reason="the tests in a browser need the package playwright")
+pytest.importorskip("playwright")
 
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser")
 
-pytestmark = [pytest.mark.system, pytest.mark.skipif(CHROMIUM is None, reason="the program chromium is not on PATH")]
+pytestmark = [pytest.mark.system, pytest.mark.skipif(CHROMIUM is None, reason=needs("chromium"))]
 
 EVIL = "<img src=x onerror=alert(1)>"
 
