@@ -3,10 +3,12 @@
 import math
 import multiprocessing
 import os
+import sys
 import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -173,8 +175,9 @@ def threads_of(_: object) -> str | None:
     return os.environ.get("OMP_NUM_THREADS")
 
 
-def test_a_call_can_have_a_pool_that_calls_functions_of_the_program() -> None:
-    program: dict[str, Any] = {"__name__": "__main__"}
+def test_a_call_can_have_a_pool_that_calls_functions_of_the_program(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "__main__", ModuleType("__main__"))  # That of pytest is an installed program.
+    program = vars(sys.modules["__main__"])
     exec(PROGRAM_WITH_POOL, program)
     assert Parallel()(delayed(program["in_pool"])(count) for count in range(4)) == [0, 0, 2, 6]
 
