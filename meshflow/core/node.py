@@ -332,8 +332,8 @@ class Node:
                 self._worker.finished(report, now)
             case Output(attempt=attempt, chunk=chunk):
                 self._worker.output(attempt, chunk)
-            case Returned(attempt=attempt, lacks=lacks, begun_count=begun_count):
-                self._worker.returned(attempt, lacks, begun_count)
+            case Returned(attempt=attempt, lacks=lacks, started_count=started_count):
+                self._worker.returned(attempt, lacks, started_count)
 
     def task_signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: Value | None, now: float

@@ -361,9 +361,9 @@ class NodeLoop:
         self.node.reported(Output(attempt, chunk), self._now())
         self._wake()
 
-    def split_off(self, attempt: Attempt, begun_count: int) -> None:
+    def split_off(self, attempt: Attempt, started_count: int) -> None:
         """A batch of calls continues with only its first calls."""
-        self.node.reported(Returned(attempt, begun_count=begun_count), self._now())
+        self.node.reported(Returned(attempt, started_count=started_count), self._now())
         self._wake()
 
     def completed(self, completed: Completed) -> None:

@@ -85,8 +85,10 @@ class Monitoring:
 def _can_export() -> bool:
     """Whether traces can be exported. If not, the node says why, and works without: the variables may be meant for
     other programs."""
-    if (asked := protocol_of(os.environ)) != PROTOCOL:
-        log_problem(f"this node exports no traces: it speaks {PROTOCOL}, and OTEL_EXPORTER_OTLP_PROTOCOL is {asked!r}")
+    if (protocol := protocol_of(os.environ)) != PROTOCOL:
+        log_problem(
+            f"this node exports no traces: it speaks {PROTOCOL}, and OTEL_EXPORTER_OTLP_PROTOCOL is {protocol!r}"
+        )
     elif not is_installed():
         log_problem("this node exports no traces, although OTEL_* asks for it; install MeshFlow with the extra 'otel'")
     else:

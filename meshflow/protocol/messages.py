@@ -195,7 +195,7 @@ class Returned(Struct, tag=42):
     lacks_code: bool = False
     lacks: tuple[str, ...] = ()
     """The blobs among its inputs that no longer exist anywhere."""
-    begun_count: int = 0
+    started_count: int = 0
     """If more than 0, the attempt continues with this number of calls. The others may run elsewhere."""
 
 

@@ -62,11 +62,11 @@ class WaitMonitor:
         for notice, wait in found:
             key = f"told/{self._recipients}/{wait}"
             requests += [GetBlob(notice.run, key), PutBlob(notice.run, key, self._token)]
-        notes = self._mesh.perform(requests)[::2] if requests else []
+        markers = self._mesh.perform(requests)[::2] if requests else []
         for late in found:
             self._late.mark_reported(late)
         return MonitorReply(
-            tuple(late.notice for late, note in zip(found, notes, strict=True) if note in (None, self._token))
+            tuple(late.notice for late, note in zip(found, markers, strict=True) if note in (None, self._token))
         )
 
 

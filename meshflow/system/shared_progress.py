@@ -69,7 +69,7 @@ class Progress:
         """Tell the process to start no more calls of a packet, except the first."""
         self.cells[HALT] = packet
 
-    def begun(self, packet: int) -> int:
+    def started_count(self, packet: int) -> int:
         """The number of started calls of a packet. It is larger than the size of the packet if the process already runs
         a later one."""
         number, count = divmod(self.cells[STARTED], 1 << BITS)

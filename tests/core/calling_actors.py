@@ -30,7 +30,7 @@ class Process:
     """What came of the calls of the packet that runs, as far as they were made."""
     ends_after: int = 0
     """How many of them it makes; then it has enough."""
-    begun_count: int = 0
+    started_count: int = 0
     halted: int = 0
     """The packet of which it is to begin no more."""
     is_hung_up: bool = False
@@ -41,7 +41,7 @@ class Process:
     @property
     def current(self) -> list[Arguments]:
         """The call that runs, if one does."""
-        return [self.running.calls[self.begun_count - 1].data] if self.running else []
+        return [self.running.calls[self.started_count - 1].data] if self.running else []
 
 
 @dataclass
@@ -62,11 +62,11 @@ class Lines:
         if lease in self.lines:
             self.lines[lease].halted = packet
 
-    def begun(self, lease: int, packet: int) -> int:
+    def started_count(self, lease: int, packet: int) -> int:
         process = self.lines.get(lease)
         if process is None:
             return 2**63
-        return process.begun_count if process.running and process.running.packet == packet else 0
+        return process.started_count if process.running and process.running.packet == packet else 0
 
     def results(self, lease: int, packet: int, count: int) -> list[bytes]:
         process = self.lines.get(lease)
@@ -81,7 +81,7 @@ class Host:
     slots: int
     waiting: list[Job] = field(default_factory=list)
     running: dict[Attempt, Job] = field(default_factory=dict)
-    begun_at: dict[Attempt, float] = field(default_factory=dict)
+    started_at: dict[Attempt, float] = field(default_factory=dict)
     processes: dict[Attempt, Process] = field(default_factory=dict)
     """Those of leases."""
     wake_at: float = -1.0
@@ -116,13 +116,13 @@ class Client:
     wake_at: float = -1.0
 
 
-def as_made(job: BatchJob, rng: random.Random) -> tuple[BatchJob, float, float]:
+def started_part(job: BatchJob, rng: random.Random) -> tuple[BatchJob, float, float]:
     """A batch with the calls that its process begins: none behind one that takes long. How long these take, and after
     how long the others are given back."""
     times = [rng.choice((1e-4, 1e-4, 1e-3, 0.05)) for _ in job.calls]
     count = next((number for number, seconds in enumerate(times, 1) if seconds > PARTED_S), len(times))
-    begun = job if count == len(times) else replace(job, calls=job.calls[:count])
-    return begun, sum(times[:count]), sum(times[: count - 1]) + PARTED_S
+    started = job if count == len(times) else replace(job, calls=job.calls[:count])
+    return started, sum(times[:count]), sum(times[: count - 1]) + PARTED_S
 
 
 def code_of(function: Function) -> bytes:

@@ -29,13 +29,13 @@ from meshflow.protocol.messages import Finished, Message, Returned
 from meshflow.protocol.records import State, Value
 from meshflow.store.memory import MemoryStore
 from tests.core.builders import dag, member
-from tests.core.calling_actors import Client, Host, Lines, Process, as_made, bytes_of, code_of
+from tests.core.calling_actors import Client, Host, Lines, Process, bytes_of, code_of, started_part
 from tests.core.owning import Blueprints
 
 DEADLY = b"deadly"
 """Calls with such arguments end their process."""
 ASK_S = 1.0
-DOOR = "door of "
+SOCKET = "door of "
 
 
 class World:
@@ -48,7 +48,7 @@ class World:
         self.loss = loss
         self.hosts: dict[NodeId, Host] = {}
         self.clients: dict[NodeId, Client] = {}
-        self.begun_count = 0
+        self.started_count = 0
         self.doubles: list[str] = []
         """Calls that began while another living node ran them."""
         self.wrong_deaths: list[str] = []
@@ -84,7 +84,7 @@ class World:
         """A client that knows all nodes; those whose names begin with one of `near` are of its host."""
         lines: dict[int, Process] = {}
         settings = CallerSettings(max_losses=1000, max_out=max_out)
-        client = Client(NodeId(name), Caller(NodeId(name), settings, DOOR + name, Lines(lines)))
+        client = Client(NodeId(name), Caller(NodeId(name), settings, SOCKET + name, Lines(lines)))
         client.near, client.lines = near, lines
         client.knows = list(self.hosts)
         self._meet(client, [host.node.membership.me for host in self.hosts.values()])
@@ -264,25 +264,25 @@ class World:
         while host.waiting and len(host.running) < host.slots:
             job = host.waiting.pop(0)
             host.running[job.attempt] = job
-            host.begun_at[job.attempt] = self.now
+            host.started_at[job.attempt] = self.now
             if isinstance(job, LeaseJob):
-                self._at(self.now + self.rng.uniform(0.0, 0.01), lambda job=job: self._call_at_door(host, job))  # type: ignore[misc]
+                self._at(self.now + self.rng.uniform(0.0, 0.01), lambda job=job: self._connect_lease(host, job))  # type: ignore[misc]
                 continue
-            begun, seconds, parted_s = as_made(job, self.rng)
+            begun, seconds, parted_s = started_part(job, self.rng)
             if begun is not job:
                 host.running[job.attempt] = begun
                 self._at(self.now + parted_s, partial(self._part, host, begun))
-            self._note_begun(host, job.attempt, begun.calls)
+            self._note_started(host, job.attempt, begun.calls)
             state = State.FAILED if any(data.startswith(DEADLY) for data in begun.calls) else State.COMPLETED
             self._at(self.now + seconds, partial(self._end, host, job.attempt, state, ""))
 
     def _part(self, host: Host, begun: BatchJob) -> None:
         if begun.attempt in host.running and self._is_there(host):
-            host.node.reported(Returned(begun.attempt, begun_count=len(begun.calls)), self.now)
+            host.node.reported(Returned(begun.attempt, started_count=len(begun.calls)), self.now)
             self._flush(host)
 
-    def _note_begun(self, host: Host, attempt: Attempt, calls: Sequence[bytes]) -> None:
-        self.begun_count += 1
+    def _note_started(self, host: Host, attempt: Attempt, calls: Sequence[bytes]) -> None:
+        self.started_count += 1
         if self.wrong_deaths:
             return
         for other in self.hosts.values():
@@ -291,11 +291,11 @@ class World:
 
     # --- leases ---
 
-    def _call_at_door(self, host: Host, job: LeaseJob) -> None:
+    def _connect_lease(self, host: Host, job: LeaseJob) -> None:
         """The process of a lease introduces itself."""
         if job.attempt not in host.running or host not in self.hosts.values():
             return
-        client = self.clients.get(NodeId(job.socket.removeprefix(DOOR)))
+        client = self.clients.get(NodeId(job.socket.removeprefix(SOCKET)))
         lease = job.attempt.task
         if client is None or host.node.id in self.walled or not client.caller.lease_opened(lease, self.now):
             self._end(host, job.attempt, State.FAILED, "NotThere: nobody is there")
@@ -329,12 +329,12 @@ class World:
     def _begin_call(self, host: Host, process: Process, feed: SendCalls, since: float) -> None:
         if process.is_gone or process.running is not feed:
             return
-        process.begun_count = len(process.made) + 1
+        process.started_count = len(process.made) + 1
         if process.made and process.halted == feed.packet:
             self._answer(host, process, feed, since)
             return
         data = bytes_of(feed.calls[len(process.made)].data)
-        self._note_begun(host, process.attempt, [data])
+        self._note_started(host, process.attempt, [data])
         seconds = self.rng.choice((1e-4, 1e-4, 1e-3, 0.05))
         self._at(self.now + seconds, lambda: self._call_made(host, process, feed, data, since))
 
@@ -386,15 +386,15 @@ class World:
         if job is None or host not in self.hosts.values():
             return
         if isinstance(job, LeaseJob):
-            begun_at = host.begun_at.pop(attempt, self.now)
-            host.node.reported(Finished(attempt, state, Value(), None, reason, begun_at, self.now), self.now)
+            started_at = host.started_at.pop(attempt, self.now)
+            host.node.reported(Finished(attempt, state, Value(), None, reason, started_at, self.now), self.now)
             self._flush(host)
             return
         # Large results cut a batch short.
         made = job.calls[: self.rng.randint(1, len(job.calls))] if self.rng.random() < 0.2 else job.calls
         value = b"|".join(b"done " + data for data in made) if state is State.COMPLETED else b""
-        begun_at = host.begun_at.pop(attempt, self.now)
+        started_at = host.started_at.pop(attempt, self.now)
         host.node.reported(
-            Finished(attempt, state, Value(value), None, reason or state.value, begun_at, self.now), self.now
+            Finished(attempt, state, Value(value), None, reason or state.value, started_at, self.now), self.now
         )
         self._flush(host)

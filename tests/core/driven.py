@@ -108,7 +108,7 @@ class DrivenDag:
     def queued(self) -> list[int]:
         """The tasks that wait to be handed out, which they do no longer."""
         self.dispatcher.demand(BOB, 1_000_000, 0, 0.0)
-        tasks = [job.task for handout in self.dispatcher.assign(0.0) for job in handout.jobs]
+        tasks = [job.task for allotment in self.dispatcher.assign(0.0) for job in allotment.jobs]
         self.dispatcher.demand(BOB, 0, len(tasks), 1e9)
         return tasks
 

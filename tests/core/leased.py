@@ -24,12 +24,12 @@ class Leased(Calling):
         """The packet that a process has begun."""
         self.hung_up: list[int] = []
         self.halted: dict[int, int] = {}
-        self.begun_counts: dict[int, int] = {}
+        self.started_counts: dict[int, int] = {}
         """Calls of packets that processes have begun."""
         self.shown: dict[int, list[bytes]] = {}
         """Results of packets that run."""
         limit = {"max_message_bytes": 2 * MARGIN_BYTES, **settings}
-        self.caller = Caller(CLIENT, CallerSettings(**limit), "door", self)
+        self.caller = Caller(CLIENT, CallerSettings(**limit), "socket", self)
         self.caller.lease_supply.set_local(near)
         self.meet(*(nodes or (ANN,)))
 
@@ -41,8 +41,8 @@ class Leased(Calling):
     def halt(self, lease: int, packet: int) -> None:
         self.halted[lease] = packet
 
-    def begun(self, lease: int, packet: int) -> int:
-        return self.begun_counts.get(packet, 0)
+    def started_count(self, lease: int, packet: int) -> int:
+        return self.started_counts.get(packet, 0)
 
     def results(self, lease: int, packet: int, count: int) -> list[bytes]:
         return self.shown.get(packet, [])[:count]
@@ -62,7 +62,7 @@ class Leased(Calling):
         self.add(*data)
         (job,) = self.jobs(node)
         assert isinstance(job, LeaseJob)
-        assert job.socket == "door"
+        assert job.socket == "socket"
         self.open(job.attempt, now)
         return job.attempt
 

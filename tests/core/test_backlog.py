@@ -115,8 +115,8 @@ def test_a_worker_whose_owner_is_silent_delivers_everything_in_order_in_the_end(
         working.worker.finished(result(number), 0.1)
     assert len(spool.reports) > 190
     messages = [each for each in sent(working.worker.flush(0.2), Reports) if isinstance(each, Reports)]
-    told = [report for message in messages for report in message.reports]
-    assert told == [report for number in range(100) for report in (output[number], result(number))]
+    reported = [report for message in messages for report in message.reports]
+    assert reported == [report for number in range(100) for report in (output[number], result(number))]
     working.worker.acknowledged(ANN, RUN, 101)
     assert len(spool.reports) == 100
     working.worker.acknowledged(ANN, RUN, 201)

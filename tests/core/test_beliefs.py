@@ -224,9 +224,9 @@ def test_the_first_confirmations_are_passed_on_and_further_ones_are_not() -> Non
 
 def test_accusers_are_named_with_those_who_were_cut_off() -> None:
     me = machine(ANN, BOB, CAT)
-    told = suspect(BOB, ANN, CAT, cut_off=(CAT,))
-    me.handle(ANN, gossip(told), 1.0)
-    assert sent(me.flush(1.0), Gossip)[0][1] == gossip(told)
+    reported = suspect(BOB, ANN, CAT, cut_off=(CAT,))
+    me.handle(ANN, gossip(reported), 1.0)
+    assert sent(me.flush(1.0), Gossip)[0][1] == gossip(reported)
 
 
 def test_a_verdict_of_death_is_believed_and_spread() -> None:

@@ -22,7 +22,7 @@ def made(key: str, index: int, number: int = 1, holder: NodeId = ANN) -> Finishe
     return finished(attempt(index, number), value=large(key, holder))
 
 
-def told(effects: list[Effect], kind: type[Message]) -> list[Send]:
+def reported(effects: list[Effect], kind: type[Message]) -> list[Send]:
     """The messages of a kind."""
     return [each for each in effects if isinstance(each, Send) and isinstance(each.message, kind)]
 
@@ -40,8 +40,8 @@ def driven(names: str, edges: str, **settings: Any) -> DrivenDag:
 def test_nodes_drop_a_blob_once_the_log_has_that_nobody_needs_it() -> None:
     run = driven("a b c", "a>b b>c")
     run.hand_out(1, to=BOB)
-    assert told(run.report(finished(attempt(1)), by=BOB), BlobsDone) == []
-    assert told(run.write().released, BlobsDone) == [
+    assert reported(run.report(finished(attempt(1)), by=BOB), BlobsDone) == []
+    assert reported(run.write().released, BlobsDone) == [
         Send(ANN, BlobsDone(RUN, ("k",))),
         Send(BOB, BlobsDone(RUN, ("k",))),
     ]
@@ -85,7 +85,7 @@ def test_a_job_goes_to_the_node_that_has_its_large_inputs() -> None:
     run = driven("a b c", "a>b a>c")
     run.dispatcher.demand(ME, 9, 0, 0.0)
     run.dispatcher.demand(ANN, 1, 0, 0.0)
-    given = {handout.to: [job.task for job in handout.jobs] for handout in run.dispatcher.assign(0.0)}
+    given = {allotment.to: [job.task for job in allotment.jobs] for allotment in run.dispatcher.assign(0.0)}
     assert given == {ANN: [1], ME: [2]}
 
 
@@ -112,7 +112,7 @@ def test_a_run_that_fails_ends_when_the_store_has_what_a_retry_needs() -> None:
     run = driven("a b", "a>b")
     run.hand_out(1)
     run.report(finished(attempt(1), State.FAILED, reason="no"), first=2)
-    assert told(run.write().released, BlobsWanted) == [Send(ANN, BlobsWanted(RUN, ("k",)))]
+    assert reported(run.write().released, BlobsWanted) == [Send(ANN, BlobsWanted(RUN, ("k",)))]
     assert run.fold.ended is None
     run.owner.blobs.note_saved(ANN, ("k",))
     assert run.write().entries == [RunEnded(State.FAILED, "task 'b' failed: no")]
@@ -127,7 +127,7 @@ def test_a_node_that_is_gone_or_silent_does_not_hold_up_the_end() -> None:
     gone.dispatcher.set_members([member(ME)])
     gone.write(1.0)
     assert gone.fold.ended is State.STOPPED
-    assert told(silent.write(3.0).released, BlobsWanted) == [Send(ANN, BlobsWanted(RUN, ("k",)))]
+    assert reported(silent.write(3.0).released, BlobsWanted) == [Send(ANN, BlobsWanted(RUN, ("k",)))]
     silent.write(60.0)
     assert silent.fold.ended is State.STOPPED
 
@@ -135,6 +135,6 @@ def test_a_node_that_is_gone_or_silent_does_not_hold_up_the_end() -> None:
 def test_the_value_of_an_attempt_that_does_not_count_is_dropped() -> None:
     run = driven("a b", "a>b")
     run.report(made("stale", 0, 7, BOB), by=BOB)
-    assert told(run.write().released, BlobsDone) == [Send(BOB, BlobsDone(RUN, ("stale",)))]
+    assert reported(run.write().released, BlobsDone) == [Send(BOB, BlobsDone(RUN, ("stale",)))]
     run.report(made("k", 0), by=ANN, first=2)
-    assert told(run.write().released, BlobsDone) == []
+    assert reported(run.write().released, BlobsDone) == []

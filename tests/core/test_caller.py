@@ -219,7 +219,7 @@ def test_what_is_returned_is_made_again_first_of_all() -> None:
 
 def test_what_is_behind_a_long_call_in_its_batch_is_made_elsewhere_and_once() -> None:
     calling, calls, attempt = batch()
-    calling.report(ANN, Returned(attempt, begun_count=1))
+    calling.report(ANN, Returned(attempt, started_count=1))
     calling.grant(ANN, 3, 2)
     assert calling.jobs(ANN)[0].calls == (b"b", b"c")
     calling.report(ANN, done(attempt, b"results"))
@@ -227,10 +227,10 @@ def test_what_is_behind_a_long_call_in_its_batch_is_made_elsewhere_and_once() ->
     assert ended.calls == (calls[0],)
 
 
-@pytest.mark.parametrize("begun_count", [2, 99])
-def test_a_batch_of_which_all_calls_were_begun_stays_as_it_is(begun_count: int) -> None:
+@pytest.mark.parametrize("started_count", [2, 99])
+def test_a_batch_of_which_all_calls_were_begun_stays_as_it_is(started_count: int) -> None:
     calling, calls, attempt = batch()
-    calling.report(ANN, Returned(attempt, begun_count=begun_count))
+    calling.report(ANN, Returned(attempt, started_count=started_count))
     calling.report(ANN, done(attempt, b"results"))
     (ended,) = calling.pop_ended()
     assert ended.calls == tuple(calls[:2])

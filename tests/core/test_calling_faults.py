@@ -84,11 +84,11 @@ def kept_of_clients(world: World) -> dict[str, object]:
     return kept
 
 
-NEAR = {"far": (), "near": ("",), "some near": ("safe 1", "node a")}
+LOCAL = {"far": (), "near": ("",), "some near": ("safe 1", "node a")}
 """How the names of the nodes begin that are of the host of the clients."""
 
 
-@pytest.mark.parametrize("near", NEAR.values(), ids=NEAR)
+@pytest.mark.parametrize("near", LOCAL.values(), ids=LOCAL)
 @pytest.mark.parametrize("loss", [0.0, 0.03], ids=["reliable", "lossy"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_call_ends_once_with_its_own_result_whatever_happens(
@@ -125,9 +125,9 @@ def test_every_call_ends_once_with_its_own_result_whatever_happens(
     world.run(10.0)
     for client in clients:
         world.look(client)
-        before = world.begun_count
+        before = world.started_count
         world.call(client, SHORT, b"last of " + client.id.encode())
-        assert world.run(0.1, lambda before=before: world.begun_count > before), "credit has leaked"  # type: ignore[misc]
+        assert world.run(0.1, lambda before=before: world.started_count > before), "credit has leaked"  # type: ignore[misc]
     world.run(1.0)
     for client in clients:
         check_ended(client, cancelled)
@@ -135,7 +135,7 @@ def test_every_call_ends_once_with_its_own_result_whatever_happens(
     assert all(node.is_drained for node in draining)
 
 
-@pytest.mark.parametrize("near", NEAR.values(), ids=NEAR)
+@pytest.mark.parametrize("near", LOCAL.values(), ids=LOCAL)
 @pytest.mark.parametrize("has_goodbye", [True, False], ids=["goodbye", "kill -9"])
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nodes_forget_a_client_that_is_gone_and_end_its_calls(
@@ -208,10 +208,10 @@ def test_work_from_a_client_that_the_node_has_forgotten_is_not_kept_for_ever() -
     assert world.run(5.0, lambda: client.caller.is_idle)
     del world.clients[client.id]
     world.run(SILENT_S + 5.0)
-    before = world.begun_count
+    before = world.started_count
     world.clients[client.id] = client
     world.call(client, SHORT, b"second")
-    assert world.run(1.0, lambda: world.begun_count > before)
+    assert world.run(1.0, lambda: world.started_count > before)
     del world.clients[client.id]
     world.run(SILENT_S + 10.0)
     assert kept_of_clients(world) == {}

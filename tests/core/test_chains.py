@@ -33,7 +33,7 @@ def done(*tasks: int) -> Completed:
     return Completed(attempt(tasks[0]), tasks, tuple(str(each).encode() for each in tasks), *times)
 
 
-def told(driven: DrivenDag) -> list[tuple[str, int]]:
+def reported(driven: DrivenDag) -> list[tuple[str, int]]:
     """Starts and ends in what is written now."""
     return [
         ("start" if isinstance(entry, TaskStarted) else entry.state.value, entry.task)
@@ -92,13 +92,13 @@ def test_until_the_end_of_the_one_before_it_is_known_a_task_has_not_begun() -> N
     driven = in_a_row()
     (job,) = driven.owner.make_jobs([0], ANN, 0.0)
     assert job.attempts == (attempt(0), attempt(1), attempt(2))
-    assert told(driven) == [("start", 0)]
+    assert reported(driven) == [("start", 0)]
     assert driven.fold.states == [State.RUNNING, State.WAITING, State.WAITING]
     assert driven.report(done(0)) == []
-    assert told(driven) == [("completed", 0), ("start", 1)]
+    assert reported(driven) == [("completed", 0), ("start", 1)]
     assert driven.queued() == []
     assert driven.report(done(1, 2), first=2) == []
-    assert told(driven) == [("completed", 1), ("start", 2), ("completed", 2)]
+    assert reported(driven) == [("completed", 1), ("start", 2), ("completed", 2)]
     assert driven.fold.is_done
 
 
@@ -112,7 +112,7 @@ def test_one_that_is_given_back_before_it_could_begin_leaves_no_trace() -> None:
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.report(Returned(attempt(1)), Returned(attempt(2)), finished(attempt(0)))
-    assert told(driven) == [("completed", 0)]
+    assert reported(driven) == [("completed", 0)]
     assert driven.queued() == [1]
     (job,) = driven.owner.make_jobs([1], ANN, 0.0)
     assert job.attempt == Attempt(*attempt(1))  # The same number: the first of this task.
@@ -135,7 +135,7 @@ def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.owner.node_gone(ANN)
-    assert told(driven) == [("lost", 0)]
+    assert reported(driven) == [("lost", 0)]
     assert driven.fold.losses == {0: 1}
     assert driven.queued() == [0]
 
@@ -147,7 +147,7 @@ def test_what_follows_from_a_result_that_does_not_count_does_not_count_either() 
     driven.owner.active.take(0)  # as if it was given up
     discarded = [Emit(ResultDiscarded(*attempt(each), ANN)) for each in (0, 1, 2)]
     assert driven.report(done(0, 1, 2)) == discarded
-    assert told(driven) == []
+    assert reported(driven) == []
 
 
 def test_after_a_stop_nothing_that_follows_counts() -> None:
@@ -155,7 +155,7 @@ def test_after_a_stop_nothing_that_follows_counts() -> None:
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
     driven.owner.ask_stop(Stop.STOP, "enough")
-    assert told(driven) == [("stopped", 1), ("stopped", 2)]
+    assert reported(driven) == [("stopped", 1), ("stopped", 2)]
     driven.report(done(0, 1, 2))
-    assert told(driven) == [("completed", 0)]
+    assert reported(driven) == [("completed", 0)]
     assert not driven.owner.active

@@ -126,7 +126,7 @@ class Story:
         blobs = {"workflow": wire.encode(spec)} | {f"dag/{each.name}": wire.encode(definition(each)) for each in dags}
         requests = [PutBlob(NEW, key, data) for key, data in blobs.items()]
         record = workflow_record(run=NEW, arguments={"n": 6})
-        mended = Revision(spec, {each.name: definition(each) for each in dags}, record, requests, {"n": 6})
+        revision = Revision(spec, {each.name: definition(each) for each in dags}, record, requests, {"n": 6})
         old = workflow_record(state=self.state)
         steps = Retry(
             old,
@@ -134,7 +134,7 @@ class Story:
             wire.StoredDefinitions(),
             2.0,
             rerun_at_most_once=once,
-            revision=replace(mended, **fields),
+            revision=replace(revision, **fields),
             inspector=World(world),
             forced=forced,
         )
@@ -164,11 +164,11 @@ BROKEN = (started(0), ended(0), started(1), ended(1), started(2), ended(2, FAILE
 
 def test_the_new_definition_runs_and_what_still_holds_is_kept() -> None:
     story = Story({"d:1": BROKEN}, LINE)
-    mended = made("a b c", "a>b b>c", task("c", fingerprint="better"))
-    plan, record = story.retry(mended)
+    revision = made("a b c", "a>b b>c", task("c", fingerprint="better"))
+    plan, record = story.retry(revision)
     assert (again(plan), plan.kept_count) == ({"c": "changed"}, 2)
     assert story.entries("d:1") == [ended(0), ended(1)]
-    assert story.store.perform([GetBlob(NEW, "dag/d")]) == [wire.encode(definition(mended))]
+    assert story.store.perform([GetBlob(NEW, "dag/d")]) == [wire.encode(definition(revision))]
     assert (record.arguments, record.retry_of) == ({"n": 6}, WF)
     assert story.data() == (True, {"n": 5, "put": 1})
 

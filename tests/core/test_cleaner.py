@@ -58,11 +58,11 @@ class Shelf:
     def clean(self, *rules: Rule, at: float = NOW, is_dry: bool = False) -> tuple[Cleaner, list[RunRecord]]:
         """A whole cleaning; and the runs that went."""
         cleaning = Cleaner(rules, at, is_dry=is_dry)
-        going: list[RunRecord] = []
+        pending: list[RunRecord] = []
         while requests := cleaning.requests():
             self.largest_step = max(self.largest_step, len(requests))
-            going += cleaning.answered(self.perform(requests))
-        return cleaning, going
+            pending += cleaning.answered(self.perform(requests))
+        return cleaning, pending
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """What the store answers."""
@@ -77,8 +77,8 @@ def shelf() -> Shelf:
 def test_runs_that_ended_too_long_ago_go_with_all_that_is_theirs(shelf: Shelf) -> None:
     old = shelf.add("fit", 50.0)
     shelf.add("fit", 30.0)
-    cleaning, going = shelf.clean(Rule(ended_before=NOW - 40.0))
-    assert [record.run for record in going] == [old]
+    cleaning, pending = shelf.clean(Rule(ended_before=NOW - 40.0))
+    assert [record.run for record in pending] == [old]
     assert shelf.ages() == [30.0]
     assert (cleaning.run_count, cleaning.row_count, cleaning.size_bytes) == (1, 2, 8)
     assert shelf.store.perform([GetBlob(old, "code")]) == [None]
@@ -150,8 +150,8 @@ def test_only_the_output_goes_if_that_is_said_and_the_next_time_there_is_none(sh
 def test_a_dry_cleaning_tells_what_would_go_and_changes_nothing(shelf: Shelf) -> None:
     runs = [shelf.add("fit", 100.0 - number) for number in range(PAGE + 5)]
     shelf.store.perform([PutBlob(RunId("f" * 24), "k", b"1")])
-    cleaning, going = shelf.clean(Rule(keep=3), is_dry=True)
-    assert [record.run for record in going] == runs[-4::-1]
+    cleaning, pending = shelf.clean(Rule(keep=3), is_dry=True)
+    assert [record.run for record in pending] == runs[-4::-1]
     assert (cleaning.run_count, cleaning.row_count) == (PAGE + 2, 0)
     assert len(shelf.names()) == PAGE + 5
     shelf.clean(at=NOW + 2 * ORPHAN_S)
@@ -161,8 +161,8 @@ def test_a_dry_cleaning_tells_what_would_go_and_changes_nothing(shelf: Shelf) ->
 def test_many_runs_go_page_by_page(shelf: Shelf) -> None:
     for number in range(2 * PAGE + 5):
         shelf.add("fit", 5000.0 - number)
-    cleaning, going = shelf.clean(Rule(keep=1))
-    assert cleaning.run_count == len(going) == 2 * PAGE + 4
+    cleaning, pending = shelf.clean(Rule(keep=1))
+    assert cleaning.run_count == len(pending) == 2 * PAGE + 4
     assert len(shelf.names()) == 1
     assert shelf.largest_step <= PAGE + 2
 

@@ -8,9 +8,9 @@ from meshflow.core.worker.credit import Credit
 from tests.core.builders import ANN, BOB, ME
 
 
-def credit(*hungry: str) -> Credit:
+def credit(*demanding: str) -> Credit:
     made = Credit(linger_s=0.005)
-    for owner in hungry:
+    for owner in demanding:
         made.offered({"ann": ANN, "bob": BOB, "me": ME}[owner], share=1)
     return made
 

@@ -666,7 +666,7 @@ def test_an_empty_dag_ends_at_once() -> None:
 # --- gathering ---
 
 
-def many_under_way() -> DrivenDag:
+def many_in_flight() -> DrivenDag:
     """Of seventy tasks side by side all have been handed out, and the log has that."""
     driven = DrivenDag(dag(" ".join(f"t{number}" for number in range(70))), gather_s=0.005, progress_s=1000.0)
     driven.begin()
@@ -676,7 +676,7 @@ def many_under_way() -> DrivenDag:
 
 
 def test_with_many_tasks_under_way_the_log_waits_for_more_and_says_until_when() -> None:
-    driven = many_under_way()
+    driven = many_in_flight()
     driven.report(finished(attempt(0)))
     assert driven.write(1.004).entries == []
     assert driven.owner.deadline() == 1.005
@@ -687,7 +687,7 @@ def test_with_many_tasks_under_way_the_log_waits_for_more_and_says_until_when() 
 
 
 def test_while_the_log_gathers_nothing_else_that_goes_with_it_is_due() -> None:
-    driven = many_under_way()
+    driven = many_in_flight()
     for number, at in enumerate((1.005, 1.052)):
         driven.report(finished(attempt(number)), first=number + 1)
         driven.write(at)
@@ -696,7 +696,7 @@ def test_while_the_log_gathers_nothing_else_that_goes_with_it_is_due() -> None:
 
 
 def test_the_log_does_not_wait_for_more_when_all_tasks_have_ended() -> None:
-    driven = many_under_way()
+    driven = many_in_flight()
     driven.report(*(finished(attempt(number)) for number in range(70)))
     assert driven.write(1.001).entries[-1] == RunEnded(State.COMPLETED)
 
@@ -711,7 +711,7 @@ def test_the_log_does_not_wait_for_more_when_the_instances_of_a_mapped_task_wait
 
 
 def test_the_log_does_not_wait_for_more_when_something_waits_for_it() -> None:
-    driven = many_under_way()
+    driven = many_in_flight()
     answer = Send(ANN, ReportsAck(RUN, 1))
     driven.log.add(then=[answer])
     assert driven.write(1.001).released == [answer]

@@ -135,7 +135,7 @@ def test_who_is_gone_loses_its_credit() -> None:
 def test_who_was_taken_for_gone_and_is_back_has_the_credit_that_it_has_not_used() -> None:
     made = dispatcher(waiting=5)
     made.demand(ANN, 50, 48, 0.0)
-    assert [len(handout.jobs) for handout in made.assign(0.0)] == [2]
+    assert [len(allotment.jobs) for allotment in made.assign(0.0)] == [2]
 
 
 # --- offers ---
@@ -162,18 +162,18 @@ def test_queues_are_offered_together() -> None:
     assert made.offers(0.0) == [(ANN, {"task": 1, "io": 1})]
 
 
-def told(made: Dispatcher, now: float) -> list[NodeId]:
+def reported(made: Dispatcher, now: float) -> list[NodeId]:
     return [to for to, _ in made.offers(now)]
 
 
 def test_a_few_are_told_of_a_job_and_more_after_pauses_that_double() -> None:
     made = dispatcher(*(member(NodeId(str(number))) for number in range(40)), waiting=1)
-    assert len(told(made, 0.0)) == 2
+    assert len(reported(made, 0.0)) == 2
     at, pauses_s = 0.0, []
     for _ in range(3):
         pauses_s.append(made.deadline() - at)
         at = made.deadline()
-        assert len(told(made, at)) == 2 * SETTINGS.fanout
+        assert len(reported(made, at)) == 2 * SETTINGS.fanout
     assert pauses_s == [pytest.approx(pause_s) for pause_s in (0.002, 0.004, 0.008)]
 
 
@@ -183,15 +183,15 @@ def test_offers_for_each_job_are_as_many_in_a_mesh_of_any_size() -> None:
         offered = 0
         for number in range(50):
             made.push([Waiting(RUN, number)], "task", 0)
-            offered += len(told(made, number * 0.003))
+            offered += len(reported(made, number * 0.003))
         assert offered == 50 * SETTINGS.fanout
 
 
 def test_many_jobs_are_offered_to_many_at_once_but_not_to_all() -> None:
     made = dispatcher(*(member(NodeId(str(number))) for number in range(40)), waiting=3)
-    assert len(told(made, 0.0)) == 3 * SETTINGS.fanout
+    assert len(reported(made, 0.0)) == 3 * SETTINGS.fanout
     made = dispatcher(*(member(NodeId(str(number))) for number in range(40)), waiting=100)
-    assert len(told(made, 0.0)) == SETTINGS.max_offers
+    assert len(reported(made, 0.0)) == SETTINGS.max_offers
 
 
 def test_nodes_take_turns_and_each_owner_begins_elsewhere() -> None:
@@ -203,7 +203,7 @@ def test_nodes_take_turns_and_each_owner_begins_elsewhere() -> None:
         seen: list[NodeId] = []
         for number in range(20):
             made.push([Waiting(RUN, number)], "task", 0)
-            seen += told(made, number * 0.003)
+            seen += reported(made, number * 0.003)
         assert len(dict.fromkeys(seen)) == 40
         firsts.add(seen[0])
     assert len(firsts) == 3
@@ -221,15 +221,15 @@ def test_a_queue_that_was_empty_in_between_is_offered_anew() -> None:
 
 def test_who_hopes_for_jobs_is_told_when_others_have_had_them_all() -> None:
     made = dispatcher(waiting=2)
-    assert sorted(told(made, 0.0)) == [ANN, BOB]
+    assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.demand(BOB, 3, 0, 0.001)
-    assert [handout.backlog for handout in made.assign(0.001)] == [0]
+    assert [allotment.backlog for allotment in made.assign(0.001)] == [0]
     assert made.offers(0.001) == [(ANN, {"task": 0})]
 
 
 def test_who_hopes_is_told_nothing_if_more_jobs_come_at_once() -> None:
     made = dispatcher(waiting=1)
-    assert sorted(told(made, 0.0)) == [ANN, BOB]
+    assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.remove(jobs(1)[0])
     made.push([Waiting(RUN, 7)], "task", 0)
     assert made.offers(0.001) == []
@@ -276,7 +276,7 @@ def test_who_takes_its_credit_back_while_jobs_wait_is_told() -> None:
 def test_who_has_used_its_credit_is_told_with_the_jobs_that_more_wait_and_offered_them_only_if_that_was_lost() -> None:
     made = dispatcher(member(ANN), waiting=4)
     made.demand(ANN, 1, 0, 0.0)
-    assert [handout.backlog for handout in made.assign(0.0)] == [3]
+    assert [allotment.backlog for allotment in made.assign(0.0)] == [3]
     assert [made.offers(now) for now in (0.0, 0.5)] == [[], []]
     assert made.offers(1.6) == [(ANN, {"task": 3})]
 
@@ -337,13 +337,13 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
                 present = [member(ANN, queues=("task", "gpu"), is_draining=number == 3), member(BOB)][: number % 3 + 1]
                 made.set_members(present)
                 granted |= {node: 0 for node in granted if node not in [each.id for each in present]}
-        for handout in made.assign(tick * 0.1):
-            assert handout.jobs
-            for each in handout.jobs:
+        for allotment in made.assign(tick * 0.1):
+            assert allotment.jobs
+            for each in allotment.jobs:
                 queue = waiting.pop(each)
-                assert queue == "task" or handout.to == ANN
-            given_to[handout.to] += len(handout.jobs)
-            assert given_to[handout.to] <= granted[handout.to]
+                assert queue == "task" or allotment.to == ANN
+            given_to[allotment.to] += len(allotment.jobs)
+            assert given_to[allotment.to] <= granted[allotment.to]
         made.offers(tick * 0.1)
         counts = {queue: list(waiting.values()).count(queue) for queue in waiting.values()}
         assert made.waiting == counts

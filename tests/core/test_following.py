@@ -89,7 +89,7 @@ def test_an_older_node_that_joins_gets_no_instance_that_follows() -> None:
     assert driven.owner.runnable_on([A0, B1], BOB) == [A0]
     assert driven.queued() == [A0]
     driven.dispatcher.demand(ANN, 5, 0, 0.0)
-    assert [job.task for handout in driven.dispatcher.assign(0.0) for job in handout.jobs] == [B1]
+    assert [job.task for allotment in driven.dispatcher.assign(0.0) for job in allotment.jobs] == [B1]
 
 
 def test_an_instance_whose_element_is_there_still_waits_until_the_log_has_its_number() -> None:

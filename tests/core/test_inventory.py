@@ -10,11 +10,11 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import LoadRun
 from tests.core.builders import ANN, RUN, dag_record
 
-LOOK_S = 60.0
+CHECK_S = 60.0
 
 
 def shelved() -> Inventory:
-    return Inventory(PendingAsks(), LOOK_S)
+    return Inventory(PendingAsks(), CHECK_S)
 
 
 def test_what_was_made_here_stays_until_nobody_needs_it() -> None:
@@ -43,7 +43,7 @@ def test_a_node_that_leaves_has_put_into_the_store_what_is_only_here() -> None:
     shelf.is_leaving = True
     assert shelf.deadline() == -math.inf
     assert shelf.flush(0.0) == [SaveBlobs(RUN, ("a",), 1)]
-    assert shelf.deadline() == LOOK_S
+    assert shelf.deadline() == CHECK_S
     assert shelf.note_saved(1) == []
     assert shelf.is_safe
 
@@ -51,19 +51,19 @@ def test_a_node_that_leaves_has_put_into_the_store_what_is_only_here() -> None:
 def test_the_store_is_asked_about_a_run_of_which_nothing_is_heard() -> None:
     shelf = shelved()
     shelf.note_fetched(RUN, 1.0)
-    assert shelf.deadline() == 1.0 + LOOK_S
+    assert shelf.deadline() == 1.0 + CHECK_S
     [ask] = shelf.flush(61.0)
     assert isinstance(ask, Ask)
     assert ask.requests == (LoadRun(RUN),)
     assert shelf.located(RUN, dag_record()) == []
-    assert shelf.deadline() == 61.0 + LOOK_S
+    assert shelf.deadline() == 61.0 + CHECK_S
     assert shelf.located(RUN, dag_record(state=State.COMPLETED)) == [DropBlobs(RUN, ())]
     assert shelf.located(RUN, None) == []
 
 
 def test_the_store_is_not_asked_again_before_it_has_answered() -> None:
     asks = PendingAsks()
-    shelf = Inventory(asks, LOOK_S)
+    shelf = Inventory(asks, CHECK_S)
     shelf.note_fetched(RUN, 0.0)
     asks.ask(OwnerLookup(RUN), LoadRun(RUN))
-    assert shelf.flush(LOOK_S) == []
+    assert shelf.flush(CHECK_S) == []

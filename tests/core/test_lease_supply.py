@@ -103,7 +103,7 @@ def test_what_was_fed_in_one_packet_with_a_long_call_is_made_elsewhere_and_the_r
     calling.running[attempt.task] = packet.packet
     assert len(packet.calls) > 3
     calling.flush(STALE_S)
-    calling.begun_counts[packet.packet] = 3
+    calling.started_counts[packet.packet] = 3
     calling.flush(STALE_S + HALT_S)
     calling.grant(BOB, 100, now=STALE_S + HALT_S)
     assert made_by_mesh(calling, BOB) == [call.data for call in calls[3:]]
@@ -125,7 +125,7 @@ def test_results_do_not_wait_for_a_long_call_that_was_fed_in_one_packet_with_the
     packet = calling.fed[attempt.task][0]
     calling.running[attempt.task] = packet.packet
     calling.flush(STALE_S)
-    calling.begun_counts[packet.packet], calling.shown[packet.packet] = 3, [b"0", b"1"]
+    calling.started_counts[packet.packet], calling.shown[packet.packet] = 3, [b"0", b"1"]
     calling.flush(STALE_S + HALT_S)
     assert calling.pop_ended() == [CallResults(packet.calls[:2], results=(b"0", b"1"))]
     calling.answer(attempt, b"0", b"1", *([b"2"] if is_made else []), seconds=5.0, now=5.0)
@@ -246,9 +246,9 @@ def test_calls_do_not_wait_for_a_lease_that_came_to_nothing(end: str) -> None:
 def test_what_a_process_had_begun_counts_as_lost_with_its_node_and_the_rest_does_not() -> None:
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"begun", b"behind")
-    begun, behind = (feed.calls[0] for feed in calling.fed[attempt.task])
+    started, behind = (feed.calls[0] for feed in calling.fed[attempt.task])
     calling.meet(BOB)
-    assert (begun.loss_count, behind.loss_count) == (1, 0)
+    assert (started.loss_count, behind.loss_count) == (1, 0)
     calling.grant(BOB, 2)
     assert made_by_mesh(calling, BOB) == [b"begun", b"behind"]
 

@@ -19,7 +19,7 @@ class Process:
     def __init__(self) -> None:
         self.unbegun: dict[int, list[int]] = {}
         self.halted: list[tuple[int, int]] = []
-        self.begun_counts: dict[int, int] = {}
+        self.started_counts: dict[int, int] = {}
         self.made: dict[int, list[bytes]] = {}
 
     def take_back(self, lease: int) -> Sequence[int]:
@@ -29,8 +29,8 @@ class Process:
     def halt(self, lease: int, packet: int) -> None:
         self.halted.append((lease, packet))
 
-    def begun(self, lease: int, packet: int) -> int:
-        return self.begun_counts.get(packet, 0)
+    def started_count(self, lease: int, packet: int) -> int:
+        return self.started_counts.get(packet, 0)
 
     def results(self, lease: int, packet: int, count: int) -> list[bytes]:
         return self.made.get(packet, [])[:count]
@@ -192,7 +192,7 @@ def test_of_a_packet_in_which_a_call_turned_out_long_what_has_not_begun_is_for_o
     assert process.halted == []
     assert made.recall_halted(STALE_S) == []
     assert process.halted == [(1, fed.packet)]
-    process.begun_counts[fed.packet] = 2
+    process.started_counts[fed.packet] = 2
     assert made.deadline() == STALE_S + HALT_S
     assert made.recall_halted(STALE_S + HALT_S / 2) == [], "the process may be about to begin one"
     assert made.recall_halted(STALE_S + HALT_S) == [fed.calls[2:]]
@@ -205,7 +205,7 @@ def test_results_of_a_packet_are_told_while_a_call_of_it_turns_out_long() -> Non
     made, process = leases(1)
     fed = feed(made, 1, 5)
     made.recall_halted(STALE_S)
-    process.begun_counts[fed.packet], process.made[fed.packet] = 3, [b"0", b"1"]
+    process.started_counts[fed.packet], process.made[fed.packet] = 3, [b"0", b"1"]
     made.recall_halted(STALE_S + HALT_S)
     assert made.early_results == [(fed.calls[:2], (b"0", b"1"))]
     assert made.has_only(1, fed.calls[2])

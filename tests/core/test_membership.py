@@ -405,8 +405,8 @@ def test_a_node_that_names_another_mesh_is_refused_and_told_of_once() -> None:
     """Two names are two meshes, though they may have one key."""
     stranger = replace(member(ANN), mesh="other")
     me = Membership(replace(member(ME), mesh="lab"), SETTINGS, random.Random(1))
-    told = [events(me.handle(ANN, message, 1.0)) for message in (Sync(1, (stranger,)), gossip(stranger))]
-    assert told == [[StrangerRefused(stranger, "other")], []]
+    reported = [events(me.handle(ANN, message, 1.0)) for message in (Sync(1, (stranger,)), gossip(stranger))]
+    assert reported == [[StrangerRefused(stranger, "other")], []]
     assert set(me.members) == {ME}
     me.handle(BOB, gossip(member(BOB)), 1.0)
     assert BOB in me.members, "a node of before names had a place in records"

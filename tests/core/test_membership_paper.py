@@ -137,11 +137,11 @@ def test_swim_4_1_news_ride_on_pings_acks_and_requests() -> None:
     me = machine(ANN, BOB, CAT, gossip_interval_s=1e6, transmit_mult=50.0)
     me.handle(ANN, gossip(member(DAN)), 0.0)
     assert len(sent(me.flush(0.0), Gossip)) == 3, "the one round of gossip"
-    told = News(members=(member(DAN),))
-    assert me.handle(ANN, Probe(1), 0.0) == [Send(ANN, ProbeAck(1, told))]
+    reported = News(members=(member(DAN),))
+    assert me.handle(ANN, Probe(1), 0.0) == [Send(ANN, ProbeAck(1, reported))]
     at, _, probe = next_probe(me)
-    assert probe.news == told
-    assert {request.news for _, request in sent(me.flush(at + 0.4), ProbeRequest)} == {told}
+    assert probe.news == reported
+    assert {request.news for _, request in sent(me.flush(at + 0.4), ProbeRequest)} == {reported}
 
 
 def test_swim_4_1_news_that_were_sent_less_often_go_first_and_each_a_number_of_times_that_grows_with_log_n() -> None:
@@ -300,11 +300,11 @@ def test_lha_suspicion_the_timeout_falls_with_the_logarithm_of_independent_confi
 def test_lha_suspicion_the_first_k_confirmations_are_passed_on() -> None:
     """So that everyone has them; further ones would only cost messages."""
     me = machine(ANN, BOB, CAT, DAN, EVE, transmit_mult=0.1, confirmations=2, probe_interval_s=1000.0)
-    told = []
+    reported = []
     for accuser in (ANN, CAT, DAN, EVE):
         me.handle(accuser, gossip(suspect(BOB, accuser)), 0.0)
-        told.append(len(sent(me.flush(me.deadline()), Gossip)))
-    assert told == [1, 1, 1, 0]
+        reported.append(len(sent(me.flush(me.deadline()), Gossip)))
+    assert reported == [1, 1, 1, 0]
 
 
 # --- Lifeguard: buddy system ---
@@ -314,13 +314,13 @@ def test_buddy_a_suspect_is_told_by_the_very_ping_that_asks_whether_it_lives() -
     """First of all news, and even when the news was spread often enough."""
     me = machine(BOB, ANN, CAT)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 0.0)
-    told = suspect(BOB, ANN)
+    reported = suspect(BOB, ANN)
     for _ in range(30):
-        assert told in me.handle(BOB, Probe(1), 0.0)[0].message.news.verdicts  # type: ignore[union-attr]
+        assert reported in me.handle(BOB, Probe(1), 0.0)[0].message.news.verdicts  # type: ignore[union-attr]
     for _ in range(3):
         at, target, probe = next_probe(me)
         me.handle(target, ProbeAck(probe.seq), at)
-        assert (told in probe.news.verdicts) is (target == BOB)
+        assert (reported in probe.news.verdicts) is (target == BOB)
 
 
 def test_buddy_the_accuser_tells_the_accused_at_once() -> None:

@@ -15,7 +15,7 @@ def calling() -> Noding:
     """A node that runs a call of a client."""
     noding = Noding()
     noding.handle(CLIENT, Offer({"task": 1}, is_caller=True))
-    call = LeaseJob(attempt=ATTEMPT, name="f", queue="task", socket="door")
+    call = LeaseJob(attempt=ATTEMPT, name="f", queue="task", socket="socket")
     noding.handle(CLIENT, Work((call,), {}, 0))
     assert len(noding.starts) == 1
     noding.pop_sent(CLIENT)
@@ -30,8 +30,8 @@ def test_clients_are_told_what_is_held_of_them_when_somebody_left_and_one_that_a
     noding = calling()
     noding.node.connection_lost(0.1)
     noding.do(noding.node.flush(0.1))
-    (told,) = [message for message in noding.pop_sent(CLIENT) if isinstance(message, Holding)]
-    assert told.attempts == (ATTEMPT,)
+    (reported,) = [message for message in noding.pop_sent(CLIENT) if isinstance(message, Holding)]
+    assert reported.attempts == (ATTEMPT,)
     noding.node.send_failed(CLIENT)
     noding.handle(CLIENT, ReportsAck(ATTEMPT.run, 1), 0.4)
     for tick in range(5, 30):

@@ -169,7 +169,7 @@ def taken(working: Working, *jobs: Job, now: float = 0.0) -> list[int]:
     return begun(working.worker.flush(now))
 
 
-def told(working: Working, now: float = 1.0) -> list[Report]:
+def reported(working: Working, now: float = 1.0) -> list[Report]:
     """What the node has to tell of its attempts."""
     messages = sent(working.worker.flush(now), Reports)
     return [report for message in messages if isinstance(message, Reports) for report in message.reports]
@@ -193,7 +193,7 @@ def test_a_pack_is_started_as_one_and_each_of_it_ends_once() -> None:
     working.worker.completed(done(0, 1), 0.01)
     assert working.worker.running == [(attempt(2), "task 2", 0.0)]
     working.worker.finished(finished(attempt(2)), 0.02)
-    assert told(working) == [done(0, 1), finished(attempt(2))]
+    assert reported(working) == [done(0, 1), finished(attempt(2))]
     assert working.worker.running == []
 
 
@@ -211,9 +211,9 @@ def test_jobs_stay_behind_a_long_task_while_nobody_else_is_idle() -> None:
     working = quick(slots=1)
     working.offer()
     working.worker.work(ANN, Work((pack(0, 1), pack(2, 3)), {CODE: b"1"}, 7), 0.0)
-    assert told(working, 0.0) + told(working, 0.1) == []
+    assert reported(working, 0.0) + reported(working, 0.1) == []
     working.worker.offered(ANN, 0)
-    assert told(working, 0.1) == [Returned(attempt(2)), Returned(attempt(3))]
+    assert reported(working, 0.1) == [Returned(attempt(2)), Returned(attempt(3))]
 
 
 def test_what_was_not_started_goes_back_whole_and_what_was_one_by_one() -> None:
@@ -221,7 +221,7 @@ def test_what_was_not_started_goes_back_whole_and_what_was_one_by_one() -> None:
     taken(working, pack(0, 1), pack(2, 3))
     assert working.worker.return_all() == [Recall((attempt(0), attempt(1)))]
     working.worker.returned(attempt(1))
-    assert told(working) == [Returned(attempt(2)), Returned(attempt(3)), Returned(attempt(1))]
+    assert reported(working) == [Returned(attempt(2)), Returned(attempt(3)), Returned(attempt(1))]
     held = working.worker.holding(ANN).message
     assert isinstance(held, Holding)
     assert held.attempts == tuple(attempt(each) for each in (2, 3, 1, 0))

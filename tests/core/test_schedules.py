@@ -177,9 +177,9 @@ def test_a_paused_schedule_makes_no_runs() -> None:
 def test_a_schedule_that_cannot_be_read_is_told_of_once() -> None:
     bench = Bench("daily")
     bench.run(100.0)
-    (told,) = bench.effects
-    assert isinstance(told, Emit)
-    assert f"schedule {PLAN} of 'fit' makes no runs: 'daily' is no number" in str(told.event)
+    (reported,) = bench.effects
+    assert isinstance(reported, Emit)
+    assert f"schedule {PLAN} of 'fit' makes no runs: 'daily' is no number" in str(reported.event)
 
 
 def test_a_schedule_without_a_time_costs_nothing_but_looks() -> None:

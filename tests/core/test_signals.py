@@ -57,11 +57,11 @@ def test_starts_of_dags_are_named_by_their_number_whatever_the_attempt() -> None
 
 def test_a_task_lends_one_slot_until_its_last_wait_is_over() -> None:
     made = calls("join_dags", "stop_dag", "join_dags")
-    lent = [made.lent_count]
+    free_slots = [made.lent_count]
     for number in (1, 3):
         made.answered(SignalAnswer(call_key(attempt(0), number), {}))
-        lent.append(made.lent_count)
-    assert lent == [1, 1, 0]
+        free_slots.append(made.lent_count)
+    assert free_slots == [1, 1, 0]
 
 
 def test_nothing_is_kept_of_an_attempt_that_has_ended() -> None:

@@ -61,8 +61,8 @@ def test_a_new_watch_replaces_the_one_that_was_not_renewed_for_longest() -> None
     watchers = Watchers()
     for number in (*range(10_000), 0, 10_000):
         watchers.watch(ANN, Watch(RunId(f"run {number}"), 5.0), now=0.0)
-    told = [number for number in range(10_001) if watchers.notify(RunId(f"run {number}"), BATCH, (), 1.0)]
-    assert told == [0, *range(2, 10_001)]
+    reported = [number for number in range(10_001) if watchers.notify(RunId(f"run {number}"), BATCH, (), 1.0)]
+    assert reported == [0, *range(2, 10_001)]
 
 
 def test_who_does_not_want_the_tasks_is_told_of_the_workflow_run_alone() -> None:

@@ -7,7 +7,7 @@ import math
 
 import pytest
 
-from meshflow.core.worker.signals import LEND_SLOT, WANT_SLOT
+from meshflow.core.worker.signals import LEND_SLOT, RECLAIM_SLOT
 from meshflow.ids import RunId
 from meshflow.protocol.asks import OwnerLookup
 from meshflow.protocol.attempts import Attempt
@@ -166,7 +166,7 @@ def test_a_lent_slot_is_granted_to_owners_too(action: str) -> None:
 def test_a_task_that_wants_its_slot_back_has_it() -> None:
     working = Working(slots=1)
     working.run(0)
-    for action in (LEND_SLOT, WANT_SLOT, WANT_SLOT):
+    for action in (LEND_SLOT, RECLAIM_SLOT, RECLAIM_SLOT):
         working.worker.signal(attempt(0), 1, action, {}, None, 0.0)
     assert working.offer() == []
 
@@ -299,8 +299,8 @@ def test_what_a_cancelled_attempt_reports_is_no_failure_unless_it_came_to_its_en
     working.worker.cancel([attempt(0), attempt(1)])
     working.worker.finished(finished(attempt(0), State.FAILED), 0.0)
     working.worker.finished(finished(attempt(1)), 0.0)
-    told = reports(finished(attempt(0), State.CANCELLED), finished(attempt(1)))
-    assert sent(working.worker.flush(0.0), Reports) == [told]
+    reported = reports(finished(attempt(0), State.CANCELLED), finished(attempt(1)))
+    assert sent(working.worker.flush(0.0), Reports) == [reported]
 
 
 def test_only_the_running_tasks_of_a_run_that_stops_are_told() -> None:
@@ -334,8 +334,11 @@ def test_owners_are_told_every_second_what_is_held_as_long_as_something_is() -> 
     working.worker.finished(finished(attempt(0)), 0.01)
     working.worker.flush(0.01)
     assert sent(working.worker.flush(0.9), Holding) == []
-    told = [Send(ANN, Holding((attempt(0), attempt(1)), 0, 0)), Send(BOB, Holding((attempt(0, run=OTHER_RUN),), 0, 0))]
-    assert working.worker.flush(1.0)[-2:] == told
+    reported = [
+        Send(ANN, Holding((attempt(0), attempt(1)), 0, 0)),
+        Send(BOB, Holding((attempt(0, run=OTHER_RUN),), 0, 0)),
+    ]
+    assert working.worker.flush(1.0)[-2:] == reported
 
 
 @pytest.mark.parametrize("settings", [{"holding_s": 1.0}, {"holding_s": 5.0}])
@@ -498,11 +501,11 @@ def test_jobs_far_beyond_what_is_worth_holding_go_back_at_once() -> None:
 def test_a_batch_that_goes_on_with_some_of_its_calls_gives_back_the_others() -> None:
     working = Working(slots=1)
     working.run(0)
-    working.worker.returned(attempt(0), begun_count=2)
-    working.worker.returned(attempt(99), begun_count=2)
+    working.worker.returned(attempt(0), started_count=2)
+    working.worker.returned(attempt(99), started_count=2)
     working.worker.finished(finished(attempt(0)), 0.0)
-    told = reports(Returned(attempt(0), begun_count=2), finished(attempt(0)))
-    assert sent(working.worker.flush(0.0), Reports) == [told]
+    reported = reports(Returned(attempt(0), started_count=2), finished(attempt(0)))
+    assert sent(working.worker.flush(0.0), Reports) == [reported]
 
 
 # --- jobs that task processes have ahead of time ---
@@ -701,7 +704,7 @@ def test_a_job_that_was_to_wait_for_a_slot_waits() -> None:
 def test_a_client_is_told_once_that_another_owner_waits_for_the_slot_of_its_lease() -> None:
     working = Working(slots=1)
     working.offer(ANN)
-    working.worker.work(ANN, Work((LeaseJob(attempt=attempt(0), name="f", queue="task", socket="door"),), {}, 5), 0.0)
+    working.worker.work(ANN, Work((LeaseJob(attempt=attempt(0), name="f", queue="task", socket="socket"),), {}, 5), 0.0)
     assert sent(working.worker.flush(0.0), Demand) == []
     assert working.offer(BOB, 0.01, share=1) == [Demand(1, 1, others_wait=True)]
     assert sent(working.worker.flush(0.02), Demand) == []

@@ -25,14 +25,14 @@ for has_task in (False, False, False, False, True):
         for place in range(0, len(memory), 2 * mmap.PAGESIZE):
             memory[place] = 0
         print(resource.getrusage(0).ru_minflt - before, flush=True)
-        pages.note()
+        pages.record()
         os._exit(0)
     os.wait()
 """
 
 
 def test_later_processes_have_their_pages_unless_a_task_comes_first():
-    said = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True).stdout
-    if not said:
+    text = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True).stdout
+    if not text:
         pytest.skip("the kernel is older than 5.14")
-    assert [int(count) > 500 for count in said.split()] == [True, True, True, False, True]
+    assert [int(count) > 500 for count in text.split()] == [True, True, True, False, True]

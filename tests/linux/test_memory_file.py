@@ -21,8 +21,8 @@ def test_what_is_written_in_parts_is_whole_and_copied_nowhere(monkeypatch: pytes
         return real(fileno, [b"".join(pieces)[:most]], offset)
 
     monkeypatch.setattr(os, "pwritev", write)
-    parcel = write_memory_file(PIECES)
-    assert parcel.flatten() == WHOLE
+    memory_file = write_memory_file(PIECES)
+    assert memory_file.flatten() == WHOLE
     originals = [getattr(piece, "obj", piece) for piece in PIECES]
     assert all(any(each is original for original in originals) for each in seen)
 
@@ -30,8 +30,8 @@ def test_what_is_written_in_parts_is_whole_and_copied_nowhere(monkeypatch: pytes
 def test_what_is_read_in_parts_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.pread
     monkeypatch.setattr(os, "pread", lambda fileno, size, offset: real(fileno, min(size, 5), offset))
-    parcel = write_memory_file(PIECES)
-    assert parcel.flatten() == WHOLE
-    os.ftruncate(parcel.fileno, 7)
+    memory_file = write_memory_file(PIECES)
+    assert memory_file.flatten() == WHOLE
+    os.ftruncate(memory_file.fileno, 7)
     with pytest.raises(OSError, match="7 of 22 bytes"):
-        parcel.flatten()
+        memory_file.flatten()

@@ -31,7 +31,7 @@ def start(command: str, **options: Any) -> AbstractContextManager[ProcessGroup]:
     return running(command, identity=Identity(), **(given | options))
 
 
-def heard(lines: list[str]) -> Output:
+def received(lines: list[str]) -> Output:
     return Output(None, lines.append)
 
 
@@ -64,7 +64,7 @@ def test_the_exit_code_is_returned(command: str, code: int) -> None:
 @pytest.mark.usefixtures("exit_watch")
 def test_the_command_runs_in_a_session_of_its_own() -> None:
     lines: list[str] = []
-    with start("echo $$; ps -o sid= -p $$ 2>/dev/null || echo $$", stdout=heard(lines)) as group:
+    with start("echo $$; ps -o sid= -p $$ 2>/dev/null || echo $$", stdout=received(lines)) as group:
         group.wait(None)
     assert {int(line) for line in lines} == {group.pid}
 
@@ -80,35 +80,35 @@ def test_both_streams_are_drained_at_once() -> None:
     flood = "head -c 300000 /dev/zero | tr '\\0' 'x'; echo"
     stdout: list[str] = []
     stderr: list[str] = []
-    with start(f"({flood}) >&2; {flood}", stdout=heard(stdout), stderr=heard(stderr)) as group:
+    with start(f"({flood}) >&2; {flood}", stdout=received(stdout), stderr=received(stderr)) as group:
         assert group.wait(None) == 0
     assert [len(line) for line in stdout + stderr] == [300_001, 300_001]
 
 
 def test_input_is_written_and_closed() -> None:
     lines: list[str] = []
-    with start("cat; echo end", stdin=b"one\ntwo\n", stdout=heard(lines)) as group:
+    with start("cat; echo end", stdin=b"one\ntwo\n", stdout=received(lines)) as group:
         group.wait(None)
     assert lines == ["one\n", "two\n", "end\n"]
 
 
 def test_more_input_than_a_pipe_holds_is_written_while_the_output_is_read() -> None:
     lines: list[str] = []
-    with start("cat", stdin=b"x" * 999_999 + b"\n", stdout=heard(lines)) as group:
+    with start("cat", stdin=b"x" * 999_999 + b"\n", stdout=received(lines)) as group:
         group.wait(None)
     assert [len(line) for line in lines] == [1_000_000]
 
 
 def test_empty_input_is_the_end_of_input() -> None:
     lines: list[str] = []
-    with start("cat; echo end", stdin=b"", stdout=heard(lines)) as group:
+    with start("cat; echo end", stdin=b"", stdout=received(lines)) as group:
         group.wait(None)
     assert lines == ["end\n"]
 
 
 def test_a_command_without_input_reads_nothing() -> None:
     lines: list[str] = []
-    with start("cat; echo end", stdout=heard(lines)) as group:
+    with start("cat; echo end", stdout=received(lines)) as group:
         group.wait(None)
     assert lines == ["end\n"]
 
@@ -154,7 +154,7 @@ def test_a_child_in_the_background_that_holds_a_stream_is_waited_for(tmp_path: P
 
 def test_a_child_in_the_background_that_holds_no_stream_lives_on(watch: Watch) -> None:
     lines: list[str] = []
-    with start("sleep 600 > /dev/null & echo $!", stdout=heard(lines)) as group:
+    with start("sleep 600 > /dev/null & echo $!", stdout=received(lines)) as group:
         group.wait(None)
     child = int(lines[0])
     watched = watch(child)
@@ -266,7 +266,7 @@ def test_who_cannot_be_ended_is_not_waited_for_for_ever(
 )
 def test_a_command_that_cannot_start_leaves_nothing_open(options: dict[str, Any], error: type[Exception]) -> None:
     before = os.listdir("/proc/self/fd")
-    with pytest.raises(error), start("true", stdin=b"", stdout=heard([]), **options):
+    with pytest.raises(error), start("true", stdin=b"", stdout=received([]), **options):
         pass
     assert os.listdir("/proc/self/fd") == before
 
@@ -274,9 +274,9 @@ def test_a_command_that_cannot_start_leaves_nothing_open(options: dict[str, Any]
 @pytest.mark.usefixtures("exit_watch")
 def test_a_command_that_ran_leaves_nothing_open(owner: FakeRun) -> None:
     before = len(os.listdir("/proc/self/fd"))
-    with start("cat; echo x >&2", stdin=b"a", stdout=heard([]), stderr=heard([])) as group:
+    with start("cat; echo x >&2", stdin=b"a", stdout=received([]), stderr=received([])) as group:
         group.wait(StopSignal(owner.stop_fileno()))
-    with start("sleep 600", stdin=b"a", stdout=heard([]), stderr=heard([])):
+    with start("sleep 600", stdin=b"a", stdout=received([]), stderr=received([])):
         pass
     assert len(os.listdir("/proc/self/fd")) == before
 

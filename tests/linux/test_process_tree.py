@@ -43,11 +43,11 @@ def test_has_children_sees_the_living_and_reaps_the_dead() -> None:
     pid = os.fork()
     if pid == 0:
         # A process of its own, so that the children of the test runner do not count.
-        os._exit(_tell_children())
+        os._exit(_print_children())
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
 
 
-def _tell_children() -> int:
+def _print_children() -> int:
     """0 if all is as it should be, else the number of what is not."""
     if process_tree.has_children():
         return 1

@@ -68,7 +68,7 @@ class Stub:
         self.me, self.membership = member(ME), self
         self.is_drained = False
         self.wall = WallClock()
-        self.kept = Backlog()
+        self.backlog = Backlog()
         self.inbox, self._outbox = os.pipe()
         self._due_at = 0.0
 

@@ -48,7 +48,7 @@ def tls(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ssl.SSLContext:
     return context
 
 
-def heard(scheme: str, password: str, tls: ssl.SSLContext | None) -> list[str]:
+def received(scheme: str, password: str, tls: ssl.SSLContext | None) -> list[str]:
     """Send a notice. Returns what the server has got: `login`, then `mail`."""
     got: list[str] = []
 
@@ -81,23 +81,23 @@ def heard(scheme: str, password: str, tls: ssl.SSLContext | None) -> list[str]:
 
 @pytest.mark.parametrize(("scheme", "password"), [("smtps", PASSWORDS[0]), ("smtp+starttls", PASSWORDS[1])])
 def test_a_mail_is_sent_with_tls_and_a_login(scheme: str, password: str, tls: ssl.SSLContext) -> None:
-    assert heard(scheme, password, tls) == ["login", "mail"]
+    assert received(scheme, password, tls) == ["login", "mail"]
 
 
 def test_a_wrong_password_is_told_but_not_shown(tls: ssl.SSLContext, caplog: pytest.LogCaptureFixture) -> None:
-    assert "mail" not in heard("smtps", "hush, wrong", tls)
-    (told,) = [record.getMessage() for record in caplog.records if record.name == "meshflow.node"]
-    assert "refuses the login of 'me@lab.example'" in told
-    assert "hush" not in told
+    assert "mail" not in received("smtps", "hush, wrong", tls)
+    (reported,) = [record.getMessage() for record in caplog.records if record.name == "meshflow.node"]
+    assert "refuses the login of 'me@lab.example'" in reported
+    assert "hush" not in reported
 
 
 def test_no_password_goes_to_a_server_without_tls_or_with_an_unknown_certificate(
     tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    assert heard("smtp+starttls", PASSWORDS[0], None) == []
+    assert received("smtp+starttls", PASSWORDS[0], None) == []
     assert "STARTTLS extension not supported" in caplog.text
     monkeypatch.delenv("SSL_CERT_FILE")
-    assert heard("smtps", PASSWORDS[0], tls) == []
+    assert received("smtps", PASSWORDS[0], tls) == []
     assert "certificate verify failed" in caplog.text
 
 
@@ -132,5 +132,5 @@ def test_only_refused_recipients_are_tried_again_and_the_log_has_the_words(caplo
     mail = message_from_bytes(mails[0][1], policy=policy.default)
     assert mail["Message-ID"].endswith("@lab.example>")
     assert " ".join(mail["Subject"].split()).endswith("(sample=S41): = ?utf-8?q?a=0ABcc:_b?= 5 µm \\udcff ...")
-    said = [each.getMessage() for each in caplog.records if each.name == "meshflow.node"]
-    assert said[-1].endswith("has failed: the server refuses gone@lab.example: 550 no such user")
+    text = [each.getMessage() for each in caplog.records if each.name == "meshflow.node"]
+    assert text[-1].endswith("has failed: the server refuses gone@lab.example: 550 no such user")

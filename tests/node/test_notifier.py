@@ -105,10 +105,10 @@ def test_only_what_was_asked_for_is_told_and_a_failure_is_logged(tmp_path: Path)
         notifier = Notifier(Notices(when=("completed",), command=f"touch '{mark}'; echo no >&2; exit 3"), pauses_s=[])
         notifier.notify_end(FAILED)
         notifier.notify_end(RunFinished(FAILED.run, "completed", "", "scan"))
-        said = logged.get(timeout=PATIENCE_S)
+        text = logged.get(timeout=PATIENCE_S)
     finally:
         log.removeHandler(keep)
-    assert said == f"the command that tells of run {FAILED.run} has failed: it ended with 3: no"
+    assert text == f"the command that tells of run {FAILED.run} has failed: it ended with 3: no"
     assert mark.exists()
 
 

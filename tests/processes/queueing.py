@@ -33,10 +33,10 @@ def hold() -> Callable[..., None]:
 def tell() -> Callable[..., None]:
     """A task that says in which process it runs."""
 
-    def say(data: Given, *_: Given) -> None:
+    def emit(data: Given, *_: Given) -> None:
         data["pid"] = os.getpid()
 
-    return say
+    return emit
 
 
 def held(bench: SupervisorBench) -> Signal:

@@ -100,10 +100,10 @@ class SupervisorBench:
             value = Value(data, size_bytes=len(data))
             self.finished(Finished(attempt, State.COMPLETED, value, None, "", started_at, ended_at))
 
-    def split_off(self, attempt: Attempt, begun_count: int) -> None:
+    def split_off(self, attempt: Attempt, started_count: int) -> None:
         """Heard from the executor."""
         assert attempt not in self.ends, "parted after the end"
-        self.parts.append((attempt, begun_count))
+        self.parts.append((attempt, started_count))
         self._news.set()
 
     # --- for tests ---
@@ -218,13 +218,13 @@ class SupervisorBench:
     def until_seen(self, condition: Callable[[], object]) -> None:
         """Let the loop run until something comes true of which nothing is heard."""
 
-        def look() -> None:
+        def probe() -> None:
             self._news.set()
             if not is_over:
-                self.loop.call_later(0.005, look)
+                self.loop.call_later(0.005, probe)
 
         is_over = False
-        look()
+        probe()
         try:
             self.until(condition)
         finally:

@@ -66,9 +66,9 @@ class Node:
 
     async def fetched_from(self, holder: "Node", key: str) -> bytes | None:
         """What comes when this node needs a blob."""
-        came: asyncio.Future[MemoryFile | None] = asyncio.get_running_loop().create_future()
-        self.exchange.fetch(RUN, key, holder.id, came.set_result)
-        found = await asyncio.wait_for(came, PATIENCE_S)
+        fetched: asyncio.Future[MemoryFile | None] = asyncio.get_running_loop().create_future()
+        self.exchange.fetch(RUN, key, holder.id, fetched.set_result)
+        found = await asyncio.wait_for(fetched, PATIENCE_S)
         return None if found is None else found.flatten()
 
 
@@ -117,11 +117,17 @@ def test_from_another_host_it_is_fetched_with_a_ticket() -> None:
 def test_what_cannot_be_fetched_is_looked_for_in_the_store(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
     async def story(holder: Node, other: Node) -> None:
         def fail(
-            way: transfer.Connection, host: str, port: int, ticket: bytes, key: bytes, size_bytes: int, into: MemoryFile
+            route: transfer.Connection,
+            host: str,
+            port: int,
+            ticket: bytes,
+            key: bytes,
+            size_bytes: int,
+            into: MemoryFile,
         ) -> None:
             if trouble == "the holder dies":
                 del other.nodes[holder.id]
-            real(way, host, 1 if trouble == "no way to the port" else port, ticket, bytes(32), size_bytes, into)
+            real(route, host, 1 if trouble == "no way to the port" else port, ticket, bytes(32), size_bytes, into)
 
         real = transfer.Connection.receive
         monkeypatch.setattr(transfer.Connection, "receive", fail)
@@ -134,14 +140,14 @@ def test_what_cannot_be_fetched_is_looked_for_in_the_store(monkeypatch: pytest.M
 @pytest.fixture
 def _stuck(monkeypatch: pytest.MonkeyPatch, _far_apart: None) -> None:
     """What a value is read from comes to an end that nobody sees."""
-    monkeypatch.setattr(MemoryFile, "read_into", lambda parcel, room, start: time.sleep(0.001))
+    monkeypatch.setattr(MemoryFile, "read_into", lambda memory_file, room, start: time.sleep(0.001))
     monkeypatch.setattr(transfer, "_pieces", lambda size_bytes: itertools.repeat((0, 1, bytes(12))))
 
 
-async def until(look: Callable[[], object]) -> None:
+async def until(probe: Callable[[], object]) -> None:
     """Let the nodes go on until something is so."""
     async with asyncio.timeout(PATIENCE_S):
-        while not look():
+        while not probe():
             await asyncio.sleep(0.001)
 
 
@@ -200,10 +206,10 @@ def test_a_node_with_the_store_fetches_what_another_cannot_put_there(
     monkeypatch.setattr(handover, "is_own", lambda peer: not is_far)
 
     async def story(holder: Node, other: Node) -> None:
-        for key, is_there in (("a", True), ("b", False)):
+        for key, is_present in (("a", True), ("b", False)):
             given: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
             holder.exchange.offer_to_store(RUN, key, other.id, given.set_result)
-            assert await asyncio.wait_for(given, PATIENCE_S) is is_there
+            assert await asyncio.wait_for(given, PATIENCE_S) is is_present
         assert other.stored == ["a"]
         assert not other.exchange._busy
 

@@ -47,8 +47,8 @@ def test_a_large_row_goes_through_the_store_and_keeps_its_place() -> None:
     [(key, data, then)] = putting.asked
     assert (key, data, putting.told) == ("value/0123456789abcdef01234567/main:1/7/2.3/1", large, [])
     then(Value(b"", key, len(large)))
-    [told] = putting.told
-    assert told.rows == (Value(b"a"), Value(b"", key, len(large)), Value(b"b"))
+    [reported] = putting.told
+    assert reported.rows == (Value(b"a"), Value(b"", key, len(large)), Value(b"b"))
 
 
 def test_of_many_rows_the_largest_go_until_the_rest_fits() -> None:
@@ -57,9 +57,9 @@ def test_of_many_rows_the_largest_go_until_the_rest_fits() -> None:
     assert {len(data) for _, data, _ in putting.asked} == {64 * KB}
     for key, data, then in putting.asked:
         then(Value(b"", key, len(data)))
-    [told] = putting.told
-    assert told.rows is not None
-    assert 4096 * KB - 64 * KB < sum(len(row.inline) for row in told.rows) <= 4096 * KB
+    [reported] = putting.told
+    assert reported.rows is not None
+    assert 4096 * KB - 64 * KB < sum(len(row.inline) for row in reported.rows) <= 4096 * KB
 
 
 def test_a_row_that_cannot_be_kept_fails_the_split() -> None:
@@ -69,6 +69,6 @@ def test_a_row_that_cannot_be_kept_fails_the_split() -> None:
     first(Refused("the run was removed"))
     assert not putting.told
     second(Value(b"", "k", 1))
-    [told] = putting.told
-    assert (told.state, told.value, told.rows) == (State.FAILED, Value(), None)
-    assert told.reason == "a row of its list cannot be kept: the run was removed"
+    [reported] = putting.told
+    assert (reported.state, reported.value, reported.rows) == (State.FAILED, Value(), None)
+    assert reported.reason == "a row of its list cannot be kept: the run was removed"

@@ -99,15 +99,15 @@ def test_what_is_dropped_is_gone_with_its_memory_and_its_space(bench: Bench, tmp
 
 
 def test_who_makes_values_waits_until_there_is_room(bench: Bench) -> None:
-    told: list[str] = []
+    reported: list[str] = []
     bench.shelf.put(RUN, "a", value(1))
-    bench.shelf.call_after_spill(lambda: told.append("at once"))
+    bench.shelf.call_after_spill(lambda: reported.append("at once"))
     bench.shelf.put(RUN, "b", value(2))
     bench.shelf.put(RUN, "c", value(3))
-    bench.shelf.call_after_spill(lambda: told.append("later"))
-    assert told == ["at once"]
+    bench.shelf.call_after_spill(lambda: reported.append("later"))
+    assert reported == ["at once"]
     bench.settle()
-    assert told == ["at once", "later"]
+    assert reported == ["at once", "later"]
 
 
 def test_where_the_disk_takes_nothing_all_stays_and_nobody_waits_for_ever() -> None:
@@ -117,10 +117,10 @@ def test_where_the_disk_takes_nothing_all_stays_and_nobody_waits_for_ever() -> N
     bench = Bench(refuse)
     for number in range(4):
         bench.shelf.put(RUN, f"{number}", value(number))
-    told: list[bool] = []
-    bench.shelf.call_after_spill(lambda: told.append(bench.shelf.is_full))
+    reported: list[bool] = []
+    bench.shelf.call_after_spill(lambda: reported.append(bench.shelf.is_full))
     bench.settle()
-    assert told == [True]
+    assert reported == [True]
     assert bench.numbers("0", "3") == [0, 3]
     bench.close()
 
@@ -128,7 +128,7 @@ def test_where_the_disk_takes_nothing_all_stays_and_nobody_waits_for_ever() -> N
 def test_a_node_that_ends_does_not_wait_until_a_value_is_on_disk(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     read: list[int] = []
 
-    def read_into(parcel: MemoryFile, room: memoryview, start: int = 0) -> None:
+    def read_into(memory_file: MemoryFile, room: memoryview, start: int = 0) -> None:
         read.append(start)
         bench.shelf.close()
 

@@ -100,13 +100,13 @@ def test_what_nobody_fetches_is_let_go_and_the_port_closed(monkeypatch: pytest.M
 def test_a_transfer_that_was_cut_before_it_has_connected_fails_at_once() -> None:
     """Nobody takes calls at this port, and the kernel lets no more wait."""
     with socket.create_server(("127.0.0.1", 0), backlog=0) as full, socket.create_connection(full.getsockname()):
-        way = transfer.Connection()
+        route = transfer.Connection()
         port = full.getsockname()[1]
         with ThreadPoolExecutor(1) as threads:
-            fetching = threads.submit(way.receive, "127.0.0.1", port, bytes(16), bytes(32), 1, write_memory_file([]))
-            while way._peer is None:
+            fetching = threads.submit(route.receive, "127.0.0.1", port, bytes(16), bytes(32), 1, write_memory_file([]))
+            while route._peer is None:
                 time.sleep(0.001)
-            way.abort()
+            route.abort()
             assert isinstance(fetching.exception(PATIENCE_S), OSError)
         with pytest.raises(ConnectionAbortedError):
-            way.receive("127.0.0.1", port, bytes(16), bytes(32), 1, write_memory_file([]))
+            route.receive("127.0.0.1", port, bytes(16), bytes(32), 1, write_memory_file([]))

@@ -255,15 +255,15 @@ class Caller:
                     self._finished(sender, report)
                 case Output(chunk=chunk):
                     self.printed.append(chunk)
-                case Returned(attempt=attempt, lacks_code=lacks_code, begun_count=begun_count):
+                case Returned(attempt=attempt, lacks_code=lacks_code, started_count=started_count):
                     if lacks_code:
                         self._dispatcher.forget_codes(sender)
                     if not self._active.is_current(attempt, sender):
                         continue
-                    if begun_count > 0 and attempt.task in self._batches:
+                    if started_count > 0 and attempt.task in self._batches:
                         calls = self._batches[attempt.task]
-                        self._batches[attempt.task] = calls[:begun_count]
-                        self._waiting.requeue(calls[begun_count:])
+                        self._batches[attempt.task] = calls[:started_count]
+                        self._waiting.requeue(calls[started_count:])
                     else:
                         self._waiting.requeue(self._take(attempt.task))
         self._seen[sender] = seen = max(seen, message.first + len(message.reports) - 1)

@@ -104,7 +104,7 @@ class LeaseSupply:
             line = self._calls.next_line(queue)
             assert line is not None, queue
             calls = tuple(line.take(self._calls.slots.get(queue, 0), PACKET_S))
-            self._calls.note_taken(line.function)
+            self._calls.note_sent(line.function)
             if calls:
                 effects.append(self._send(lease, line, calls, now))
         return effects

@@ -58,7 +58,7 @@ class LeaseControl(Protocol):
     def halt(self, lease: int, packet: int) -> None:
         """Tell a lease to start no more calls of a packet, except the first."""
 
-    def begun(self, lease: int, packet: int) -> int:
+    def started_count(self, lease: int, packet: int) -> int:
         """The number of calls of a packet that a lease has started."""
 
     def results(self, lease: int, packet: int, count: int) -> Sequence[object]:
@@ -277,7 +277,7 @@ class Leases:
                 packet.is_halted, packet.split_at = True, now + HALT_S
             elif now >= packet.split_at:
                 packet.split_at = math.inf
-                count = max(1, self._control.begun(lease.number, packet.number))
+                count = max(1, self._control.started_count(lease.number, packet.number))
                 recalled.append(packet.calls[count:])
                 packet.calls = packet.calls[:count]
                 results = tuple(self._control.results(lease.number, packet.number, len(packet.calls) - 1))

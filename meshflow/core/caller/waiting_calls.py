@@ -162,7 +162,7 @@ class WaitingCalls:
             self._turns.leave(line.function)
         return None
 
-    def note_taken(self, function: Function) -> None:
+    def note_sent(self, function: Function) -> None:
         """A lease has taken calls of a function. The other functions come first now."""
         self._turns.leave(function)
         line = self._lines[function]

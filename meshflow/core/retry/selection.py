@@ -48,7 +48,7 @@ class OldDag(Struct, frozen=False):
     stale: dict[int, str] = field(default_factory=dict)
     """The same for single instances, by their old numbers."""
     reusing: dict[int, int | None] = field(default_factory=dict)
-    """The `followed` of `Elements`."""
+    """The `followed` of `InstanceResults`."""
     translation: Translation | None = None
     """None before its log was read."""
     reused_count: int = 0
@@ -159,12 +159,14 @@ class Selection:
                 self._propagate_within(changed)
             # A task that started a completed dag run may have used its results.
             if changed is None or ((changed.rerun or changed.stale) and changed.ended is not None):
-                asking, task = self.requester(started)
-                if asking is not None and task is not None:
-                    self._mark_rerun(asking, task, DAG_CHANGED)
+                requester, task = self.requester(started)
+                if requester is not None and task is not None:
+                    self._mark_rerun(requester, task, DAG_CHANGED)
         for started in self.started:
-            asking, task = self.requester(started)
-            if started.name in self.dags and not (self._requests_again(asking, task) and self._is_requested(started)):
+            requester, task = self.requester(started)
+            if started.name in self.dags and not (
+                self._requests_again(requester, task) and self._is_requested(started)
+            ):
                 del self.dags[started.name]
 
     def _propagate_within(self, dag: OldDag) -> None:
@@ -185,15 +187,18 @@ class Selection:
             if edge.parent in dag.rerun and dag.rerun[edge.child] == DAG_CHANGED:  # It may start other dags now.
                 dag.rerun[edge.child] = DOWNSTREAM
 
-    def _requests_again(self, asking: OldDag | None, task: int | None) -> bool:
+    def _requests_again(self, requester: OldDag | None, task: int | None) -> bool:
         """Whether a dag run would be started in the same way by the task with this old number."""
-        if asking is None or task is None:
+        if requester is None or task is None:
             return True
-        mapped, index = asking.history.place(task)
-        number = self._number(asking, mapped)
-        if index is not None and number in asking.rerun:
+        mapped, index = requester.history.place(task)
+        number = self._number(requester, mapped)
+        if index is not None and number in requester.rerun:
             return False
-        return number is not None and (asking.rerun.get(number) or asking.stale.get(task, DAG_CHANGED)) == DAG_CHANGED
+        return (
+            number is not None
+            and (requester.rerun.get(number) or requester.stale.get(task, DAG_CHANGED)) == DAG_CHANGED
+        )
 
     def reusing(self, dag: OldDag) -> Iterator[tuple[int, int | None]]:
         """The mapped tasks that are split again although their instances would get the same except for their rows, each
@@ -228,5 +233,5 @@ class Selection:
     def requester(self, started: DagStarted) -> tuple[OldDag | None, int | None]:
         """The dag run and the old number of the task that have started this dag run; None: it started automatically."""
         run, task = run_of(started.key), task_of(started.key)
-        asking = self.dags.get(dag_run_name(run)) if workflow_of(run) == self._run else None
-        return (None, None) if asking is None or task is None else (asking, task)
+        requester = self.dags.get(dag_run_name(run)) if workflow_of(run) == self._run else None
+        return (None, None) if requester is None or task is None else (requester, task)

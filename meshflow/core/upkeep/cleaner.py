@@ -63,7 +63,7 @@ class Cleaner:
         self._wall_at = wall_at
         self._is_dry = is_dry
         self._clears_cache = clears_cache
-        self._asked: tuple[Request, ...] = ()
+        self._pending: tuple[Request, ...] = ()
         self._seen: dict[str, int] = {}
         """For each workflow, the number of checked runs for the current rule."""
         self._code: UnusedCode | None = None
@@ -72,13 +72,13 @@ class Cleaner:
 
     def requests(self) -> tuple[Request, ...]:
         """The next requests to the store; empty when the cleaning has ended."""
-        self._asked, self._next = self._next, ()
-        return self._asked
+        self._pending, self._next = self._next, ()
+        return self._pending
 
     def answered(self, answers: Sequence[object]) -> list[RunRecord]:
         """Process the answers to `requests`. Returns the runs of this step that may be removed."""
         removable: list[RunRecord] = []
-        for request, answer in zip(self._asked, answers, strict=True):
+        for request, answer in zip(self._pending, answers, strict=True):
             match request:
                 case RemoveRun():
                     self.run_count += answer is True and self._code is None

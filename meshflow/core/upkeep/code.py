@@ -58,34 +58,34 @@ class UnusedCode:
         self._wall_at = wall_at
         self._old: list[RunRecord] = []
         """Snapshots without a recent note that they are in use."""
-        self._asked = ListRuns(parent=SNAPSHOTS)
+        self._request = ListRuns(parent=SNAPSHOTS)
         self.is_done = False
 
     def requests(self) -> tuple[Request, ...]:
         """The first requests to the store."""
-        return (self._asked,)
+        return (self._request,)
 
     def answered(self, records: Sequence[object]) -> tuple[Request, ...]:
         """The next requests to the store, after the records that it has returned; empty at the end."""
         found = [record for record in records if isinstance(record, RunRecord)]
-        if self._asked.parent == SNAPSHOTS:
+        if self._request.parent == SNAPSHOTS:
             self._old = [record for record in found if (record.ended_at or 0.0) < self._wall_at - UNUSED_S]
-            self._asked = ListRuns(parent=SCHEDULES)
+            self._request = ListRuns(parent=SCHEDULES)
         else:
             needed = {record.snapshot for record in found}
             self._old = [record for record in self._old if record.run not in needed]
-            self.is_done = self._asked.workflows_only and len(found) < _PAGE
+            self.is_done = self._request.workflows_only and len(found) < _PAGE
             if self.is_done:
                 # A snapshot that was noted in the meantime has a later `ended_at`, and stays.
                 return tuple(RemoveRun(record.run, ended_at=record.ended_at) for record in self._old)
-            self._asked = ListRuns(workflows_only=True, limit=_PAGE, before=self._next_page(found))
+            self._request = ListRuns(workflows_only=True, limit=_PAGE, before=self._next_page(found))
         self.is_done = not self._old
-        return () if self.is_done else (self._asked,)
+        return () if self.is_done else (self._request,)
 
     def _next_page(self, found: Sequence[RunRecord]) -> float | None:
         """The start of the next page: the last record of this one, because more records may have been created at the
         same time."""
-        if not self._asked.workflows_only:
+        if not self._request.workflows_only:
             return None
         first, last = found[0].created_at, found[-1].created_at
         return last if first == last else math.nextafter(last, math.inf)

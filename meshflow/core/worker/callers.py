@@ -84,8 +84,8 @@ class Callers:
 
     def gone(self, now: float) -> list[NodeId]:
         """The clients that have been silent or unreachable for too long. Each is returned once."""
-        asked = {client: check for client, check in self._checks.items() if check.probe_count == _MAX_PROBES}
-        over = {client: check.is_unreachable for client, check in asked.items() if now >= check.ask_at}
+        probed = {client: check for client, check in self._checks.items() if check.probe_count == _MAX_PROBES}
+        over = {client: check.is_unreachable for client, check in probed.items() if now >= check.ask_at}
         gone = [client for client, at in self._contact_at.items() if now - at >= SILENT_S or over.get(client, False)]
         for client in over:
             del self._checks[client]

@@ -16,7 +16,7 @@ from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import Value
 from meshflow.protocol.structs import Struct
 
-LEND_SLOT, WANT_SLOT = "lend_slot", "want_slot"
+LEND_SLOT, RECLAIM_SLOT = "lend_slot", "want_slot"
 """Messages from a task that only its node gets: the task waits for something of its own, and does not need its slot;
 the task no longer waits."""
 
@@ -59,7 +59,7 @@ class PendingSignals:
         if action == LEND_SLOT:
             self._begin_wait(attempt)
             return
-        if action == WANT_SLOT:
+        if action == RECLAIM_SLOT:
             self._end_wait(attempt)
             return
         key = call_key(attempt, call)

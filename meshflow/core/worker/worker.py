@@ -241,15 +241,15 @@ class Worker:
         self._pace.note_duration((now - ended[0].since) / ended[0].turn, own_s, len(ended), kind_of(ended[0].job))
         return ended[0]
 
-    def returned(self, attempt: Attempt, lacks: tuple[str, ...] = (), begun_count: int = 0) -> None:
+    def returned(self, attempt: Attempt, lacks: tuple[str, ...] = (), started_count: int = 0) -> None:
         """A job that was recalled, or that `lacks` an input, is returned to its owner. For a batch, these are the calls
         that have not started."""
         if (held := self._held.get(attempt)) is None:
             return
-        if not begun_count:
+        if not started_count:
             self._held.end((attempt,))
             self._note_returned(held.job, attempt)
-        self._report(Returned(attempt, lacks=lacks, begun_count=begun_count), held.owner)
+        self._report(Returned(attempt, lacks=lacks, started_count=started_count), held.owner)
 
     def signal(
         self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: Value | None, now: float

@@ -21,7 +21,7 @@ from itertools import starmap
 
 from meshflow.core.upkeep.code import FILES
 from meshflow.core.upkeep.result_generations import ANSWER_S
-from meshflow.core.worker.signals import LEND_SLOT, WANT_SLOT
+from meshflow.core.worker.signals import LEND_SLOT, RECLAIM_SLOT
 from meshflow.dependencies.observer import observer
 from meshflow.errors import RequestFailed, StoreUnavailable
 from meshflow.ids import RunId
@@ -232,7 +232,7 @@ class NodeLink:
         with self._lock:
             if self._number:
                 self._call_count += 1
-                action = LEND_SLOT if is_lent else WANT_SLOT
+                action = LEND_SLOT if is_lent else RECLAIM_SLOT
                 self._send(SignalRequest(self._number, self._call_count, action, wire.encode_value({}), None))
 
     @property

@@ -317,10 +317,10 @@ class TaskRunner:
     def _each_task(self, first: int, job: GroupJob) -> Iterator[tuple[int, str]]:
         """The number and the name of each task when it begins, until the node wants no more of them started."""
         cells, restore, begin = self._cells, self._state.restore, self._link.begin
-        cells[STARTED] = begun = (first << BITS) + 1
+        cells[STARTED] = cell = (first << BITS) + 1
         yield first, job.name
         for number, name in enumerate(job.more_names, first + 1):
-            cells[STARTED] = begun = begun + 1
+            cells[STARTED] = cell = cell + 1
             if cells[HALT] == first:  # The order matters: see `system/shared_progress.py`.
                 self._link.refuse(number)
                 return

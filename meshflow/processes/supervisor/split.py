@@ -49,7 +49,7 @@ def _check(
     paused_s: float,
 ) -> None:
     assignment.timeout = None
-    if not process.progress.begun(assignment.first_number):
+    if not process.progress.started_count(assignment.first_number):
         watch(loop, process, assignment, pid, on_split)
     elif own_time.passed_s(loop.time()) > _LONG_S / 2:
         divide(loop, process, assignment, on_split)
@@ -75,7 +75,7 @@ def _read_progress(
     loop: asyncio.AbstractEventLoop, process: TaskProcess, assignment: Assignment, on_split: Callable[[int], None]
 ) -> None:
     assignment.timeout = None
-    if started_count := process.progress.begun(assignment.first_number):
+    if started_count := process.progress.started_count(assignment.first_number):
         on_split(started_count)
     else:
         assignment.timeout = loop.call_later(_LONG_S, _read_progress, loop, process, assignment, on_split)

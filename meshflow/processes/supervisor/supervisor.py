@@ -79,7 +79,7 @@ class SupervisorEvents(Protocol):
     def store_request(self, attempt: Attempt, call: int, request: Request) -> None:
         """The task has sent a request to the store. It must be answered with `Supervisor.answer`."""
 
-    def split_off(self, attempt: Attempt, begun_count: int) -> None:
+    def split_off(self, attempt: Attempt, started_count: int) -> None:
         """A batch of calls takes long. It keeps this number of calls and starts no more. 0: an attempt behind others in
         a chain does not start."""
 
@@ -198,10 +198,10 @@ class Supervisor:
             split.divide(self._loop, process, assignment, partial(self._kill_pending, assignment, attempt, grace_s))
         self._allocator.place()
 
-    def _kill_pending(self, assignment: Assignment, attempt: Attempt, grace_s: float, begun_count: int) -> None:
+    def _kill_pending(self, assignment: Assignment, attempt: Attempt, grace_s: float, started_count: int) -> None:
         """It is now known which tasks of a pack the process has started. The attempt either runs by now, or never
         starts."""
-        self._divide(assignment, begun_count)
+        self._divide(assignment, started_count)
         if attempt in assignment.attempts:
             self.kill(attempt, assignment.pending_kills[attempt], grace_s)
 
@@ -250,16 +250,16 @@ class Supervisor:
             del self._jobs[attempt]
             self._events.split_off(attempt, 0)
 
-    def _divide(self, assignment: Assignment, begun_count: int) -> None:
+    def _divide(self, assignment: Assignment, started_count: int) -> None:
         """A job takes long. The tasks of a pack that have not started are given to free processes, and the calls of a
         batch are returned to their client."""
         if process := self._allocator.busy.get(assignment.process):
             process.drain()
         if not assignment.process:  # All its tasks have ended.
             return
-        if isinstance(assignment.job, BatchJob) and begun_count < len(assignment.job.calls):
-            self._events.split_off(assignment.attempt, begun_count)
-        self._allocator.requeue(self._singles(assignment, begun_count))
+        if isinstance(assignment.job, BatchJob) and started_count < len(assignment.job.calls):
+            self._events.split_off(assignment.attempt, started_count)
+        self._allocator.requeue(self._singles(assignment, started_count))
         self._allocator.place()
 
     # --- what is heard of processes (PoolEvents) ---

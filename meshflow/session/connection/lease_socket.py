@@ -132,10 +132,10 @@ class LeaseSocket:
         if connection is not None:
             connection.progress.halt(packet)
 
-    def begun(self, lease: int, packet: int) -> int:
+    def started_count(self, lease: int, packet: int) -> int:
         """The number of started calls of a packet. If the lease is gone, all calls count as started."""
         connection = self._connections.get(lease)
-        return sys.maxsize if connection is None else connection.progress.begun(packet)
+        return sys.maxsize if connection is None else connection.progress.started_count(packet)
 
     def results(self, lease: int, packet: int, count: int) -> list[Any]:
         """The results of the first calls of a running packet, of which this number has ended; none if the packet has
@@ -145,7 +145,7 @@ class LeaseSocket:
             return []
         results = shown_results(connection.progress, count)
         # A later packet uses the same cells, and first reports that it has started.
-        return results if connection.progress.begun(packet) < sys.maxsize else []
+        return results if connection.progress.started_count(packet) < sys.maxsize else []
 
     def answers(self, ready: Container[int]) -> tuple[list[Answer], list[int]]:
         """The new answers of leases, and the leases whose connections have closed or failed. `disconnect` must be

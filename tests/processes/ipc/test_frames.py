@@ -65,12 +65,12 @@ def test_a_frame_comes_back_equal(frame: Frame) -> None:
 @given(st.lists(st.integers(1, 50)))
 def test_a_stream_may_be_cut_anywhere(sizes: list[int]) -> None:
     stream, feeder = b"".join(map(pack, FRAMES)), reader()
-    heard: list[Frame] = []
+    received: list[Frame] = []
     for size in [*sizes, len(stream)]:
-        heard += feeder.feed(stream[:size])
+        received += feeder.feed(stream[:size])
         stream = stream[size:]
 
-    assert heard == FRAMES
+    assert received == FRAMES
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)

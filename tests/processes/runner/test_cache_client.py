@@ -27,12 +27,12 @@ Given = Any
 
 @contextmanager
 def waiting(seconds: float) -> Iterator[SupervisorBench]:
-    """An executor whose task processes wait so long for what is kept."""
+    """A supervisor whose task processes wait so long for what is kept."""
     patched_start = (
-        f"from meshflow.processes.runner import node_link as node_line; node_line.ANSWER_S = {seconds}\ntemplate.main("
+        f"from meshflow.processes.runner import node_link; node_link.ANSWER_S = {seconds}\nfork_server.main("
     )
     with pytest.MonkeyPatch.context() as patched, closing(SupervisorBench()) as made:
-        patched.setattr(launcher, "_START", launcher._START.replace("template.main(", patched_start))
+        patched.setattr(launcher, "_START", launcher._START.replace("fork_server.main(", patched_start))
         yield made
 
 

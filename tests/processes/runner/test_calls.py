@@ -22,9 +22,9 @@ def counter(padding: bytes = b"") -> Code:
     return dump_function(lambda: (function(), padding)[0])
 
 
-def called(callees: Callees, way: Callable[[str, bytes | None], object], digest: str, code: bytes | None) -> object:
+def called(callees: Callees, route: Callable[[str, bytes | None], object], digest: str, code: bytes | None) -> object:
     """What a call of the function returns."""
-    callee = way(digest, code)
+    callee = route(digest, code)
     assert callee is not None
     ((is_ok, value),) = load_results(callees.of_client(digest, None).run([dump_arguments(())]))
     assert is_ok, value

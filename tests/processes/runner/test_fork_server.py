@@ -23,9 +23,9 @@ PROGRAM = """
 import os, select, signal, socket, subprocess, sys
 from meshflow.system import process_tree
 from meshflow.system import out_of_memory
-from meshflow.processes.runner.fork_server import Template
+from meshflow.processes.runner.fork_server import ForkServer
 
-class Late(Template):
+class Late(ForkServer):
     is_late = True
 
     def _reap(self):
@@ -38,24 +38,24 @@ class Late(Template):
 
 def wait4(pid, options, wait4=os.wait4):
     reaped = wait4(pid, options)
-    if pid == fork server.first and fork server.second in fork server._numbers:
-        os.kill(fork server.second, signal.SIGKILL)
-        os.waitid(os.P_PID, fork server.second, os.WEXITED | os.WNOWAIT)
+    if pid == server.first and server.second in server._numbers:
+        os.kill(server.second, signal.SIGKILL)
+        os.waitid(os.P_PID, server.second, os.WEXITED | os.WNOWAIT)
     return reaped
 
 if "out of memory" in sys.argv:
     counts = iter([0, 1])
     out_of_memory._count = lambda root: next(counts)
 os.wait4 = wait4
-fork server = Late(socket.socket(fileno=int(sys.argv[1])))
-birth = fork server.serve()
-if birth is not None:
+server = Late(socket.socket(fileno=int(sys.argv[1])))
+setup = server.serve()
+if setup is not None:
     os.setsid()
     if "marks" in sys.argv:
-        process_tree.mark(birth.mark)
-    stray = subprocess.Popen(["sleep", "60"], start_new_session="own session" in sys.argv)
-    os.write(birth.endpoints.stdout, b"%d" % stray.pid)
-    os.read(birth.endpoints.jobs, 1)
+        process_tree.mark(setup.mark)
+    orphan = subprocess.Popen(["sleep", "60"], start_new_session="own session" in sys.argv)
+    os.write(setup.endpoints.stdout, b"%d" % orphan.pid)
+    os.read(setup.endpoints.jobs, 1)
     if "out of memory" in sys.argv:
         used = b"x" * (64 << 20)
         os.kill(os.getpid(), signal.SIGKILL)
@@ -63,7 +63,7 @@ if birth is not None:
 """
 
 
-class LateTemplate:
+class LateServer:
     """The node's end of a fork server that takes an order between hearing of the end of process 1 and looking for
     it."""
 
@@ -81,23 +81,23 @@ class LateTemplate:
 
     def spawn(self, number: int) -> tuple[int, int]:
         """Have a process forked; gives the process id of what it started, and what to close so that it ends."""
-        (jobs, until), (heard, stdout) = os.pipe(), os.pipe()
+        (jobs, until), (received, stdout) = os.pipe(), os.pipe()
         socket.send_fds(self._control, [COMMAND.pack(Command.SPAWN, number)], Endpoints(jobs, *[stdout] * 4))
         os.close(jobs)
         os.close(stdout)
-        report, told, self._pids[number] = self.report()
-        assert (report, told) == (Report.SPAWNED, number)
-        stray = int(os.read(heard, 64))
-        os.close(heard)
-        return stray, until
+        report, reported, self._pids[number] = self.report()
+        assert (report, reported) == (Report.SPAWNED, number)
+        orphan = int(os.read(received, 64))
+        os.close(received)
+        return orphan, until
 
-    def stray_of_process(self) -> int:
+    def orphan_of_process(self) -> int:
         """Have process 1 forked, and let it end; gives the process id of what it left running."""
-        stray, until = self.spawn(1)
+        orphan, until = self.spawn(1)
         os.close(until)
         assert self._process.stdout is not None
         assert self._process.stdout.readline() == b"about to reap\n"
-        return stray
+        return orphan
 
     def until_ended(self, number: int) -> None:
         """Wait for the end of a process, before it is reaped."""
@@ -116,45 +116,45 @@ class LateTemplate:
 
 
 @pytest.fixture
-def template() -> Iterator[LateTemplate]:
+def server() -> Iterator[LateServer]:
     """A fork server without task processes, which will leave something running in a session of its own."""
     with ExitStack() as opened:
-        yield LateTemplate(opened, "own session")
+        yield LateServer(opened, "own session")
 
 
 def test_what_a_process_left_running_is_spared_if_the_order_to_retire_it_comes_with_its_end(
-    template: LateTemplate,
+    server: LateServer,
 ) -> None:
-    stray = template.stray_of_process()
+    orphan = server.orphan_of_process()
 
-    template.order(Command.RETIRE, 1)
+    server.order(Command.RETIRE, 1)
 
-    assert template.report() == (Report.EXITED, 1, 0)
-    assert is_alive(stray)
+    assert server.report() == (Report.EXITED, 1, 0)
+    assert is_alive(orphan)
 
 
 def test_what_a_process_left_running_is_dead_when_its_end_is_told_whatever_else_was_ordered(
-    template: LateTemplate,
+    server: LateServer,
 ) -> None:
-    stray = template.stray_of_process()
+    orphan = server.orphan_of_process()
 
-    template.order(Command.RETIRE, 99)
+    server.order(Command.RETIRE, 99)
 
-    assert template.report() == (Report.EXITED, 1, 0)
-    assert not is_alive(stray)
+    assert server.report() == (Report.EXITED, 1, 0)
+    assert not is_alive(orphan)
 
 
 def test_what_a_process_left_running_is_spared_if_another_is_killed_as_soon_as_it_is_gone(
-    template: LateTemplate,
+    server: LateServer,
 ) -> None:
-    of_killed, until = template.spawn(2)
-    stray = template.stray_of_process()
+    of_killed, until = server.spawn(2)
+    orphan = server.orphan_of_process()
 
-    template.order(Command.RETIRE, 1)
+    server.order(Command.RETIRE, 1)
 
-    assert {template.report()[1], template.report()[1]} == {1, 2}
+    assert {server.report()[1], server.report()[1]} == {1, 2}
     os.close(until)
-    assert is_alive(stray)
+    assert is_alive(orphan)
     assert not is_alive(of_killed)
 
 
@@ -163,24 +163,24 @@ def test_by_session_or_mark_what_a_retired_process_left_is_told_from_what_anothe
     flags: tuple[str, ...],
 ) -> None:
     with ExitStack() as opened:
-        template = LateTemplate(opened, *flags)
-        of_killed, until = template.spawn(2)
-        stray = template.stray_of_process()
+        server = LateServer(opened, *flags)
+        of_killed, until = server.spawn(2)
+        orphan = server.orphan_of_process()
         os.close(until)
-        template.until_ended(2)
+        server.until_ended(2)
 
-        template.order(Command.RETIRE, 1)
+        server.order(Command.RETIRE, 1)
 
-        assert {template.report()[1], template.report()[1]} == {1, 2}
-        assert is_alive(stray)
+        assert {server.report()[1], server.report()[1]} == {1, 2}
+        assert is_alive(orphan)
         assert not is_alive(of_killed)
 
 
 def test_a_process_that_the_kernel_killed_for_lack_of_memory_is_reported_with_its_peak() -> None:
     with ExitStack() as opened:
-        template = LateTemplate(opened, "out of memory")
-        template.stray_of_process()
-        template.order(Command.KILL, 2)  # Any order lets it go on.
-        report, number, peak_mib = template.report()
+        server = LateServer(opened, "out of memory")
+        server.orphan_of_process()
+        server.order(Command.KILL, 2)  # Any order lets it go on.
+        report, number, peak_mib = server.report()
     assert (report, number) == (Report.OUT_OF_MEMORY, 1)
     assert 64 <= peak_mib < 1024

@@ -32,7 +32,7 @@ class Client:
 
     def __init__(self) -> None:
         self.poll = select.poll()
-        self.door = LeaseSocket(new_node_id(Random(os.urandom(8))), self.poll)
+        self.lease_socket = LeaseSocket(new_node_id(Random(os.urandom(8))), self.poll)
         self.answers: list[Answer] = []
         self.gone: list[int] = []
         self.callees = Callees()
@@ -45,7 +45,7 @@ class Client:
 
         def run() -> None:
             try:
-                serve(self.door.name, lease, self.callees, self._restore)
+                serve(self.lease_socket.name, lease, self.callees, self._restore)
             except Exception as problem:
                 self.problems.append(problem)
 
@@ -58,23 +58,23 @@ class Client:
 
     def welcomed(self) -> list[int]:
         """The leases whose processes have called, once there are some."""
-        return self.until(lambda: self.door.accept(self.ready()))
+        return self.until(lambda: self.lease_socket.accept(self.ready()))
 
     def admit(self, lease: int = LEASE) -> None:
         """Have a process call, and let it in."""
         self.call(lease)
         assert self.welcomed() == [lease]
-        self.door.admit(lease)
+        self.lease_socket.admit(lease)
 
     def feed(self, packet: int, function: Callable[..., object], *rows: tuple[object, ...]) -> None:
         """Feed calls of a function."""
-        self.door.feed(LEASE, packet, *dump_function(function), [dump_arguments(row) for row in rows])
+        self.lease_socket.feed(LEASE, packet, *dump_function(function), [dump_arguments(row) for row in rows])
 
     def heard(self, count: int) -> list[Answer]:
         """The first answers, once there are so many."""
 
         def listen() -> bool:
-            answers, gone = self.door.answers(self.ready())
+            answers, gone = self.lease_socket.answers(self.ready())
             self.answers += answers
             self.gone += gone
             return len(self.answers) >= count
@@ -86,17 +86,17 @@ class Client:
         """The descriptors that have something to say."""
         return [fileno for fileno, _ in self.poll.poll(0)]
 
-    def until(self, look: Callable[[], T]) -> T:
+    def until(self, probe: Callable[[], T]) -> T:
         """What `look` says, once it says anything."""
         give_up_at = time.monotonic() + PATIENCE_S
-        while not (found := look()):
+        while not (found := probe()):
             assert time.monotonic() < give_up_at
             self.poll.poll(50)
         return found
 
     def close(self) -> None:
         """Close, and see that all processes end."""
-        self.door.close()
+        self.lease_socket.close()
         for process in self._processes:
             process.join(PATIENCE_S)
             assert not process.is_alive()
@@ -168,13 +168,13 @@ def test_many_small_values_that_are_large_together(client: Client) -> None:
 
 def test_what_was_not_begun_can_be_taken_back_and_the_rest_is_done(client: Client) -> None:
     client.admit()
-    begun, may_end = threading.Event(), threading.Event()
-    _gates[LEASE] = (begun, may_end)
+    started, may_end = threading.Event(), threading.Event()
+    _gates[LEASE] = (started, may_end)
     client.feed(1, wait_at_gate, (LEASE,))
     client.feed(2, len, ("a",))
     client.feed(3, len, ("b" * 100_000,))
-    assert begun.wait(PATIENCE_S)
-    assert client.door.take_back(LEASE) == [2, 3]
+    assert started.wait(PATIENCE_S)
+    assert client.lease_socket.take_back(LEASE) == [2, 3]
     client.feed(4, len, ("abc",))
     may_end.set()
     assert [(answer.packet, results(answer)) for answer in client.heard(2)] == [(1, [None]), (4, [3])]
@@ -182,13 +182,13 @@ def test_what_was_not_begun_can_be_taken_back_and_the_rest_is_done(client: Clien
 
 def test_a_lease_ends_well_if_the_code_of_a_packet_was_with_one_taken_back_at_the_last_moment(client: Client) -> None:
     client.admit()
-    begun, may_end = threading.Event(), threading.Event()
-    _gates[LEASE] = (begun, may_end)
+    started, may_end = threading.Event(), threading.Event()
+    _gates[LEASE] = (started, may_end)
     client.feed(1, wait_at_gate, (LEASE,))
     client.feed(2, len, ("a",))
     client.feed(3, len, ("b",))
-    assert begun.wait(PATIENCE_S)
-    taken = packet_queue.take_packet(client.door._lines[LEASE].queue._reader)
+    assert started.wait(PATIENCE_S)
+    taken = packet_queue.take_packet(client.lease_socket._connections[LEASE].queue._reader)
     assert taken is not None
     assert taken[0] == 2
     may_end.set()
@@ -201,18 +201,18 @@ def test_when_the_client_hangs_up_the_process_ends_what_it_was_fed_and_goes(clie
     client.admit()
     client.feed(1, len, ("a",))
     client.heard(1)
-    client.door.hang_up(LEASE)
+    client.lease_socket.hang_up(LEASE)
     client.until(lambda: client.heard(1) and client.gone)
     assert client.gone[0] == LEASE
-    client.door.disconnect(LEASE)
-    client.door.disconnect(LEASE)
+    client.lease_socket.disconnect(LEASE)
+    client.lease_socket.disconnect(LEASE)
     assert client.problems == []
 
 
 def test_a_lease_that_is_not_wanted_any_more_ends(client: Client) -> None:
     client.call()
     assert client.welcomed() == [LEASE]
-    client.door.disconnect(LEASE)
+    client.lease_socket.disconnect(LEASE)
     client.until(lambda: client.problems)
     assert isinstance(client.problems[0], NotThere)
 
@@ -227,7 +227,7 @@ def test_who_belongs_to_another_user_is_neither_served_nor_let_in(
 ) -> None:
     monkeypatch.setattr(module, "is_own", lambda peer: False)
     with pytest.raises(NotThere, match="another user"):
-        serve(client.door.name, LEASE, Callees(), lambda: None)
+        serve(client.lease_socket.name, LEASE, Callees(), lambda: None)
 
 
 def test_nothing_is_left_open(client: Client) -> None:
@@ -236,9 +236,9 @@ def test_nothing_is_left_open(client: Client) -> None:
     client.feed(1, reversed_copy, (bytearray(100_000),))
     assert len(client.heard(1)) == 1
     client.answers.clear()
-    client.door.hang_up(LEASE)
+    client.lease_socket.hang_up(LEASE)
     client.until(lambda: client.heard(0) is not None and client.gone)
-    client.door.disconnect(LEASE)
+    client.lease_socket.disconnect(LEASE)
     client.until(lambda: len(os.listdir("/proc/self/fd")) == before)
 
 
@@ -254,8 +254,8 @@ _gates: dict[int, tuple[threading.Event, threading.Event]] = {}
 
 
 def wait_at_gate(number: int) -> None:
-    begun, may_end = _gates[number]
-    begun.set()
+    started, may_end = _gates[number]
+    started.set()
     assert may_end.wait(PATIENCE_S)
 
 
@@ -266,35 +266,35 @@ def wait_at_gate(number: int) -> None:
     "said", [b"", b"\x00" * 9, b"\x05" + b"\x00" * 8 + b"\xc1", b"\x05" + b"\x00" * 7 + b"\x01"], ids=repr
 )
 def test_who_answers_what_makes_no_sense_is_let_go_of(client: Client, said: bytes) -> None:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as talk:
-        talk.connect(client.door.name)
-        packet_queue.send(talk, LEASE, b"")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as channel:
+        channel.connect(client.lease_socket.name)
+        packet_queue.send(channel, LEASE, b"")
         assert client.welcomed() == [LEASE]
-        client.door.admit(LEASE)
+        client.lease_socket.admit(LEASE)
         if said:
-            talk.send(said)
+            channel.send(said)
         else:
-            packet_queue.send(talk, 1, msgpack.packb(("no seconds", [])))
-        answers, gone = client.door.answers(client.ready())
+            packet_queue.send(channel, 1, msgpack.packb(("no seconds", [])))
+        answers, gone = client.lease_socket.answers(client.ready())
         assert (answers, gone) == ([], [LEASE])
-        client.door.disconnect(LEASE)
+        client.lease_socket.disconnect(LEASE)
 
 
 def test_who_introduces_itself_with_what_makes_no_sense_is_not_let_in(client: Client) -> None:
-    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as talk:
-        talk.connect(client.door.name)
-        talk.send(b"x")
-        talk.settimeout(PATIENCE_S)
-        client.until(lambda: client.door.accept(client.ready()) == [] and _is_closed(talk))
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as channel:
+        channel.connect(client.lease_socket.name)
+        channel.send(b"x")
+        channel.settimeout(PATIENCE_S)
+        client.until(lambda: client.lease_socket.accept(client.ready()) == [] and _is_closed(channel))
 
 
 def test_without_descriptors_nobody_is_let_in(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> None:
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr("meshflow.session.connection.lease_socket._Line", lambda *_: refuse())
+    monkeypatch.setattr("meshflow.session.connection.lease_socket._Connection", lambda *_: refuse())
     client.call()
-    client.until(lambda: client.door.accept(client.ready()) == [] and client.problems)
+    client.until(lambda: client.lease_socket.accept(client.ready()) == [] and client.problems)
     assert isinstance(client.problems[0], NotThere)
 
 
@@ -308,19 +308,21 @@ def _is_closed(peer: socket.socket) -> bool:
 
 
 def test_the_client_sees_how_far_a_packet_is_and_has_the_process_begin_no_more_of_it(client: Client) -> None:
-    going, begun = threading.Event(), threading.Event()
-    _GATES[:] = [begun, going]
+    pending, started = threading.Event(), threading.Event()
+    _GATES[:] = [started, pending]
     client.admit()
     client.feed(3, wait_if_second, (0,), (1,), (2,), (3,))
-    assert begun.wait(PATIENCE_S)
-    assert (client.door.begun(LEASE, 3), client.door.begun(LEASE, 4)) == (2, 0)
-    assert client.door.begun(LEASE, 2) > 1000, "all of a packet that is over was begun: its answer is on its way"
-    client.door.halt(LEASE, 3)
-    going.set()
+    assert started.wait(PATIENCE_S)
+    assert (client.lease_socket.started_count(LEASE, 3), client.lease_socket.started_count(LEASE, 4)) == (2, 0)
+    assert client.lease_socket.started_count(LEASE, 2) > 1000, (
+        "all of a packet that is over was begun: its answer is on its way"
+    )
+    client.lease_socket.halt(LEASE, 3)
+    pending.set()
     (answer,) = client.heard(1)
     assert [result for _, result in load_results(answer.results)] == [0, 1]
-    client.door.halt(99, 3)
-    assert client.door.begun(99, 3) > 1000
+    client.lease_socket.halt(99, 3)
+    assert client.lease_socket.started_count(99, 3) > 1000
 
 
 _GATES: list[threading.Event] = []

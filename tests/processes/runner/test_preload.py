@@ -14,10 +14,10 @@ MakeBench = Callable[..., SupervisorBench]
 
 
 def found_in(bench: SupervisorBench, *names: str) -> list[str]:
-    def look(data, *_):
+    def probe(data, *_):
         data["found"] = [name for name in names if name in sys.modules]
 
-    return data_of(bench.run(look))["found"]
+    return data_of(bench.run(probe))["found"]
 
 
 @pytest.mark.system
@@ -51,6 +51,6 @@ def test_what_is_missing_or_may_be_edited_is_named_and_left_out(
     monkeypatch.syspath_prepend(tmp_path)
     names = ("nmupy", "beam", "optics", "", "yaml")
     assert found_in(make_bench(preload=names), *names) == ["yaml"]
-    told = capfd.readouterr().err
-    assert "'nmupy' is left out: No module named 'nmupy'" in told
-    assert "'beam' is left out: it is not an installed package" in told
+    reported = capfd.readouterr().err
+    assert "'nmupy' is left out: No module named 'nmupy'" in reported
+    assert "'beam' is left out: it is not an installed package" in reported

@@ -10,7 +10,7 @@ import pytest
 
 HEAD = """
 import os, signal, sys
-from meshflow.processes.runner import reset as surroundings
+from meshflow.processes.runner import reset
 from meshflow.processes.runner.reset import ProcessState
 
 def found():
@@ -111,7 +111,7 @@ assert ours.wait_for_output()
 )
 def test_it_is_told_when_the_node_cannot_have_read_all(harm: str) -> None:
     run(
-        f"surroundings._DRAIN_S = 0.01\n{harm}\nours.flush()\nassert not ours.wait_for_output()\nos._exit(0)",
+        f"reset._DRAIN_S = 0.01\n{harm}\nours.flush()\nassert not ours.wait_for_output()\nos._exit(0)",
         is_read=False,
     )
 

@@ -15,7 +15,7 @@ from tests.patience import PATIENCE_S
 
 
 @pytest.fixture
-def door() -> Iterator[tuple[LeaseSocket, "select.poll"]]:
+def listener() -> Iterator[tuple[LeaseSocket, "select.poll"]]:
     made = LeaseSocket(NodeId(uuid4().hex), poll := select.poll())
     yield made, poll
     made.close()
@@ -23,9 +23,9 @@ def door() -> Iterator[tuple[LeaseSocket, "select.poll"]]:
 
 @pytest.mark.parametrize("is_admitted", [False, True])
 def test_a_lease_ends_if_its_client_is_silent(
-    door: tuple[LeaseSocket, "select.poll"], is_admitted: bool, monkeypatch: pytest.MonkeyPatch
+    listener: tuple[LeaseSocket, "select.poll"], is_admitted: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    made, poll = door
+    made, poll = listener
     monkeypatch.setattr(calls, "SILENT_S", 0.1)
     process = threading.Thread(target=calls.serve, args=(made.name, 7, Mock(), Mock()), daemon=True)
     process.start()

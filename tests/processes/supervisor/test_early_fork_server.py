@@ -16,7 +16,7 @@ from tests.processes.supervisor_bench import NODE_NAME, SupervisorBench, data_of
 MakeBench = Callable[..., SupervisorBench]
 
 
-def look(data: Any, store: Any, signal: Any, context: Any) -> None:
+def probe(data: Any, store: Any, signal: Any, context: Any) -> None:
     """What a task finds."""
     import os
     import sys
@@ -31,13 +31,13 @@ def test_tasks_are_forked_from_it_and_find_what_their_node_has_now(
 ) -> None:
     monkeypatch.setenv("FORMER", "gone")
     with started_early():
-        (template,) = launcher._early
+        (server,) = launcher._early
         monkeypatch.setenv("SOCKET", "/a/path \N{GREEK SMALL LETTER MU} \udcff")
         monkeypatch.setenv("MESHFLOW_STORE__PASSWORD", "sesame")
         monkeypatch.delenv("FORMER")
         monkeypatch.setattr(sys, "path", [*sys.path, "/a/library"])
-        found = data_of(make_bench().run(look))
-    assert (found["parent"], found["node"], found["path"]) == (template.process.pid, NODE_NAME, "/a/library")
+        found = data_of(make_bench().run(probe))
+    assert (found["parent"], found["node"], found["path"]) == (server.process.pid, NODE_NAME, "/a/library")
     assert found["changed"] == [os.environ["SOCKET"], None, None]
 
 
@@ -45,10 +45,10 @@ def test_one_that_has_ended_is_replaced(make_bench: MakeBench) -> None:
     with started_early():
         launcher._early[0].process.kill()
         launcher._early[0].process.wait()
-        assert make_bench().run(look).state is State.COMPLETED
+        assert make_bench().run(probe).state is State.COMPLETED
 
 
 def test_one_that_no_node_needs_ends_at_once() -> None:
     with started_early():
-        (template,) = launcher._early
-    assert template.process.returncode is not None
+        (server,) = launcher._early
+    assert server.process.returncode is not None

@@ -16,10 +16,10 @@ from tests.processes.supervisor_bench import OTHER_RUN, data_of, is_alive
 
 
 def parent_in(bench, run, profile):
-    def look(data, *_):
+    def probe(data, *_):
         data["parent"] = os.getppid()
 
-    return data_of(bench.run(look, run=RunId(f"{run}/main:1"), profile=profile))["parent"]
+    return data_of(bench.run(probe, run=RunId(f"{run}/main:1"), profile=profile))["parent"]
 
 
 def with_module(name, **more):
@@ -32,9 +32,9 @@ def test_an_idle_template_ends_and_spares_what_its_tasks_left_running(make_bench
 
     bench = make_bench(keep_s=0.05, idle_s=0.01)
     bench.supervisor.warm(1)
-    template, program = data_of(bench.run(leave, profile=with_module("yaml")))["pids"]
-    bench.until_gone(template)
-    assert parent_in(bench, "later", with_module("yaml")) != template
+    server, program = data_of(bench.run(leave, profile=with_module("yaml")))["pids"]
+    bench.until_gone(server)
+    assert parent_in(bench, "later", with_module("yaml")) != server
     assert is_alive(program)
     bench.close()
     assert not is_alive(program)
@@ -51,9 +51,9 @@ def test_only_a_few_are_kept_and_the_one_that_was_used_last_stays(make_bench):
 
 def test_templates_and_warm_processes_end_when_memory_is_short(make_bench, monkeypatch):
     bench = make_bench()
-    template = parent_in(bench, "run", with_module("yaml", warm="code"))
+    server = parent_in(bench, "run", with_module("yaml", warm="code"))
     monkeypatch.setattr(out_of_memory, "is_short", lambda: True)
-    bench.until_gone(template)
+    bench.until_gone(server)
     assert bench.still_works()
 
 
@@ -69,11 +69,11 @@ def test_the_task_of_a_killed_template_fails_and_the_next_one_gets_another(make_
 
     bench = make_bench()
     attempt = bench.start(wait, profile=with_module("yaml"))
-    template, process = map(int, bench.until_printed(attempt, 2))
-    os.kill(template, signal.SIGKILL)
+    server, process = map(int, bench.until_printed(attempt, 2))
+    os.kill(server, signal.SIGKILL)
     assert bench.end(attempt).state is State.FAILED
     bench.until_gone(process)
-    assert parent_in(bench, "next", with_module("yaml")) != template
+    assert parent_in(bench, "next", with_module("yaml")) != server
 
 
 def test_an_import_that_hangs_delays_neither_other_runs_nor_a_kill(make_bench, tmp_path, monkeypatch):
@@ -92,14 +92,14 @@ def test_an_import_that_hangs_delays_neither_other_runs_nor_a_kill(make_bench, t
 
 @pytest.mark.parametrize("name", ["no_such_package", "yaml.no_such_module", "", "a b"])
 def test_a_module_that_this_node_lacks_is_left_out(make_bench, name):
-    def look(data, *_):
+    def probe(data, *_):
         data["found"] = "click" in sys.modules
 
-    assert data_of(make_bench().run(look, profile=Profile((name, "click"))))["found"]
+    assert data_of(make_bench().run(probe, profile=Profile((name, "click"))))["found"]
 
 
 def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_bench, monkeypatch, tmp_path):
-    def look(data, *_):
+    def probe(data, *_):
         data["pid"] = os.getpid()
 
     def meeting(mode):
@@ -111,7 +111,7 @@ def test_short_tasks_share_a_process_with_packages_and_long_ones_do_not(make_ben
     with monkeypatch.context() as patch:
         for name in ("_SECOND_PROCESS_S", "_SHORT_S"):
             patch.setattr(allocation, name, 600.0)
-        attempts = [bench.start(look, profile=profile) for _ in range(2)]
+        attempts = [bench.start(probe, profile=profile) for _ in range(2)]
         assert len({data_of(bench.end(each))["pid"] for each in attempts}) == 1
     attempts = [bench.start(meeting(mode), profile=profile, run=OTHER_RUN) for mode in (os.O_RDONLY, os.O_WRONLY)]
     assert [bench.end(each).state for each in attempts] == [State.COMPLETED] * 2

@@ -77,11 +77,11 @@ def test_the_first_task_of_a_sub_dag_gets_the_data_it_was_started_with(bench: Su
 
 
 def test_a_task_without_input_gets_one_empty_dataset_and_its_surroundings(bench: SupervisorBench) -> None:
-    def look(data: Given, _store: Given, _signal: Given, context: Given) -> None:
+    def probe(data: Given, _store: Given, _signal: Given, context: Given) -> None:
         data["context"] = context.to_dict()
         data["own name"] = "work" in data._aliases
 
-    assert data_of(bench.run(look)) == {
+    assert data_of(bench.run(probe)) == {
         "own name": True,
         "context": {
             "task_name": "work",
@@ -244,7 +244,7 @@ def test_a_task_process_takes_less_than_30_megabytes(make_bench: MakeBench) -> N
 
 
 def test_a_task_process_has_nothing_of_its_node_or_of_other_tasks(make_bench: MakeBench) -> None:
-    def look(data: Given, *_: Given) -> None:
+    def probe(data: Given, *_: Given) -> None:
         import signal
 
         links = [f"/proc/self/fd/{fileno}" for fileno in range(100)]
@@ -255,7 +255,7 @@ def test_a_task_process_has_nothing_of_its_node_or_of_other_tasks(make_bench: Ma
         with open("/proc/self/oom_score_adj") as file:
             data["is first to go for want of memory"] = int(file.read()) > 0
 
-    assert data_of(make_bench().run(look)) == {
+    assert data_of(make_bench().run(probe)) == {
         "descriptors": ["/dev/null", "/memfd", "pipe", "pipe", "socket", "socket"],
         "arguments": ["meshflow-task"],
         "handler": True,
@@ -283,7 +283,7 @@ def test_a_process_that_can_never_be_started_fails_its_task_with_the_reason(
 
 
 def test_the_next_task_finds_the_surroundings_as_they_were(bench: SupervisorBench) -> None:
-    def look(data: Given, *_: Given) -> None:
+    def probe(data: Given, *_: Given) -> None:
         import signal
 
         os.umask(umask := os.umask(0))
@@ -314,9 +314,9 @@ def test_the_next_task_finds_the_surroundings_as_they_were(bench: SupervisorBenc
         sys.stdout.close()
         sys.stderr = io.StringIO()
 
-    first = bench.run(look)
+    first = bench.run(probe)
     assert bench.run(disturb).reason == ""
-    attempt = bench.start(look)
+    attempt = bench.start(probe)
 
     assert data_of(bench.end(attempt)) == data_of(first)
     assert bench.printed(attempt) == "heard\n"

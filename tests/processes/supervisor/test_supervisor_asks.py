@@ -187,7 +187,7 @@ def test_a_thread_that_a_task_left_cannot_speak_for_the_next_one(bench: Supervis
         thread.start()
         started.wait()
 
-    def look(data: Given, *_: Given) -> None:
+    def probe(data: Given, *_: Given) -> None:
         import builtins
 
         builtins.resume.set()  # type: ignore[attr-defined]
@@ -195,7 +195,7 @@ def test_a_thread_that_a_task_left_cannot_speak_for_the_next_one(bench: Supervis
         data["raised"] = builtins.left  # type: ignore[attr-defined]
 
     assert bench.run(leave).state is State.COMPLETED
-    assert data_of(bench.run(look)) == {"raised": "RequestFailed"}
+    assert data_of(bench.run(probe)) == {"raised": "RequestFailed"}
 
 
 def test_a_question_left_unanswered_by_the_end_of_its_task_is_given_up(bench: SupervisorBench) -> None:
@@ -214,7 +214,7 @@ def test_a_question_left_unanswered_by_the_end_of_its_task_is_given_up(bench: Su
         builtins.asker.start()  # type: ignore[attr-defined]
         signal.is_stopped  # noqa: B018
 
-    def look(data: Given, *_: Given) -> None:
+    def probe(data: Given, *_: Given) -> None:
         import builtins
 
         builtins.asker.join()  # type: ignore[attr-defined]
@@ -226,7 +226,7 @@ def test_a_question_left_unanswered_by_the_end_of_its_task_is_given_up(bench: Su
     bench.supervisor.answer(attempt, plain.call, {"is_stopped": False})
     bench.end(attempt)
 
-    assert data_of(bench.run(look)) == {"raised": "RequestFailed"}
+    assert data_of(bench.run(probe)) == {"raised": "RequestFailed"}
 
 
 # --- the store ---
@@ -322,7 +322,7 @@ def test_a_task_that_computes_finds_the_stop_when_it_looks(bench: SupervisorBenc
 
 
 def test_the_stop_of_one_task_is_not_seen_by_the_next(bench: SupervisorBench) -> None:
-    def look(data: Given, _store: Given, signal: Given, _context: Given) -> None:
+    def probe(data: Given, _store: Given, signal: Given, _context: Given) -> None:
         import select
 
         signal.is_stopped  # noqa: B018
@@ -330,10 +330,10 @@ def test_the_stop_of_one_task_is_not_seen_by_the_next(bench: SupervisorBench) ->
         data["pid"] = os.getpid()
 
     seen = []
-    for is_told in (True, False, True, False):
-        attempt = bench.start(look)
+    for is_notified in (True, False, True, False):
+        attempt = bench.start(probe)
         signal = asked(bench, attempt)
-        if is_told:
+        if is_notified:
             bench.supervisor.notify_stopping(attempt)
         bench.supervisor.answer(attempt, signal.call, {"is_stopped": False})
         seen.append(data_of(bench.end(attempt)))

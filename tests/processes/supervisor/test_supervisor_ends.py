@@ -247,9 +247,9 @@ def test_when_the_template_dies_its_tasks_fail_with_all_they_started_and_the_nex
     pids = [int(line) for line in bench.until_printed(attempt, 2)]
     (task_process,) = bench.supervisor.process_ids
     with open(f"/proc/{task_process}/stat") as file:
-        template = int(file.read().rpartition(")")[2].split()[1])
+        server = int(file.read().rpartition(")")[2].split()[1])
 
-    os.kill(template, signal.SIGKILL)
+    os.kill(server, signal.SIGKILL)
 
     reason = "the task process was lost with the process that starts them, which was killed by SIGKILL"
     assert bench.end(attempt).reason == reason

@@ -58,14 +58,14 @@ def test_a_task_that_goes_on_after_being_told_to_end_is_failed_all_the_same(
     def stubborn(data: Given, *_: Given) -> None:
         import threading
 
-        told = threading.Event()
+        reported = threading.Event()
         if stubbornness == "handler":
-            signal.signal(signal.SIGTERM, lambda *_: told.set())
+            signal.signal(signal.SIGTERM, lambda *_: reported.set())
         if stubbornness == "ignore":
             signal.signal(signal.SIGTERM, signal.SIG_IGN)
         try:
             print("ready")
-            told.wait()
+            reported.wait()
         except BaseException:
             data["x"] = 1
 

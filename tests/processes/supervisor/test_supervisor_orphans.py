@@ -112,11 +112,11 @@ def test_all_processes_are_gone_when_the_node_is_killed(behaviour: str) -> None:
 def test_tasks_end_even_if_node_and_template_are_killed_at_once() -> None:
     with node("wait") as (process, pids):
         task_process = pids[1]
-        template = parent_of(task_process)
+        server = parent_of(task_process)
 
-        os.kill(template, signal.SIGSTOP)  # So that it cannot do anything for them.
+        os.kill(server, signal.SIGSTOP)  # So that it cannot do anything for them.
         process.kill()
-        os.kill(template, signal.SIGKILL)
+        os.kill(server, signal.SIGKILL)
 
         assert end_times([task_process])[0] < GONE_S
 

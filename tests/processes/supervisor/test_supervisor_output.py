@@ -13,14 +13,14 @@ MakeBench = Callable[..., SupervisorBench]
 
 
 def test_all_that_a_task_causes_to_be_printed_is_captured_by_stream(bench: SupervisorBench) -> None:
-    def talk(*_: Given) -> None:
+    def channel(*_: Given) -> None:
         print("by print")
         os.write(1, b"by the descriptor\n")
         os.system("echo by a program; echo its trouble >&2")
         print("without newline", end="")
         print("trouble", file=sys.stderr)
 
-    attempt = bench.start(talk)
+    attempt = bench.start(channel)
     bench.end(attempt)
 
     assert bench.printed(attempt).splitlines() == [
@@ -49,10 +49,10 @@ def test_output_belongs_to_the_attempt_that_printed_it(bench: SupervisorBench) -
     attempts = []
     for number in range(100):
 
-        def say(*_: Given, number: int = number) -> None:
+        def emit(*_: Given, number: int = number) -> None:
             print(number)
 
-        attempts.append(bench.start(say))
+        attempts.append(bench.start(emit))
         if number % 3:
             bench.end(attempts[-1])
     for attempt in attempts:
@@ -62,11 +62,11 @@ def test_output_belongs_to_the_attempt_that_printed_it(bench: SupervisorBench) -
 
 
 def test_output_is_seen_while_the_task_runs(bench: SupervisorBench) -> None:
-    def say_and_wait(_data: Given, _store: Given, signal: Given, _context: Given) -> None:
+    def print_and_wait(_data: Given, _store: Given, signal: Given, _context: Given) -> None:
         print("are you there?")
         signal.join_dags([])
 
-    attempt = bench.start(say_and_wait)
+    attempt = bench.start(print_and_wait)
 
     assert bench.until_printed(attempt) == ["are you there?"]
     bench.until(lambda: bench.signals and bench.signals[-1].attempt == attempt)

@@ -103,7 +103,7 @@ def test_each_task_of_a_pack_may_ask_and_gets_its_own_answers(single: Supervisor
 
 @pytest.mark.usefixtures("in_peace")
 def test_a_stop_told_to_a_task_of_a_pack_is_seen_by_that_task_alone(single: SupervisorBench) -> None:
-    def look(data: Given, _store: Given, signal: Given, context: Given) -> None:
+    def probe(data: Given, _store: Given, signal: Given, context: Given) -> None:
         import select
 
         if context.task_name == "0":
@@ -112,7 +112,7 @@ def test_a_stop_told_to_a_task_of_a_pack_is_seen_by_that_task_alone(single: Supe
             select.select([signal.stop_fileno()], [], [], PATIENCE_S * (context.task_name == "2"))[0]
         )
 
-    attempts = start(single, look, 4)
+    attempts = start(single, probe, 4)
     single.supervisor.notify_stopping(attempts[2])
     single.until(lambda: single.signals)
     let_go(single, single.signals[0])

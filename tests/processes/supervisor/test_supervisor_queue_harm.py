@@ -192,13 +192,13 @@ def test_jobs_that_cannot_be_handed_over_wait_until_they_can_be(
 
 
 def test_a_stop_told_to_a_queued_task_is_seen_by_that_task_alone(single: SupervisorBench) -> None:
-    def look(data: Given, _store: Given, signal: Given, _context: Given) -> None:
+    def probe(data: Given, _store: Given, signal: Given, _context: Given) -> None:
         import select
 
         data["is told"] = bool(select.select([signal.stop_fileno()], [], [], data["wait_s"])[0])
 
     holder = held(single)
-    attempts = [single.start(look, inputs=[("a", None, {"wait_s": wait_s})]) for wait_s in (0, PATIENCE_S, 0.05, 0.05)]
+    attempts = [single.start(probe, inputs=[("a", None, {"wait_s": wait_s})]) for wait_s in (0, PATIENCE_S, 0.05, 0.05)]
     single.supervisor.notify_stopping(attempts[1])
     single.supervisor.recall([attempts[0]])  # The others are given anew, and the notice with them.
     let_go(single, holder)
@@ -259,20 +259,20 @@ def hostile() -> dict[str, Callable[..., None]]:
                         act(own)
 
     def garbage() -> None:
-        use(socket.SOCK_STREAM, lambda talk: talk.sendall(b"\x00nonsense"))
+        use(socket.SOCK_STREAM, lambda channel: channel.sendall(b"\x00nonsense"))
 
     def speak_early() -> None:
         end = pack(TaskEnded(1, State.COMPLETED, b"", None, "", 1.0, 2.0, False))
-        use(socket.SOCK_STREAM, lambda talk: talk.sendall(end))
+        use(socket.SOCK_STREAM, lambda channel: channel.sendall(end))
 
     def claim() -> None:
         end = pack(TaskEnded(1, State.COMPLETED, b"", None, "", 1.0, 2.0, False, file_bytes=7))
-        use(socket.SOCK_STREAM, lambda talk: talk.sendall(end))
+        use(socket.SOCK_STREAM, lambda channel: channel.sendall(end))
 
     def flood() -> None:
         data = pack(StoreCall(10**6, 1, wire.encode(GetField(RunId("0" * 24), "data", "x")))) * 100
         while True:
-            use(socket.SOCK_STREAM, lambda talk: talk.sendall(data))
+            use(socket.SOCK_STREAM, lambda channel: channel.sendall(data))
 
     def steal() -> None:
         use(socket.SOCK_SEQPACKET, lambda jobs: [jobs.recv(100_000) for _ in range(2)])
@@ -307,11 +307,11 @@ def test_a_hostile_task_harms_none_of_those_behind_it(single: SupervisorBench, h
     attempts = []
     for number in range(40):
 
-        def say(data: Given, *_: Given, number: int = number) -> None:
+        def emit(data: Given, *_: Given, number: int = number) -> None:
             data["pid"] = os.getpid()
             print(number)
 
-        attempts.append(single.start(say))
+        attempts.append(single.start(emit))
 
     assert single.end(first).reason.startswith(reason)
     assert single.printed(first).strip() not in map(str, pids_of(single, attempts))
@@ -360,11 +360,11 @@ def test_many_tasks_and_crashes_leave_no_descriptor_behind(make_bench: MakeBench
     bench.supervisor.warm(2)
     bench.supervisor.resize(2)
     assert bench.still_works()
-    fleet = bench.supervisor._pool
+    pool = bench.supervisor._pool
 
     def is_at_rest() -> bool:
-        are_ready = [process.run for process in fleet.processes] == ["", ""] and len(bench.supervisor.process_ids) == 2
-        return are_ready and not any(capture.is_open for capture in fleet._orphan_output)
+        are_ready = [process.run for process in pool.processes] == ["", ""] and len(bench.supervisor.process_ids) == 2
+        return are_ready and not any(capture.is_open for capture in pool._orphan_output)
 
     bench.until_seen(is_at_rest)
     before = len(os.listdir("/proc/self/fd"))
