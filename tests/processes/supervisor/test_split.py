@@ -21,7 +21,9 @@ class Pack:
 
 def test_a_pack_that_has_ended_does_not_wait_for_the_collector() -> None:
     loop = asyncio.new_event_loop()
-    process = cast(TaskProcess, SimpleNamespace(progress=SimpleNamespace(begun=lambda _: 1, halt=lambda _: None)))
+    process = cast(
+        TaskProcess, SimpleNamespace(progress=SimpleNamespace(started_count=lambda _: 1, halt=lambda _: None))
+    )
     gc.disable()
     try:
         ended, parted = Pack(), Pack()
