@@ -5,8 +5,13 @@ BIN := $(VENV)/bin
 SEED ?= 1
 NODES ?= 5
 
-# One more than a small machine has cores, because tests of a mesh often wait.
-PARALLEL := -n 3 --dist worksteal
+# Twice the cores of a small machine, because tests of a mesh often wait.
+WORKERS ?= 4
+# What tests may not skip for, by the names in the summary: REQUIRE="mongod podman".
+REQUIRE ?=
+PYTEST = $(BIN)/python -m pytest --quiet $(addprefix --require=,$(REQUIRE))
+# By files, so that the fixtures of a file are set up once, and in the order of tests/conftest.py.
+PARALLEL = -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 MAKEFLAGS += --no-print-directory
 
 # Where Python is told to keep no bytecode, each of the many processes that tests start would compile the package again.
@@ -18,7 +23,7 @@ find_python = for each in $(or $(PYTHON),python3.14 python3.13 python3.12 python
 	done
 
 .DEFAULT_GOAL := help
-.PHONY: help setup run check test quick libraries system sim chaos bench figures docs build clean
+.PHONY: help setup run lint check unit test quick extras libraries system sim chaos bench figures docs build clean
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -29,14 +34,26 @@ run: $(VENV)/.plain ## Start a mesh on this machine and watch it work: `meshflow
 	@$(BIN)/meshflow demo
 	@echo "(meshflow is in $(BIN): . $(BIN)/activate)"
 
-check: $(VENV)/.test ## Format, lint, types and house rules, without changing anything
+lint: $(VENV)/.test
 	@$(BIN)/ruff format --check --quiet . || { echo "some files are not formatted; run: $(BIN)/ruff format ."; exit 1; }
 	@$(BIN)/ruff check --quiet .
-	@$(BIN)/mypy
-	@$(BIN)/python -m pytest --quiet --no-header tests/test_tidy.py
 
-test: check ## Check, then run all tests; each run tells what was skipped, and why
-	@$(BIN)/python -m pytest $(PARALLEL) --ignore tests/test_tidy.py
+check: lint ## Format, lint, types and house rules, without changing anything
+	@$(BIN)/mypy
+	@$(PYTEST) tests/test_tidy.py
+
+# The tests of these folders start processes or servers, or simulate a mesh. Elsewhere, such tests have a marker.
+NOT_UNIT := $(addprefix tests/,containers libraries notebooks processes sim system volumes)
+
+unit: WORKERS = auto
+unit: $(VENV)/.test ## Run the tests that need no mesh, server or long simulation: in a minute
+	@$(PYTEST) $(PARALLEL) -m "not system and not slow" $(addprefix --ignore ,$(NOT_UNIT))
+
+test: lint ## All checks and all tests; the summary says what skipped tests need
+	@$(BIN)/mypy --no-error-summary & types=$$!; \
+	$(PYTEST) $(PARALLEL); status=$$?; \
+	wait $$types || { echo "mypy has failed; to see why: make check"; exit 1; }; \
+	exit $$status
 
 # Simulations and replacements of servers take half of the time, and use nothing that differs between Pythons.
 NOT_QUICK := tests/test_tidy.py tests/sim tests/containers tests/store/test_mongo_faults.py
@@ -44,17 +61,22 @@ NOT_QUICK := tests/test_tidy.py tests/sim tests/containers tests/store/test_mong
 QUICK_SYSTEM := $(addprefix tests/system/test_,examples.py code_of_runs.py odd_modules.py)
 
 quick: $(VENV)/.test ## Run the quick tests and the examples, for example on another Python (VENV=... PYTHON=...)
-	@$(BIN)/python -m pytest $(PARALLEL) -m "not system" $(addprefix --ignore ,$(NOT_QUICK))
-	@$(BIN)/python -m pytest $(PARALLEL) $(QUICK_SYSTEM)
+	@$(PYTEST) $(PARALLEL) -m "not system" $(addprefix --ignore ,$(NOT_QUICK))
+	@$(PYTEST) $(PARALLEL) $(QUICK_SYSTEM)
 
-LIBRARIES := astropy h5py jax matplotlib numba polars pyarrow pydantic torch xarray
+EXTRAS := h5py pandas pillow polars pyarrow pydantic-settings python-dotenv scikit-learn xarray
 
-libraries: $(VENV)/.test ## Install torch, jax and eight other large libraries into .venv, and run a workflow with each
+extras: $(VENV)/.test ## Install pandas, scikit-learn, xarray and other small libraries without which some tests skip
+	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(EXTRAS)
+
+LIBRARIES := astropy jax matplotlib numba opencv-python-headless torch
+
+libraries: extras ## Install torch, jax and other large libraries too, and run a workflow with each
 	@$(BIN)/python -m pip --disable-pip-version-check install -qq $(LIBRARIES)
-	@MESHFLOW_TEST_LIBRARIES=1 $(BIN)/python -m pytest tests/libraries
+	@MESHFLOW_TEST_LIBRARIES=1 $(PYTEST) tests/libraries
 
 system: $(VENV)/.test ## Run only the tests that start real processes
-	@$(BIN)/python -m pytest $(PARALLEL) -m system
+	@$(PYTEST) $(PARALLEL) -m system
 
 sim: $(VENV)/.plain ## Simulate a mesh under faults, the same for the same SEED= and NODES=
 	@$(BIN)/python -m meshflow.sim --seed $(SEED) --nodes $(NODES)
@@ -100,9 +122,11 @@ $(VENV)/.plain: setup.cfg pyproject.toml | $(VENV)/bin/python
 	@$(BIN)/python -m compileall -q meshflow
 	@touch $@
 
+# pytest compiles the tests when it first collects them: once here, not in each worker. Errors show when they run.
 $(VENV)/.test: setup.cfg pyproject.toml | $(VENV)/bin/python
 	@$(BIN)/python -m pip --disable-pip-version-check install -qq -e '.[test]' $(EDITABLE)
 	@$(BIN)/python -m compileall -q meshflow
+	@$(PYTEST) --collect-only >/dev/null || true
 	@touch $(VENV)/.plain $@
 
 $(VENV)/.docs: setup.cfg pyproject.toml | $(VENV)/bin/python

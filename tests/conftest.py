@@ -2,12 +2,15 @@
 
 import gc
 import os
+import sys
 from collections.abc import Generator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from meshflow.pickling import pickler
 from tests.skips import REMEDIES, SkipsPlugin
 
 # The contract of stores is imported by tests in several folders; its assertions must explain themselves in all of them.
@@ -25,6 +28,17 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 # How busy the machine is may fail no test, and each run tries the same examples.
 settings.register_profile("patient", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("patient")
+
+
+# A worker of xdist has no main file, so MeshFlow would take it for a prompt, and send all modules of this suite with
+# each function. With this it is pytest, as it is without workers.
+vars(sys.modules["__main__"]).setdefault("__file__", str(Path(pytest.__file__).with_name("__main__.py")))
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _own_modules_only() -> None:
+    """Calls carry each module whose objects this process has ever pickled. Those of other files are not needed."""
+    pickler.named.clear()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -50,3 +64,9 @@ def pytest_collection() -> Generator[None, object, object]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Workers take whole files in this order. Those with long tests come first, so that all workers end together."""
+    long_files = {item.path for item in items if item.get_closest_marker("system") or item.get_closest_marker("slow")}
+    items.sort(key=lambda item: item.path not in long_files)

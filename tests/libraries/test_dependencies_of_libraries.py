@@ -13,6 +13,7 @@ import pytest
 from meshflow.protocol.records import State
 from tests.skips import needs_library
 from tests.system.conftest import calm_pair as calm_pair
+from tests.system.conftest import shared_meshes as shared_meshes
 from tests.system.real_mesh import RealMesh, finish
 
 pytestmark = pytest.mark.system

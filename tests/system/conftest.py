@@ -2,15 +2,28 @@
 
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import cache
 from pathlib import Path
 
 import pytest
 
 from meshflow.client.client import Client
 from tests.system.network import ADDRESSES, hosts, three_hosts
-from tests.system.real_mesh import RealMesh
+from tests.system.real_mesh import RealMesh, running
 
-__all__ = ["MakeMesh", "calm", "calm_pair", "client", "hosts", "make_mesh", "mesh", "pair", "three_hosts"]
+__all__ = [
+    "MakeMesh",
+    "calm",
+    "calm_pair",
+    "client",
+    "hosts",
+    "make_mesh",
+    "mesh",
+    "pair",
+    "shared_meshes",
+    "three_hosts",
+]
 
 MakeMesh = Callable[..., RealMesh]
 
@@ -33,28 +46,25 @@ def make_mesh(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[MakeMe
         print(mesh.logs())  # pytest shows it if the test failed
 
 
-@pytest.fixture(scope="module")
-def calm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
-    """One node with two slots, for all tests of a file that do it no harm."""
-    yield from _running(tmp_path_factory, "a")
+@pytest.fixture(scope="session")
+def shared_meshes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., RealMesh]]:
+    """Gives the mesh with the nodes of these names. Each worker of pytest starts it once, when it is first needed."""
+    with ExitStack() as opened:
+        yield cache(lambda *names: opened.enter_context(running(tmp_path_factory.mktemp("shared") / "mesh", *names)))
 
 
 @pytest.fixture(scope="module")
-def calm_pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
+def calm(shared_meshes: Callable[..., RealMesh]) -> Iterator[RealMesh]:
+    """One node with two slots, for all tests that do it no harm. Its store has the runs of other files."""
+    yield (mesh := shared_meshes("a"))
+    mesh.reset()
+
+
+@pytest.fixture(scope="module")
+def calm_pair(shared_meshes: Callable[..., RealMesh]) -> Iterator[RealMesh]:
     """The same with two such nodes."""
-    yield from _running(tmp_path_factory, "a", "b")
-
-
-def _running(folders: pytest.TempPathFactory, *names: str) -> Iterator[RealMesh]:
-    mesh = RealMesh(folders.mktemp("calm") / "mesh")
-    try:
-        for name in names:
-            mesh.start(name)
-        mesh.await_ready()
-        yield mesh
-    finally:
-        mesh.close()
-        print(mesh.logs())
+    yield (mesh := shared_meshes("a", "b"))
+    mesh.reset()
 
 
 @pytest.fixture

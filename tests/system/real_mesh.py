@@ -1,4 +1,4 @@
-"""A mesh of real node processes with folders of its own, for one test or one file of tests.
+"""A mesh of real node processes with folders of its own, for one test or for many.
 
 Every node holds the other end of a pipe of this process (`--until-eof`), so that none outlives the tests, whatever way
 they end; those that a test has not ended are killed by their process ids when the mesh is closed.
@@ -6,11 +6,13 @@ they end; those that a test has not ended are killed by their process ids when t
 
 import os
 import select
+import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
@@ -33,6 +35,9 @@ DEFAULT_QUEUES = ("workflow", "dag", "task")
 
 _POLL_S = 0.02
 
+_MAX_POLL_S = 0.3
+"""A poll that takes long, such as a command, is followed by a pause as long, up to this: the mesh needs the CPU."""
+
 T = TypeVar("T")
 
 
@@ -40,12 +45,13 @@ def eventually(look: Callable[[], T], what: str, seconds: float = PATIENCE_S) ->
     """What `look` gives as soon as that is true; fails after `seconds`, telling what it gave last."""
     until = time.monotonic() + seconds
     while True:
+        polled_at = time.monotonic()
         found = look()
         if found:
             return found
         if time.monotonic() > until:
             raise AssertionError(f"not within {seconds:g} s: {what}; at last there was {found!r}")
-        time.sleep(_POLL_S)
+        time.sleep(min(max(time.monotonic() - polled_at, _POLL_S), _MAX_POLL_S))
 
 
 def is_running(pid: int) -> bool:
@@ -109,6 +115,8 @@ class RealMesh:
             "--slots",
             str(slots),
         ]
+        if name in self._nodes and self._nodes[name].poll() is not None:
+            _let_go(self._nodes[name])
         with self.log(name).open("ab") as log:
             self._nodes[name] = subprocess.Popen(
                 [*self.command, *command, *more],
@@ -171,6 +179,17 @@ class RealMesh:
             process.kill()
         for process in self._nodes.values():
             _let_go(process)
+
+    def reset(self) -> None:
+        """Close the clients and empty the folder of the user, for the next file of tests. The nodes go on."""
+        while self._clients:
+            self._clients.pop().close()
+        for path in self.work.iterdir():
+            if path.is_dir() and not path.is_symlink():
+                shutil.rmtree(path)
+            else:
+                path.unlink()
+        print(self.logs())  # pytest shows it if the test failed
 
     def expect_silence(self) -> None:
         """Have clients wait for a silent node for a moment only, as this test has some that are."""
@@ -243,6 +262,21 @@ class RealMesh:
         self.client().nodes()
         owner = self.client().load(run.id).owner
         return self.client().mesh.node_name(owner) if owner else ""
+
+
+@contextmanager
+def running(folder: Path, *names: str, slots: int = 2) -> Iterator[RealMesh]:
+    """A mesh of nodes that serve all queues, are ready and know each other."""
+    mesh = RealMesh(folder)
+    try:
+        for name in names:
+            mesh.start(name, slots=slots)
+        mesh.await_ready()
+        mesh.await_nodes(len(names))
+        yield mesh
+    finally:
+        mesh.close()
+        print(mesh.logs())  # pytest shows it if the test failed
 
 
 def _let_go(process: "subprocess.Popen[bytes]") -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from meshflow.protocol.records import State
 from tests.patience import IS_LONG
-from tests.system.real_mesh import RealMesh, finish
+from tests.system.real_mesh import RealMesh, finish, running
 
 pytestmark = pytest.mark.system
 
@@ -267,11 +267,8 @@ class Project:
 
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
-    mesh = RealMesh(tmp_path_factory.mktemp("mesh"))
-    mesh.start("ann", slots=1)
-    mesh.await_ready()
-    yield mesh
-    mesh.close()
+    with running(tmp_path_factory.mktemp("mesh"), "ann", slots=1) as mesh:
+        yield mesh
 
 
 SEEDS = range(100 if IS_LONG else 4)

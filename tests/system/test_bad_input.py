@@ -3,7 +3,6 @@
 import json
 import socket
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -62,18 +61,10 @@ FILES = {
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
-    """One node."""
-    mesh = RealMesh(tmp_path_factory.mktemp("bad") / "mesh")
-    try:
-        mesh.start("only")
-        mesh.await_ready()
-        for name, text in FILES.items():
-            mesh.write(f"{name}.py", text)
-        yield mesh
-    finally:
-        mesh.close()
-        print(mesh.logs())
+def mesh(calm: RealMesh) -> RealMesh:
+    for name, text in FILES.items():
+        calm.write(f"{name}.py", text)
+    return calm
 
 
 def sentence(result: "subprocess.CompletedProcess[str]", code: int) -> str:
@@ -140,6 +131,7 @@ def test_a_queue_that_nobody_serves_is_accepted_and_shown(mesh: RealMesh) -> Non
     mesh.await_ready("gpu")
     run = mesh.client().run(submitted.stdout.strip())
     assert finish(run) is State.COMPLETED, run.reason
+    mesh.stop("gpu")
 
 
 def _warnings(mesh: RealMesh, word: str) -> str:

@@ -153,13 +153,14 @@ d.define({working: echoing, echoing: asking, asking: failing})
 
 def test_plain_tasks_failures_and_those_that_read_the_data_store(mesh: RealMesh) -> None:
     path = mesh.write("plain.py", PLAIN)
-    runs = [mesh.submit(path, {"folder": folder}, keep_data=True) for folder in ("here", "there")]
-    assert [finish(run) for run in runs] == [State.FAILED] * 2
+    for folder in ("here", "there"):  # In turn, because the cache keeps the result that is saved last.
+        last = mesh.submit(path, {"folder": folder}, keep_data=True)
+        assert finish(last) is State.FAILED
     again = mesh.submit(path, {"folder": "there"})
     assert finish(again) is State.FAILED
     assert cached(again) == ["ask", "echo", "work"]
     assert printed(again) == ["fail"]
-    assert runs[1].result("ask")["folder"] == "there"
+    assert last.result("ask")["folder"] == "there"
 
 
 def test_calls_are_found_by_the_next_client(mesh: RealMesh, tmp_path: Path) -> None:

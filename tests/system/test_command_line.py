@@ -3,7 +3,6 @@
 import json
 import os
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -54,21 +53,10 @@ d.define({PythonTask(name="t", callback=wait): PythonTask(name="after", callback
 
 
 @pytest.fixture(scope="module")
-def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
-    """Two nodes that do everything."""
-    mesh = RealMesh(tmp_path_factory.mktemp("cli") / "mesh")
-    try:
-        mesh.start("one")
-        mesh.start("two")
-        mesh.await_ready()
-        mesh.await_nodes(2)
-        mesh.write("failing.py", FAILING)
-        mesh.write("endless.py", ENDLESS)
-        mesh.write("patient.py", PATIENT)
-        yield mesh
-    finally:
-        mesh.close()
-        print(mesh.logs())
+def mesh(calm_pair: RealMesh) -> RealMesh:
+    for name, text in {"failing.py": FAILING, "endless.py": ENDLESS, "patient.py": PATIENT}.items():
+        calm_pair.write(name, text)
+    return calm_pair
 
 
 def pids(mesh: RealMesh) -> list[int]:
@@ -196,13 +184,13 @@ def test_status_shows_nodes_and_runs(mesh: RealMesh) -> None:
     eventually(lambda: mesh.client().load(run.id).state.is_final, "the record is final")
     mesh.await_nodes(2)  # On a busy machine one may have been suspected for a moment.
     status = as_json(mesh.cli("status", "-o", "json", "--limit", "1000"))
-    assert sorted(node["name"] for node in status["nodes"]["items"]) == ["one", "two"]
+    assert sorted(node["name"] for node in status["nodes"]["items"]) == ["a", "b"]
     assert {node["state"] for node in status["nodes"]["items"]} == {"alive"}
     (mine,) = [each for each in status["runs"]["items"] if each["id"] == run.id]
     assert (mine["state"], mine["counts"]) == ("completed", {"total": 2, "done": 2, "reused": 0})
-    assert mine["owner"]["node"] in ("one", "two")
+    assert mine["owner"]["node"] in ("a", "b")
     nodes = as_json(mesh.cli("nodes", "-o", "json"))
-    assert sorted(node["pid"] for node in nodes["items"]) == sorted([mesh.pid("one"), mesh.pid("two")])
+    assert sorted(node["pid"] for node in nodes["items"]) == sorted([mesh.pid("a"), mesh.pid("b")])
 
 
 def test_run_leaves_nothing_behind(mesh: RealMesh, tmp_path: Path) -> None:

@@ -20,7 +20,7 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import ListRuns, RemoveRun, Sweep, Swept
 from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S
-from tests.system.real_mesh import RealMesh, events, eventually, finish
+from tests.system.real_mesh import RealMesh, events, eventually, finish, running
 
 pytestmark = pytest.mark.system
 
@@ -178,13 +178,8 @@ main.define({task: slow_task for task in done_tasks} | {slow_task: PythonTask(na
 
 @pytest.fixture(scope="module")
 def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
-    mesh = RealMesh(tmp_path_factory.mktemp("mesh"))
-    mesh.start("ann", slots=3)
-    mesh.start("bob", slots=3)
-    mesh.await_ready()
-    mesh.await_nodes(2)
-    yield mesh
-    mesh.close()
+    with running(tmp_path_factory.mktemp("mesh"), "ann", "bob", slots=3) as mesh:
+        yield mesh
 
 
 @pytest.fixture(autouse=True)

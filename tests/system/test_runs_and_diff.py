@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from meshflow.client.run_diff import diff_runs
 from meshflow.client.run_search import FileUse, RunSearch
 from meshflow.protocol.records import State
 from meshflow.session.runs.results import available_results
-from tests.system.real_mesh import RealMesh, finish
+from tests.system.real_mesh import RealMesh, finish, running
 
 pytestmark = pytest.mark.system
 
@@ -36,6 +37,13 @@ def merge(fits, frame, folder):
 def peaks(sample: str, folder: str, width: float = 1.0, scans: int = 2, database: str = "", ids: list[int] = []):
     return merge(fit.map(list(range(3 - scans, 3)), width=width, folder=folder), frame(width), folder)
 """
+
+
+@pytest.fixture(scope="module")
+def calm(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
+    """Not the shared mesh, because searches go through all runs of the store."""
+    with running(tmp_path_factory.mktemp("mesh"), "a") as mesh:
+        yield mesh
 
 
 @pytest.fixture(scope="module")

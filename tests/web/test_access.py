@@ -21,10 +21,10 @@ from meshflow.errors import UsageError
 from meshflow.web.access import lasting_token
 from meshflow.web.server import application
 from tests.client.fake_mesh import FakeMesh
-from tests.system.conftest import calm
+from tests.system.conftest import calm, shared_meshes
 from tests.system.real_mesh import RealMesh
 
-__all__ = ["calm"]
+__all__ = ["calm", "shared_meshes"]
 
 URL = "https://hub.example:8443/user/ann%40lab/proxy/8420/"
 PATH = "/user/ann@lab/proxy/8420"
