@@ -1,4 +1,4 @@
-"""Finds modules that have moved under their earlier names too, for programs and for existing pickles.
+"""Finds modules and definitions under their earlier names too, for programs and for existing pickles.
 
 `sys.modules` contains the same module under both names, so there is only one copy of each class. Only code that uses
 the earlier name gets a warning.
@@ -9,7 +9,7 @@ import warnings
 from collections.abc import Callable, Sequence
 from functools import cache
 from importlib import import_module
-from importlib.machinery import ModuleSpec
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from operator import attrgetter
 from types import CodeType, ModuleType
 from typing import Any, TypeVar
@@ -211,6 +211,155 @@ _ROOMS = (
 """Former and current packages, with the modules that have moved between them: `before:today`, or one name if it is
 unchanged."""
 
+_DEFINITIONS = {
+    "cli.arguments": ("load_submission:cli.submission.load_submission"),
+    "cli.output": (
+        "document:client.documents.document elapsed:client.documents.elapsed "
+        "event_document:client.documents.event_document line_document:client.documents.line_document "
+        "listing:client.documents.listing node_document:client.documents.node_document "
+        "registration_document:client.documents.registration_document run_document:client.documents.run_document "
+        "task_document:client.documents.task_document"
+    ),
+    "client.adapters": ("Kind:NamedFunction"),
+    "client.alerts": ("Outlook:RunPoller alert_of:start_alert"),
+    "client.http_client": ("PageClient:client.client.PageClient"),
+    "client.local_mesh": ("LocalMesh:LocalClient"),
+    "client.offline": ("StoreAlone:OfflineMesh reach:connect_or_offline"),
+    "core.caller.call_batches": ("Line:CallQueue"),
+    "core.caller.lease_supply": ("Feed:SendCalls HangUp:EndLease Leasing:LeaseSupply"),
+    "core.caller.leases": ("Reach:LeaseControl"),
+    "core.caller.outcomes": ("Ended:CallResults stranded:no_local_node_error too_large:too_large_error"),
+    "core.caller.shared_files": ("Packed:SerializedBatch packed:serialize_batch parted:split_code"),
+    "core.caller.waiting_calls": ("Turns:RoundRobin"),
+    "core.dispatch.dispatch": ("Handout:Allotment"),
+    "core.notices": ("Late:LongWait of_end:end_notice of_wait:wait_notice"),
+    "core.owner.active_attempts": ("Handouts:ActiveAttempts"),
+    "core.owner.admission": ("Birth:Admission birth_of:admit"),
+    "core.owner.batches": ("hand_out:dispatch_jobs"),
+    "core.owner.blob_tracker": ("OwnedBlobs:BlobTracker"),
+    "core.owner.dagowner": ("Tally:ProgressWriter"),
+    "core.owner.inquiry": ("Inquiry:TakeoverInquiry"),
+    "core.owner.jobs": ("Jobs:JobFactory Made:PreparedJob"),
+    "core.owner.owner": ("OwnedRuns:Owner"),
+    "core.owner.stop_notices": ("told_to_stop:stop_messages"),
+    "core.reasons": ("named:format_names"),
+    "core.retry.changes": ("HANGS_ON:DOWNSTREAM Mended:Revision aligned:align_names hanging_on:downstream_of"),
+    "core.retry.retry": ("Again:Rerun"),
+    "core.retry.reuse": ("PastDag:PreviousDag"),
+    "core.run.dagrun": ("joined:merge_steps"),
+    "core.run.lineage": ("made_again:tasks_to_recompute worth_keeping:values_to_save"),
+    "core.run.outcome": ("is_graver:is_more_severe"),
+    "core.run.packs": ("apart:split_completed completed:end_entry singly:expand_packs started:start_entry"),
+    "core.run.retries": ("ended_as:finished_entry lost_as:lost_entry returned_as:returned_entry"),
+    "core.spans": ("parsed:parse_traceparent"),
+    "core.upkeep.cleaner": ("Cleaning:Cleaner"),
+    "core.upkeep.code": ("keep:save_requests note:mark_used"),
+    "core.upkeep.node_list": ("Registry:NodeRegistry recall:add_stored_names remember:add_member_names"),
+    "core.upkeep.result_generations": ("keep:save_requests look_up:lookup_requests"),
+    "core.worker.backlog": ("Kept:Backlog"),
+    "core.worker.held_jobs": ("Assignment:HeldJob Assignments:HeldJobs Held:HeldJob Holdings:HeldJobs NOBODY:NO_OWNER"),
+    "core.worker.inventory": ("Shelved:Inventory"),
+    "core.worker.outbox": ("LITTLE:FEW_REPORTS PATIENCE:FEW_REPORTS_DELAY"),
+    "core.worker.pace": ("usual_s:median_s"),
+    "core.worker.signals": ("Call:PendingSignal Calls:PendingSignals WANT_SLOT:RECLAIM_SLOT"),
+    "core.worker.worker": ("Codes:CodeCache Searches:OwnerLookups"),
+    "node.key_manager": ("KeyKeeper:KeyManager"),
+    "node.loop": ("tell_ready:notify_ready"),
+    "node.monitor": ("Aide:MonitorProcess Done:MonitorReply Setup:MonitorSetup"),
+    "node.timer": ("Alarm:Timer"),
+    "pickling.buffers": ("dump_data:packing.datasets.dump_data load_data:packing.datasets.load_data"),
+    "pickling.pickler": ("dump_data:packing.datasets.dump_inline load_data:packing.datasets.load_data"),
+    "processes.ipc.fork_requests": ("Birth:ProcessSetup ORDER:COMMAND Order:Command"),
+    "processes.ipc.frames": (
+        "Answered:Reply NotBegun:NotStarted Signalled:SignalRequest StopAsked:StopRequest StoreAsked:StoreCall "
+        "placed:locate_files"
+    ),
+    "processes.ipc.pack_results": ("Notes:ResultBuffer ends:parse_ends look:read_buffered"),
+    "processes.runner.code_folder": ("remember:precheck"),
+    "processes.runner.exit": ("ALONE:NO_CHILDREN leave:exit_quickly"),
+    "processes.runner.fork_server": ("Template:ForkServer rehearse:warm_up"),
+    "processes.runner.preload": ("renew:reseed"),
+    "processes.runner.reset": ("Surroundings:ProcessState"),
+    "processes.runner.runner": ("main:run_tasks"),
+    "processes.runner.shared_memory": ("watch:install"),
+    "processes.runner.taint": ("Traces:Taint"),
+    "processes.supervisor.allocation": ("Placing:Allocator Want:Shortage"),
+    "processes.supervisor.assignment": ("Assigned:Assignment"),
+    "processes.supervisor.launcher": ("StartedTemplate:ServerProcess"),
+    "processes.supervisor.pool": ("ExecutorSettings:SupervisorSettings Fleet:Pool FleetEvents:PoolEvents"),
+    "processes.supervisor.split": ("part:divide"),
+    "processes.supervisor.supervisor": ("Executor:Supervisor ExecutorEvents:SupervisorEvents TaskRunner:Supervisor"),
+    "protocol.asks": (
+        "Appending:LogAppend Asks:PendingAsks AwaitingLast:OverlapCheck Bearing:RunAdmission Claiming:RunClaim "
+        "Closing:RunClosure Creating:DagCreation ListingSchedules:ScheduleScan Loading:RunLoad Locating:OwnerLookup "
+        "Looking:RunLookup Mending:RecordRepair Registering:NodeRegistration Relaying:RelayedRequest "
+        "Removing:StoreCleanup Repeating:ScheduledCreation Scanning:RunScan"
+    ),
+    "protocol.effects": ("KeepBlobs:SaveBlobs TellStopping:NotifyStopping"),
+    "protocol.fields": (
+        "Way:Codec known:register packed:to_plain read_stand_in:read_placeholder ways_of:converters_of "
+        "with_place:describe_error"
+    ),
+    "protocol.keys": ("stays:is_persistent"),
+    "protocol.keyspace_messages": (
+        "Answered:ClientReply Asked:ClientRequest Ending:DeliveryState Given:CachedReply Handed:PendingDelivery "
+        "Holding:ShardHolders"
+    ),
+    "protocol.messages": ("Input:protocol.jobs.Input"),
+    "services.monitor": ("Traces:TraceMonitor Waits:WaitMonitor"),
+    "services.private_node": ("end_with_input:exit_with_stdin"),
+    "session.calls.async_calls": ("AsyncCalling:AsyncCallScope"),
+    "session.calls.calls": (
+        "CallMaker:CallSender Calling:CallScope Prepared:PreparedFunction end_all:cancel_all told:describe_counts"
+    ),
+    "session.calls.dependencies": ("AwaitedCall:DeferredCall AwaitedCalls:DeferredCalls"),
+    "session.connection.connect": ("own_store:local_store"),
+    "session.connection.lease_socket": ("LeaseDoor:LeaseSocket"),
+    "session.connection.loop": ("Alarm:Wakeup"),
+    "session.connection.mesh": ("Hire:StartLoop"),
+    "session.connection.store_requests": ("StoreAsks:StoreRequests"),
+    "session.connection.subscriptions": (
+        "Following:RunSubscription FollowingAll:MeshSubscription HostedListeners:HostedSubscriptions "
+        "Listening:Subscription Question:PendingRequest"
+    ),
+    "session.connection.task_slot": ("OwnSlot:TaskSlot lent_slot:released_slot"),
+    "session.connection.waiters": ("Waits:RunWaiters"),
+    "session.runs.creation": (
+        "creation:creation_requests keep_code:save_code keep_snapshot:save_snapshot telling_of:run_id_in_errors"
+    ),
+    "session.runs.explanation": ("explained:explain_run last_words:last_output what_tasks_wait_for:wait_reasons"),
+    "session.runs.gc": ("reach_store:connect_store"),
+    "session.runs.notebook": (
+        "Displays:views.notebook.Displays Picture:DisplayContent RunLook:RunRenderer "
+        "picture_of_call:views.notebook.render_call picture_of_client:render_client "
+        "show_call:views.notebook.show_call"
+    ),
+    "session.runs.results": ("Want:RequestSave want_from:save_requester"),
+    "session.runs.session": ("shared:shared_clients started:find_shared_client"),
+    "session.runs.start_times": ("read_delay:parse_delay read_moment:parse_time"),
+    "session.runs.unserved_queues": ("Lookout:QueueMonitor"),
+    "system.memory_file": ("Parcel:MemoryFile filed:write_memory_file"),
+    "system.out_of_memory": ("Victims:OomKills"),
+    "system.output_stream": ("KeptOutput:RecordedOutput MAX_KEPT_BYTES:MAX_RECORDED_BYTES"),
+    "system.process_tree": ("hear_of_parents_end:exit_with_parent offer_to_oom_killer:raise_oom_score"),
+    "system.reaper": ("afterwards:run_at_exit not_for_forks:close_in_forks"),
+    "system.shared_progress": ("BEGUN:STARTED MAX_SHOWN:MAX_RESULTS NOTED:BUFFERED SHOWN:RESULT_ENDS"),
+    "system.usage": ("OwnTime:ProcessClock"),
+    "values.blobs": ("Lacking:MissingInputs"),
+    "values.exchange": ("Surroundings:ExchangeHost"),
+    "values.large_rows": ("keep_rows:save_rows"),
+    "values.large_values": ("Then:Callback why_too_large:size_error"),
+    "values.shelf": ("affordable_bytes:default_limit_bytes"),
+    "values.store_proxy": ("FarStore:StoreProxy"),
+    "values.transfer": ("Damaged:CorruptData Way:Connection"),
+    "views.follower": ("News:RunUpdate"),
+    "views.graph": ("critical:critical_tasks drawn:draw_dag folded:draw_folded"),
+    "views.nodes": ("Trouble:Problem find_troubles:find_problems node_troubles:node_problems"),
+    "views.output": ("Printed:LineAssembler Texts:ChunkDecoder"),
+}
+"""By current module: what version 0.1.0 had there under another name, `before:today`. If it has left the module,
+today's name begins with its module."""
+
 _PACKAGES = {"runtime.transport": "network", "sim": "testing.sim", "chaos": "testing.chaos"}
 """Packages that have moved completely."""
 
@@ -241,15 +390,43 @@ def new_name(name: str) -> str | None:
     return None
 
 
+class _Renaming(SourceFileLoader):
+    """Loads a module, and adds the earlier names of its definitions."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        super().exec_module(module)
+        elsewhere = {}
+        for entry in _DEFINITIONS[self.name.removeprefix("meshflow.")].split():
+            before, _, today = entry.partition(":")
+            if "." in today:
+                elsewhere[before] = f"meshflow.{today}".rsplit(".", 1)
+            else:
+                setattr(module, before, getattr(module, today))
+
+        def get(name: str) -> object:
+            if name not in elsewhere:
+                raise AttributeError(f"module {self.name!r} has no attribute {name!r}")
+            home, today = elsewhere[name]
+            return getattr(import_module(home), today)
+
+        if elsewhere:  # It makes each access to the module a little slower.
+            vars(module)["__getattr__"] = get
+
+
 class EarlierNames:
     """Finds modules by their earlier names."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """The specification for a module with an earlier name; None for all others."""
+        """The specification for a module with an earlier name, or with such definitions; None for all others."""
         if not fullname.startswith("meshflow."):
             return None
+        if fullname.removeprefix("meshflow.") in _DEFINITIONS:
+            spec = PathFinder.find_spec(fullname, path)
+            if spec is not None and isinstance(spec.loader, SourceFileLoader):
+                spec.loader = _Renaming(fullname, spec.loader.path)
+            return spec
         from importlib.util import find_spec
 
         loader: Any = self

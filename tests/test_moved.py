@@ -73,3 +73,24 @@ def test_a_module_that_is_run_may_have_its_earlier_name():
     command = [sys.executable, "-m", "meshflow.sim", "--help"]
     told = subprocess.run(command, capture_output=True, text=True, check=True, cwd=ROOT, timeout=PATIENCE_S).stdout
     assert "--seed" in told
+
+
+def test_each_renamed_definition_has_its_earlier_name():
+    from meshflow import moved
+
+    for inside, entries in moved._DEFINITIONS.items():
+        module = import_module(f"meshflow.{inside}")
+        for before, today in (entry.split(":") for entry in entries.split()):
+            home, _, name = today.rpartition(".")
+            assert getattr(module, before) is getattr(import_module(f"meshflow.{home or inside}"), name)
+        assert not hasattr(module, "nothing")
+
+
+def test_a_program_imports_renamed_classes_from_moved_modules():
+    program = "from meshflow.values.parcel import Parcel; from meshflow.protocol.messages import Input; print(Parcel.__name__)"
+    printed = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
+    assert printed.stdout == "MemoryFile\n"
+
+
+def test_no_earlier_name_hides_a_present_module():
+    assert [name for name in modules() if new_name(name)] == []
