@@ -40,12 +40,13 @@ html_copy_source = False
 
 # Members that other parts of MeshFlow call, and users do not.
 INTERNAL = """
-    KINDS abandon add_packed ask call calling check_order connections declared_inputs describe document_form ended
-    ended_as ending flow_env flow_image follows from_json give_to give_up gives has_files has_free_name inputs_of
-    is_shown_default keep_notebook kinds listen loop made_of make_dag make_dags mesh narrow of_function options_here
-    owner pack parts perform record_end reduce_in_payload renamed returns_result session set_cached set_exception
-    set_result share ship shipped spec splits staged_bytes submit_packed submitted_as take told value_names
-    warn_of_others with_current_counts wrap
+    KINDS abandon add_packed apply_to ask cache_inputs call calling check_order connections declared_inputs describe
+    document_form ended ended_as ending fingerprint_parts flow_env flow_image follows from_json give_to give_up gives
+    has_files has_free_name is_redacted_default kinds label_parts listen load_script loop made_of make_dag make_dags
+    mark_shared mesh narrow of_function options_here owner pack parts perform record_end reduce_in_payload renamed
+    resolved_options result_names returns_result save_notebook session set_cached set_exception set_result ship shipped
+    spec splits staged_bytes submit_packed submitted_as told value_names warn_of_others warn_of_unknown_tasks
+    with_current_counts wrap
 """
 autodoc_default_options = {"exclude-members": ", ".join(INTERNAL.split())}
 

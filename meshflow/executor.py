@@ -39,7 +39,7 @@ from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
-from meshflow.pickling.kept_value import StandIn
+from meshflow.pickling.kept_value import ArgumentProxy
 from meshflow.session.calls.calls import CallOptions, Calls, CallSender, cancel_all, describe_counts, program_code
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.call_results import CallFailed
@@ -137,12 +137,12 @@ class Executor(futures.Executor):
 
     @overload  # As in `Client`.
     def submit(  # type: ignore[overload-cannot-match]
-        self, fn: Callable[..., T], one: StandIn, /, *args: Any, **kwargs: Any
+        self, fn: Callable[..., T], one: ArgumentProxy, /, *args: Any, **kwargs: Any
     ) -> futures.Future[T]: ...
 
     @overload
     def submit(  # type: ignore[overload-cannot-match]
-        self, fn: Callable[..., T], one: Any, two: StandIn, /, *args: Any, **kwargs: Any
+        self, fn: Callable[..., T], one: Any, two: ArgumentProxy, /, *args: Any, **kwargs: Any
     ) -> futures.Future[T]: ...
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> futures.Future[T]:

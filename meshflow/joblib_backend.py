@@ -38,7 +38,7 @@ from meshflow.pickling.initializer import Initialized, dump_initargs
 from meshflow.session.calls.calls import CallOptions
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.task_slot import is_task_process
-from meshflow.sources.state.call_settings import Batching
+from meshflow.sources.state.call_settings import BatchCallerState
 
 NAME = "meshflow"
 """The name of this backend in joblib."""
@@ -96,7 +96,7 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
         self._options = CallOptions().changed(options)
         self._pending: set[Future[Any]] = set()
         """The batches whose results joblib does not know yet."""
-        self._caller: Batching | None = None
+        self._caller: BatchCallerState | None = None
         self._reported = Condition()
         self._callbacks = ThreadPoolExecutor(_MAX_THREADS, "meshflow-joblib")
 
@@ -113,7 +113,7 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
 
     def start_call(self) -> None:
         """A `Parallel` begins. All its batches have the settings that this thread has now."""
-        self._caller = Batching()
+        self._caller = BatchCallerState()
 
     def submit(self, func: BatchedCalls, callback: Callback | None = None) -> Future[Any]:
         """Submit a batch. `callback` is called with its future after its end."""
@@ -154,7 +154,7 @@ class MeshflowBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[m
     def _submit_batch(self, batch: BatchedCalls) -> Future[Any]:
         function = batch.items[0][0]
         kind = NamedFunction(self._batch_runner(), getattr(function, "__name__", type(function).__name__))
-        caller = self._caller or Batching()
+        caller = self._caller or BatchCallerState()
         functions = caller.numbered([each[0] for each in batch.items])
         batch.items = [(each, *rest) for each, (_, *rest) in zip(functions, batch.items, strict=True)]
         with caller.submitting():

@@ -48,11 +48,11 @@ class Command(click.Command):
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command."""
-        from meshflow.sources.import_guard import apart
+        from meshflow.sources.import_guard import script_output_to_stderr
 
         rarely_collected.settle()
         try:
-            with apart():
+            with script_output_to_stderr():
                 return super().invoke(ctx)
         except MeshflowError as problem:
             fail(ctx, problem)
@@ -68,10 +68,10 @@ class Command(click.Command):
 
 def fail(ctx: click.Context, problem: MeshflowError) -> NoReturn:
     """End the command with the sentence and the exit code of an error."""
-    from meshflow.client.exit_codes import of_error
+    from meshflow.client.exit_codes import exit_code_for_error
     from meshflow.passwords import hide_passwords
 
-    code = of_error(problem)
+    code = exit_code_for_error(problem)
     sentence = hide_passwords(str(problem)) or type(problem).__name__
     if ctx.params.get("output") == "json":
         from meshflow.strict_json import dumps

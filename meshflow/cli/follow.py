@@ -15,7 +15,7 @@ from meshflow.cli.base import hint
 from meshflow.cli.output import print_json
 from meshflow.cli.progress import JsonLines, Progress
 from meshflow.client.documents import run_document
-from meshflow.client.exit_codes import of_state
+from meshflow.client.exit_codes import exit_code_for_state
 from meshflow.protocol.records import State
 from meshflow.session.runs.explanation import Explainer
 from meshflow.session.runs.summary import history_of
@@ -68,7 +68,7 @@ def show_accepted(
             _show_end(client, run, output)
         if state is State.FAILED and output == "text":
             hint(f"after you have fixed the cause, run the remaining tasks: meshflow retry {run.id}")
-        context.exit(of_state(state))
+        context.exit(exit_code_for_state(state))
     elif output == "json":
         print_json(run_document(run.record, client.mesh.node_name))
     else:

@@ -20,9 +20,9 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.records import State
 from meshflow.session.runs.exports import image_bytes, image_format
 from meshflow.session.runs.return_values import final_results, size_bytes, user_data
-from meshflow.sources.import_guard import printing
+from meshflow.sources.import_guard import redirect_output
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.made_files import made_files
+from meshflow.volumes.made_files import find_outputs
 
 if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
@@ -49,7 +49,7 @@ def hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str)
 
 def _hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
     gone: list[str] = []
-    with printing():  # Modules of users may print when they are imported.
+    with redirect_output():  # Modules of users may print when they are imported.
         results = final_results(run, view, gone)
     if gone:
         more = f" and {len(gone) - 1} more" if len(gone) > 1 else ""
@@ -83,7 +83,7 @@ def _is_empty(value: Any) -> bool:
 def _name_files(results: Mapping[str, Any]) -> None:
     steps = [each for each in results.values() if isinstance(each, MultiTaskData)]
     files = {
-        f"{file.volume.url.rstrip('/')}/{key}": 0 for each in steps for key, file in made_files(each, ALL)[0].items()
+        f"{file.volume.url.rstrip('/')}/{key}": 0 for each in steps for key, file in find_outputs(each, ALL)[0].items()
     }
     for place in list(files)[:_MOST_NAMED_FILES]:
         hint(f"made {place}")

@@ -31,7 +31,7 @@ from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
-from meshflow.pickling.kept_value import KeptValue, StandIn
+from meshflow.pickling.kept_value import ArgumentProxy, KeptValue
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
 from meshflow.session.calls.async_calls import AsyncCalls, AsyncCallScope, AsyncFuture, as_completed, gather
@@ -195,12 +195,12 @@ class AsyncClient:
 
     @overload  # With a future or a kept value as one of the first two arguments. For mypy, the one above matches all.
     def submit(  # type: ignore[overload-cannot-match]
-        self, workflow: Callable[..., T], one: StandIn, /, *arguments: Any, **keywords: Any
+        self, workflow: Callable[..., T], one: ArgumentProxy, /, *arguments: Any, **keywords: Any
     ) -> AsyncFuture[T]: ...
 
     @overload
     def submit(  # type: ignore[overload-cannot-match]
-        self, workflow: Callable[..., T], one: Any, two: StandIn, /, *arguments: Any, **keywords: Any
+        self, workflow: Callable[..., T], one: Any, two: ArgumentProxy, /, *arguments: Any, **keywords: Any
     ) -> AsyncFuture[T]: ...
 
     def submit(self, workflow: Any, /, *arguments: Any, **keywords: Any) -> Any:

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from meshflow.core.notices import Notice
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
-    from meshflow.pickling.kept_value import KeptValue, StandIn
+    from meshflow.pickling.kept_value import ArgumentProxy, KeptValue
     from meshflow.session.calls.calls import Calls, CallScope, Options
     from meshflow.session.calls.future import CallFuture
 
@@ -264,12 +264,12 @@ class Client(Session):
 
     @overload  # With a future or a kept value as one of the first two arguments. For mypy, the one above matches all.
     def submit(  # type: ignore[overload-cannot-match]
-        self, workflow: Callable[..., T], one: "StandIn", /, *arguments: Any, **keywords: Any
+        self, workflow: Callable[..., T], one: "ArgumentProxy", /, *arguments: Any, **keywords: Any
     ) -> "CallFuture[T]": ...
 
     @overload
     def submit(  # type: ignore[overload-cannot-match]
-        self, workflow: Callable[..., T], one: Any, two: "StandIn", /, *arguments: Any, **keywords: Any
+        self, workflow: Callable[..., T], one: Any, two: "ArgumentProxy", /, *arguments: Any, **keywords: Any
     ) -> "CallFuture[T]": ...
 
     def submit(self, workflow: Any, /, *arguments: Any, **keywords: Any) -> Any:

@@ -7,8 +7,8 @@ from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, differences, state_of
-from meshflow.dependencies.places import Code
+from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, current_state, differences
+from meshflow.dependencies.places import CodeVersion
 from meshflow.fingerprints.digest import digest_of
 from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
@@ -31,61 +31,68 @@ class Inspector:
     def __init__(
         self,
         client: "Client",
-        code: Code | None,
-        reason_of_part: Callable[[str], str],
-        at_home: Callable[[], AbstractContextManager[object]] = nullcontext,
+        code: CodeVersion | None,
+        subrun_stale_reason: Callable[[str], str],
+        import_context: Callable[[], AbstractContextManager[object]] = nullcontext,
     ) -> None:
-        """`code` None: the files of the snapshot do not count. `reason_of_part` tells why a run that a task has started
-        does not hold; empty: it holds. Within `at_home`, the modules of the code can be imported."""
-        self._client, self._code, self._reason_of_part, self._at_home = client, code, reason_of_part, at_home
+        """`code` None: the files of the snapshot do not count. `subrun_stale_reason` tells why a run that a task has started
+        does not hold; empty: it holds. Within `import_context`, the modules of the code can be imported."""
+        self._client, self._code, self._subrun_stale_reason, self._import_context = (
+            client,
+            code,
+            subrun_stale_reason,
+            import_context,
+        )
 
     def differences(self, records: Sequence[Record]) -> dict[Dependency, str]:
         """The dependencies that have changed, each with its current state."""
         found: dict[Dependency, str] = {}
         seen: dict[Dependency, None] = {}
-        elsewhere: list[Dependency] = []
+        remote: list[Dependency] = []
         host = os.uname().nodename
         for record in records:
             new = [each for each in record.dependencies if each not in seen]
             seen |= dict.fromkeys(new)
-            elsewhere += [each for each in new if _is_for_nodes(each, is_far=record.host != host)]
+            remote += [each for each in new if _is_for_nodes(each, is_remote=record.host != host)]
             found |= {each: each.name for each in new if each.kind is Kind.UNKNOWN}
-            found |= {each: why for each in new if each.kind is Kind.RUN and (why := self._reason_of_part(each.name))}
-        here = [
-            each for each in seen.keys() - elsewhere if each.kind in ON_DISK and (self._code or each.name[0] == "/")
-        ]
-        with self._at_home() if any(each.kind is Kind.MODULE for each in here) else nullcontext():
-            found |= differences(here, partial(state_of, code=self._code or Code()))
-        return found | self._from_a_node(elsewhere)
+            found |= {
+                each: why for each in new if each.kind is Kind.RUN and (why := self._subrun_stale_reason(each.name))
+            }
+        local = [each for each in seen.keys() - remote if each.kind in ON_DISK and (self._code or each.name[0] == "/")]
+        with self._import_context() if any(each.kind is Kind.MODULE for each in local) else nullcontext():
+            found |= differences(local, partial(current_state, code=self._code or CodeVersion()))
+        return found | self._check_on_node(remote)
 
-    def _from_a_node(self, wanted: list[Dependency]) -> dict[Dependency, str]:
+    def _check_on_node(self, wanted: list[Dependency]) -> dict[Dependency, str]:
         """Nodes have access to the volumes. If no node has time, this process looks."""
         if not wanted:
             return {}
-        look = self._client.calling.submit(differences_of_files, wanted)
+        future = self._client.calling.submit(differences_of_files, wanted)
         try:
             with suppress(TimeoutError):
-                return look.result(_WAIT_S)
-            if look.running():
-                return look.result()
+                return future.result(_WAIT_S)
+            if future.running():
+                return future.result()
         except Exception as problem:  # The node may lack anything.
             _log.debug("no node looks at the files: %r", problem)
-        self._client.cancel(look)
+        self._client.cancel(future)
         return differences_of_files(wanted)
 
     def row_digests(self, rows: Sequence[tuple[bytes, bytes | None]]) -> list[str]:
         """The digest of each pickled row, given the result of the instance that it follows; empty if it has none."""
-        with self._at_home() if rows else nullcontext():
+        with self._import_context() if rows else nullcontext():
             return [_row_digest(*each) for each in rows]
 
 
-def _is_for_nodes(dependency: Dependency, *, is_far: bool) -> bool:
-    return dependency.kind in ON_VOLUMES or (is_far and dependency.kind in ON_DISK and dependency.name.startswith("/"))
+def _is_for_nodes(dependency: Dependency, *, is_remote: bool) -> bool:
+    return dependency.kind in ON_VOLUMES or (
+        is_remote and dependency.kind in ON_DISK and dependency.name.startswith("/")
+    )
 
 
 def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
     """As `Inspector.differences`, for files outside the snapshot."""
-    found = differences([each for each in wanted if each.kind in ON_DISK], partial(state_of, code=Code()))
+    found = differences([each for each in wanted if each.kind in ON_DISK], partial(current_state, code=CodeVersion()))
     if on_volumes := [each for each in wanted if each.kind in ON_VOLUMES]:
         from meshflow.volumes.recorded_files import Volumes  # Few runs need it.
 

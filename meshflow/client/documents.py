@@ -84,7 +84,7 @@ def run_document(
         stop=None if record.stop is Stop.NONE else record.stop.value,
         stop_reason=record.stop_reason or None,
         queue=record.queue,
-        arguments=shown_arguments(record.arguments),
+        arguments=redacted_arguments(record.arguments),
         created_at=instant(record.created_at),
         start_at=instant(record.start_at),
         paused_at=None if record.state.is_final else instant(record.paused_at),
@@ -122,7 +122,7 @@ def view_document(view: "RunView", *, with_tasks: bool = True) -> Document:
         state=view.state.value,
         reason=view.reason or None,
         queue=view.queue,
-        arguments=shown_arguments(view.arguments),
+        arguments=redacted_arguments(view.arguments),
         created_at=instant(view.created_at),
         start_at=instant(view.start_at),
         paused_at=None if view.state.is_final else instant(view.paused_at),
@@ -268,38 +268,38 @@ def registration_document(found: "Registration", **more: Any) -> Document:
     )
 
 
-def shown_arguments(arguments: Mapping[str, object]) -> Document:
+def redacted_arguments(arguments: Mapping[str, object]) -> Document:
     """The arguments of a run for JSON, without secrets."""
     return {name: without_secrets(plain(value), name) for name, value in arguments.items()}
 
 
-def arguments_label(arguments: Mapping[str, object], most: int = 80) -> str:
+def arguments_label(arguments: Mapping[str, object], max_chars: int = 80) -> str:
     """The arguments of a run as one short line, without secrets."""
-    return label_of(shown_arguments(arguments), most)
+    return label_of(redacted_arguments(arguments), max_chars)
 
 
 def plain(value: object) -> object:
     """A value of a run's arguments for JSON. Of bytes and pickles, only the size is shown."""
     match value:
         case dict():
-            return {key: plain(below) for key, below in value.items()}
+            return {key: plain(item) for key, item in value.items()}
         case list():
-            return [plain(below) for below in value]
+            return [plain(item) for item in value]
         case bytes():
             return f"<{len(value)} bytes>"
         case Pickled(data):
-            return _shown(data)
+            return _describe_pickle(data)
         case datetime():
             return instant(value.replace(tzinfo=UTC))
         case _:
             return value
 
 
-def _shown(data: bytes) -> str:
-    from meshflow.pickling.pickler import load_harmless  # Few arguments are pickled.
+def _describe_pickle(data: bytes) -> str:
+    from meshflow.pickling.pickler import load_restricted  # Few arguments are pickled.
 
     try:
-        return str(load_harmless(data))
+        return str(load_restricted(data))
     except ValueError:
         return f"<pickled, {len(data)} bytes>"
 
@@ -336,7 +336,7 @@ def plan_document(plan: "Plan") -> Document:
         timezone=plan.schedule.timezone,
         missed=plan.schedule.missed.value,
         overlaps=plan.schedule.overlaps,
-        arguments=shown_arguments(plan.arguments),
+        arguments=redacted_arguments(plan.arguments),
         is_paused=plan.is_paused,
         next_at=instant(plan.next_at),
         last_run=None if plan.last is None else plan.last.run,

@@ -35,19 +35,19 @@ MEANINGS = {
     ExitCode.INTERRUPTED: "interrupted with Ctrl-C (143: ended by SIGTERM)",
 }
 
-_OF_STATES = {
+_BY_STATE = {
     State.COMPLETED: ExitCode.OK,
     State.STOPPED: ExitCode.CANCELLED,
     State.CANCELLED: ExitCode.CANCELLED,
 }
 
 
-def of_state(state: State) -> ExitCode:
+def exit_code_for_state(state: State) -> ExitCode:
     """The exit code for a run that ended in `state`."""
-    return _OF_STATES.get(state, ExitCode.RUN_FAILED)
+    return _BY_STATE.get(state, ExitCode.RUN_FAILED)
 
 
-def of_error(error: Exception) -> ExitCode:
+def exit_code_for_error(error: Exception) -> ExitCode:
     """The exit code for an error of MeshFlow."""
     # Imported here because only a command that failed needs them.
     from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowError, WorkflowNotFound

@@ -24,7 +24,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StoreUnavailable, WorkflowError
 from meshflow.ids import RunId, dag_run_id
 from meshflow.interpreter.process_environment import REMOVED
-from meshflow.interpreter.variable_reads import as_read
+from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
@@ -35,7 +35,7 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.relative_paths import working_in
-from meshflow.packing.submission import Code, Recipe, Submission, pack, pack_dag
+from meshflow.packing.submission import CodeSource, Recipe, Submission, pack, pack_dag
 from meshflow.pickling import pickler
 from meshflow.protocol import wire
 from meshflow.protocol.graph import WorkflowSpec
@@ -43,7 +43,7 @@ from meshflow.protocol.records import RunRecord, State
 from meshflow.protocol.requests import CreateRun, GetBlob, LoadRun, PutBlob, Refused, Request, SetFields
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.session import Session
-from meshflow.sources.importer import Origin, enter
+from meshflow.sources.importer import Origin, activate
 from meshflow.sources.script import current_folder
 from meshflow.sources.snapshot import Snapshot
 from meshflow.sources.stored_script import StoredScript
@@ -54,10 +54,10 @@ LOADER = "_load"
 _DEFINITIONS = RunId("definitions")
 """The parent in the records which say that a run has its definitions. No run has this id, so no list shows them."""
 
-_MAX_TOGETHER_BYTES = 32 * 1024 * 1024
+_MAX_INLINE_BYTES = 32 * 1024 * 1024
 """Larger definitions are sent before their record, so that they fit into messages."""
 
-_TRY_AGAIN_S = 1.0
+_RETRY_DELAY_S = 1.0
 _TODAY_DAYS = 1
 """A date that is this near to today was probably computed from the clock."""
 
@@ -111,7 +111,7 @@ class LoadTask(BaseTask):
         super().__init__(LOADER, queue=queue)
         self._first_arguments = submission.arguments
         self._variables = dict(variables)
-        self._folder = recipe.typed_in or current_folder()
+        self._folder = recipe.base_folder or current_folder()
 
     def run(
         self, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext, **kwargs: object
@@ -123,37 +123,37 @@ class LoadTask(BaseTask):
         """
         if not os.path.isdir(self._folder):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
-        with working_in(self._folder), as_read(self._variables):
-            made = self._pack()
+        with working_in(self._folder), replay_variables(self._variables):
+            result = self._pack()
         while True:
             try:
                 with Session() as client:
-                    self._store(client, RunId(context.workflow_id), made)
+                    self._store(client, RunId(context.workflow_id), result)
                 return None
             except (NoMesh, StoreUnavailable):
                 if signal.is_stopped:
                     raise
-                time.sleep(_TRY_AGAIN_S)
+                time.sleep(_RETRY_DELAY_S)
 
     def _pack(self) -> Submission:
         raise NotImplementedError
 
-    def _store(self, client: Session, run: RunId, made: Submission) -> None:
-        note = dag_run_id(run, _DEFINITIONS)
-        is_there, stored = client.mesh.perform([LoadRun(note), GetBlob(run, "workflow")])
-        if is_there or not isinstance(stored, bytes):  # In the second case, the run was removed.
+    def _store(self, client: Session, run: RunId, result: Submission) -> None:
+        marker = dag_run_id(run, _DEFINITIONS)
+        exists, stored = client.mesh.perform([LoadRun(marker), GetBlob(run, "workflow")])
+        if exists or not isinstance(stored, bytes):  # In the second case, the run was removed.
             return
-        _check_dags(wire.decode(WorkflowSpec, stored), made.spec)
-        defaults = {name: value for name, value in made.arguments.items() if value != self._first_arguments.get(name)}
+        _check_dags(wire.decode(WorkflowSpec, stored), result.spec)
+        defaults = {name: value for name, value in result.arguments.items() if value != self._first_arguments.get(name)}
         requests: list[Request] = [SetFields(run, "data", defaults)] if defaults else []
-        blobs = {f"dag/{name}": wire.encode(definition) for name, definition in made.dags.items()}
-        if sum(map(len, blobs.values())) > _MAX_TOGETHER_BYTES:
+        blobs = {f"dag/{name}": wire.encode(definition) for name, definition in result.dags.items()}
+        if sum(map(len, blobs.values())) > _MAX_INLINE_BYTES:
             requests, blobs = [*requests, *(PutBlob(run, key, data) for key, data in blobs.items())], {}
         now = time.time()
-        record = RunRecord(note, _DEFINITIONS, "", "", _DEFINITIONS, State.COMPLETED, created_at=now, ended_at=now)
+        record = RunRecord(marker, _DEFINITIONS, "", "", _DEFINITIONS, State.COMPLETED, created_at=now, ended_at=now)
         for request in (*requests, CreateRun(record, blobs)):
             if isinstance(answer := client.ask(request), Refused):
-                raise WorkflowError(f"workflow {made.spec.name!r} cannot be stored: {answer.reason}")
+                raise WorkflowError(f"workflow {result.spec.name!r} cannot be stored: {answer.reason}")
 
 
 def _check_dags(stored: WorkflowSpec, now: WorkflowSpec) -> None:
@@ -176,8 +176,8 @@ class LoadFlow(LoadTask):
         self._flow, self._arguments = recipe.workflow, dict(recipe.arguments)
 
     def _pack(self) -> Submission:
-        made: Submission = self._flow.pack(self._arguments)
-        return made
+        result: Submission = self._flow.pack(self._arguments)
+        return result
 
 
 class LoadFunction(LoadTask):
@@ -189,12 +189,12 @@ class LoadFunction(LoadTask):
         assert recipe.code is not None
         (self._function,) = recipe.workflow.definitions.values()
         self._arguments, self._clears = dict(recipe.arguments), submission.spec.clear_data_store
-        snapshot = recipe.code.snapshot and replace(recipe.code.snapshot, held=None)
+        snapshot = recipe.code.snapshot and replace(recipe.code.snapshot, pinned=None)
         self._code = pickler.dumps(tuple(recipe.code._replace(snapshot=snapshot, settings=dict(recipe.code.settings))))
 
     def _pack(self) -> Submission:
         workflow = Workflow.from_function(self._function, clear_data_store=self._clears)
-        return pack(workflow, self._arguments, typed_in=self._folder, code=Code(*pickler.loads(self._code)))
+        return pack(workflow, self._arguments, base_folder=self._folder, code=CodeSource(*pickler.loads(self._code)))
 
 
 class LoadScript(LoadTask):
@@ -213,47 +213,47 @@ class LoadScript(LoadTask):
         """The variables that the script had set. They may be from a file `.env` that is not on the node."""
         self._variables = {**self._environment, **variables}
         self._variables.pop(REMOVED, None)
-        with script.at_home():  # They may be objects of its modules.
+        with script.import_context():  # They may be objects of its modules.
             self._arguments = pickler.dumps(dict(recipe.arguments))
 
     def _pack(self) -> Submission:
         # The command names all folders of `sys.path`, and the observer would search them for seconds at each time.
         # A record is of no use here, because a retry either keeps the definitions or makes them itself.
         observer.end()
-        entered = None if self._snapshot is None else enter(Origin(self._snapshot.name, (), ()))
-        enter(None)
+        snapshot = None if self._snapshot is None else activate(Origin(self._snapshot.name, (), ()))
+        activate(None)
         with tempfile.NamedTemporaryFile(prefix="meshflow-") as file:
-            given = pickler.dumps((self, "" if entered is None else entered.folder))
+            given = pickler.dumps((self, "" if snapshot is None else snapshot.folder))
             code = subprocess.run([sys.executable, "-P", "-c", _START, file.name, *sys.path], input=given).returncode
-            made = pickler.loads(data) if (data := file.read()) else f"the process of {self._path} ended with {code}"
-        if isinstance(made, str):
-            raise WorkflowError(made)
-        assert isinstance(made, Submission)
-        return made
+            result = pickler.loads(data) if (data := file.read()) else f"the process of {self._path} ended with {code}"
+        if isinstance(result, str):
+            raise WorkflowError(result)
+        assert isinstance(result, Submission)
+        return result
 
-    def pack_here(self, folder: str) -> Submission:
+    def pack_in_process(self, folder: str) -> Submission:
         """Load and pack the script in this process. Its snapshot is unpacked in `folder`."""
         script = StoredScript(Path(self._path), self._dotted, self._source, self._snapshot, folder)
         script.environment = self._environment | script.environment
-        with script.at_home():
+        with script.import_context():
             arguments = pickler.loads(self._arguments)
         workflow = Workflow(clear_data_store=self._clears)
-        workflow.take(script, arguments)
-        return pack(workflow, warm=self._is_warm, typed_in=self._folder)
+        workflow.load_script(script, arguments)
+        return pack(workflow, warm=self._is_warm, base_folder=self._folder)
 
 
 def main(result_path: str) -> None:
     """The process of a `LoadScript`. It writes the submission, or the text of an error, to this file."""
     task, folder = pickler.loads(sys.stdin.buffer.read())
-    made: Any
+    result: Any
     try:
-        packed = task.pack_here(folder)
-        made = Submission(packed.spec, packed.dags, packed.arguments)  # The rest belongs to this process.
+        packed = task.pack_in_process(folder)
+        result = Submission(packed.spec, packed.dags, packed.arguments)  # The rest belongs to this process.
     except MeshflowError as problem:
-        made = str(problem)
+        result = str(problem)
         if (cause := problem.__cause__) is not None:
             traceback.print_exception(cause)
-    Path(result_path).write_bytes(pickler.dump_simple(made))
+    Path(result_path).write_bytes(pickler.dump_simple(result))
     for stream in (sys.stdout, sys.stderr):
         stream.flush()
     os._exit(0)  # The script may have started threads.

@@ -17,12 +17,12 @@ from meshflow.config.document import YamlFile, path_of, read_document
 from meshflow.errors import UsageError, WorkflowError, WorkflowNotFound
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
-from meshflow.packing.relative_paths import retyped, with_relative_paths, working_in
+from meshflow.packing.relative_paths import rebase_for_retry, relative_path_arguments, working_in
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted
 from meshflow.protocol.structs import Struct
 from meshflow.rare_collection import rarely_collected
-from meshflow.sources.import_guard import check_own, looking
+from meshflow.sources.import_guard import check_not_importing, inspecting
 from meshflow.sources.script import current_folder, dotted_name, find_script, is_path, list_scripts
 
 if TYPE_CHECKING:  # Most workflows are scripts, which need no flows.
@@ -36,7 +36,7 @@ Reference: TypeAlias = "str | Path | Workflow | WorkflowFunction[...]"
 
 Connect: TypeAlias = "Callable[[], AbstractContextManager[Session]]"
 
-_MAKES_WORKFLOW = re.compile(r"@[\w.]*workflow\b|from_flowserv")
+_WORKFLOW_MARKER = re.compile(r"@[\w.]*workflow\b|from_flowserv")
 
 
 class Script(Struct):
@@ -77,7 +77,7 @@ class Registered(Struct):
     name: str
     version: int | None
     """None: the newest."""
-    no_script: str
+    not_found_message: str
     """The message that says where a script was searched."""
 
 
@@ -150,7 +150,7 @@ def prepare(
             on_load(loaded)
             return pack(loaded, warm=warm)
         case Function(function):
-            check_own(function.function.__code__.co_filename)
+            check_not_importing(function.function.__code__.co_filename)
             function.check_known(arguments or {})
             loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
             return pack(loaded, arguments, warm=warm)
@@ -224,7 +224,7 @@ def load_flow(source: Resolved, config: Config) -> "Flow | FlowOfFlows":
         case Loaded(loaded):
             workflow = loaded
         case Registered():
-            raise WorkflowNotFound(source.no_script)
+            raise WorkflowNotFound(source.not_found_message)
     return Flow(workflow.name, shipped=ShippedFlow.of(workflow))
 
 
@@ -234,20 +234,20 @@ def pack_file(
     arguments: Mapping[str, Any] | None,
     queue: str,
     *,
-    typed_in: str = "",
+    base_folder: str = "",
     new: Collection[str] = (),
 ) -> Submission:
-    """Prepare a run of a YAML file, which waits on `queue`. For a retry, `typed_in` is the folder in which the
+    """Prepare a run of a YAML file, which waits on `queue`. For a retry, `base_folder` is the folder in which the
     arguments were typed, except those named in `new`.
 
     Raises: as `load_flow` and `pack`.
     """
     flow, folder = load_flow(source, config), ""
-    if typed_in:
-        arguments, folder = retyped(flow.parameters, arguments or {}, new, typed_in)
+    if base_folder:
+        arguments, folder = rebase_for_retry(flow.parameters, arguments or {}, new, base_folder)
     with working_in(folder):
         submission = flow.pack(arguments)
-    folder = (folder or current_folder()) if with_relative_paths(flow.parameters, arguments or {}) else ""
+    folder = (folder or current_folder()) if relative_path_arguments(flow.parameters, arguments or {}) else ""
     submitted = Submitted(os.path.abspath(source.file.path), given=tuple(arguments or ()), folder=folder)
     return _with_spec(submission, queue=queue, submitted=submitted)
 
@@ -274,17 +274,17 @@ def _fetch_registered(source: Registered, connect: "Connect | None") -> "Flow | 
     from meshflow.session.connection.mesh import NoMesh
 
     if connect is None:
-        raise WorkflowNotFound(source.no_script)
-    with ExitStack() as opened:
+        raise WorkflowNotFound(source.not_found_message)
+    with ExitStack() as stack:
         try:
-            client = opened.enter_context(connect())
+            client = stack.enter_context(connect())
         except NoMesh as problem:
             reason = f"whether one is registered cannot be asked: {problem}"
-            raise WorkflowNotFound(f"{source.no_script}; {reason}") from None
+            raise WorkflowNotFound(f"{source.not_found_message}; {reason}") from None
         try:
             return find_registered(client, source.name, source.version)[1]
         except WorkflowNotFound as problem:
-            raise WorkflowNotFound(f"{source.no_script}; {problem}") from None
+            raise WorkflowNotFound(f"{source.not_found_message}; {problem}") from None
 
 
 def queues_of(submission: Submission) -> tuple[str, ...]:
@@ -303,12 +303,12 @@ def find_workflows(config: Config) -> tuple[list[tuple[Workflow, Path]], list[Wo
     problems: list[WorkflowError] = []
     for path in list_scripts(workflow_folders(config.settings)):
         text = path.read_bytes().replace(b"\0", b"").decode(errors="replace").lower()  # UTF-16 contains zeros.
-        is_workflow = "dag" in text or ("meshflow" in text and _MAKES_WORKFLOW.search(text))
+        is_workflow = "dag" in text or ("meshflow" in text and _WORKFLOW_MARKER.search(text))
         if path.stem in found or not is_workflow:
             continue
         workflow = Workflow()
         try:
-            with looking():
+            with inspecting():
                 workflow.load(str(path), validate_arguments=False)
         except WorkflowError as problem:
             problems.append(problem)

@@ -24,7 +24,7 @@ from meshflow.client.dependency_check import Inspector
 from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
 from meshflow.core.retry.changes import CHANGED, DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
-from meshflow.dependencies.places import Code
+from meshflow.dependencies.places import CodeVersion
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.interpreter.loaded_modules import is_installed
@@ -34,7 +34,7 @@ from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing import submission as submissions
 from meshflow.packing.bundles import Bundle
-from meshflow.packing.relative_paths import retyped, working_in
+from meshflow.packing.relative_paths import rebase_for_retry, working_in
 from meshflow.packing.submission import Submission, pack
 from meshflow.pickling import pickler
 from meshflow.protocol import wire
@@ -66,7 +66,7 @@ def tasks_of(definition: DagDefinition) -> list[BaseTask]:
     return [bundles[task.payload].task(task.name) for task in spec.tasks]
 
 
-def submitted_as(
+def infer_origin(
     spec: WorkflowSpec, dags: Iterable[DagDefinition], given: Iterable[str], folders: Sequence[str | Path]
 ) -> Submitted | None:
     """The origin of a workflow: the functions of its tasks or, if it has none, its name in the folders of workflows.
@@ -91,7 +91,7 @@ def _files(task: BaseTask) -> Iterator[str]:
             yield value.__code__.co_filename
 
 
-_MAX_NAMED = 8
+_MAX_LISTED = 8
 """The maximum number of task names that are listed for one reason."""
 
 
@@ -125,16 +125,16 @@ class PlannedRetry:
         """The Python version of the old run, whose byte code cannot be compared. Empty: it is the current one."""
         self._submission: Submission | None = None
         """The current workflow; None: the code of the old run is used."""
-        mended = None
+        revision = None
         if same_code and arguments:
             raise NotRetryable("arguments can be changed only together with the code; leave out --same-code")
         if not same_code:
             try:
-                mending = _Mending(client, old, self._run)
-                mended = mending.mended(arguments or {})
-                self._submission = mending.submission
-                self.other_versions, self._other_python = mending.other_versions, mending.other_python
-            except _CannotMend as problem:
+                reloader = _Reloader(client, old, self._run)
+                revision = reloader.revision(arguments or {})
+                self._submission = reloader.submission
+                self.other_versions, self._other_python = reloader.other_versions, reloader.other_python
+            except _CannotReload as problem:
                 self.note, self.is_same_code = str(problem), True
                 if arguments:
                     raise NotRetryable(
@@ -142,14 +142,14 @@ class PlannedRetry:
                     ) from None
         inspector, current = None, self._submission
         if current is not None:
-            code = Code.of(current.snapshot, current.origin) if current.origin else None
-            inspector = Inspector(client, code, partial(_reason_of_part, client), current.at_home)
+            code = CodeVersion.from_snapshot(current.snapshot, current.origin) if current.origin else None
+            inspector = Inspector(client, code, partial(_subrun_stale_reason, client), current.import_context)
         elif not same_code:
-            inspector = Inspector(client, None, partial(_reason_of_part, client))
+            inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
         self._retry = Retry(
             *(old, self._run, wire.StoredDefinitions(), time.time()),
             rerun_at_most_once=rerun_at_most_once,
-            revision=mended,
+            revision=revision,
             inspector=inspector,
             forced=[again] if isinstance(again, str) else list(again),
         )
@@ -201,16 +201,16 @@ class PlannedRetry:
     def __str__(self) -> str:
         """The tasks that will run again and the reasons, and any doubts."""
         started = f", and the dags that they start: {', '.join(self._plan.sub_dags)}" if self._plan.sub_dags else ""
-        told = f"runs again: {'; '.join(_reasons(self.again)) or 'nothing'}{started}. Tasks that keep their results: "
+        summary = f"runs again: {'; '.join(_format_reasons(self.again)) or 'nothing'}{started}. Tasks that keep their results: "
         code = f"The code is that of the old run: {self.note}.\n" if self.note else ""
-        made_with = f", made with {', '.join(self.other_versions)}" if self.kept_count and self.other_versions else ""
+        versions = f", made with {', '.join(self.other_versions)}" if self.kept_count and self.other_versions else ""
         reusing = ", ".join(self._plan.reusing)
         elements = (
             f"\nInstances of {reusing} are kept in addition, if their elements and what they have used are the same."
             if reusing
             else ""
         )
-        return "\n".join((f"{code}{told}{self.kept_count}{made_with}{elements}", *self.doubts))
+        return "\n".join((f"{code}{summary}{self.kept_count}{versions}{elements}", *self.doubts))
 
 
 def _refuse_at_most_once(client: "Client", old: RunRecord, flows: Sequence[str]) -> None:
@@ -235,9 +235,9 @@ def _refuse_at_most_once(client: "Client", old: RunRecord, flows: Sequence[str])
                         )
 
 
-def _reason_of_part(client: "Client", run: str) -> str:
+def _subrun_stale_reason(client: "Client", run: str) -> str:
     """Why the results of a completed run that is a part of another one do not hold; empty: they do."""
-    inspector = Inspector(client, None, partial(_reason_of_part, client))
+    inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
     try:
         retry = Retry(
             client.load(RunId(run)),
@@ -253,34 +253,34 @@ def _reason_of_part(client: "Client", run: str) -> str:
     return next((f"{each.task}: {each.why}" for each in again if each.why != DOWNSTREAM), "")
 
 
-def _reasons(again: Iterable[Rerun]) -> Iterator[str]:
+def _format_reasons(again: Iterable[Rerun]) -> Iterator[str]:
     """The tasks, grouped by reason. Tasks that only depend on other tasks come last."""
     names: dict[str, dict[str, None]] = {}
     for each in again:
         names.setdefault(each.why, {})[each.task] = None
     for why, tasks in sorted(names.items(), key=lambda item: item[0] == DOWNSTREAM):
-        more = f" and {len(tasks) - _MAX_NAMED} more" if len(tasks) > _MAX_NAMED else ""
-        yield f"{', '.join(list(tasks)[:_MAX_NAMED])}{more} ({why})"
+        more = f" and {len(tasks) - _MAX_LISTED} more" if len(tasks) > _MAX_LISTED else ""
+        yield f"{', '.join(list(tasks)[:_MAX_LISTED])}{more} ({why})"
 
 
-def _named_as_before(new: Submission, old: WorkflowSpec | None) -> Submission:
+def _with_old_dag_name(new: Submission, old: WorkflowSpec | None) -> Submission:
     """The workflow with the dag name of the old one, if the dag name is the only difference. A workflow stays the same
     if only its function gets a new name."""
-    gone = [] if old is None else [name for name in old.dags if name not in (*new.dags, old.loader)]
+    removed = [] if old is None else [name for name in old.dags if name not in (*new.dags, old.loader)]
     added = [name for name in new.dags if old is not None and name not in old.dags]
-    if len(gone) != 1 or len(added) != 1:
+    if len(removed) != 1 or len(added) != 1:
         return new
-    names = {name: gone[0] if name in added else name for name in new.dags}
+    names = {name: removed[0] if name in added else name for name in new.dags}
     dags = {names[name]: replace(dag, spec=replace(dag.spec, name=names[name])) for name, dag in new.dags.items()}
     autostart = tuple(names[name] for name in new.spec.autostart)
     return replace(new, spec=replace(new.spec, dags=tuple(dags), autostart=autostart), dags=dags)
 
 
-class _CannotMend(Exception):
+class _CannotReload(Exception):
     """The workflow cannot be loaded again. The text contains the reason."""
 
 
-class _Mending:
+class _Reloader:
     """The current version of the workflow of an old run."""
 
     def __init__(self, client: "Client", old: RunRecord, new: RunId) -> None:
@@ -288,23 +288,23 @@ class _Mending:
         self._old = old
         self._new = new
         self._keeps_data = False
-        self._here = current_folder()
-        self._before: WorkflowSpec | None = None
+        self._cwd = current_folder()
+        self._old_spec: WorkflowSpec | None = None
         self.submission: Submission | None = None
         self.other_versions: list[str] = []
         self.other_python = ""
 
-    def mended(self, changes: Mapping[str, Any]) -> Revision:
+    def revision(self, changes: Mapping[str, Any]) -> Revision:
         """The submission for the new run. `changes` are arguments that replace those of the old run.
 
         Raises:
-            _CannotMend: the origin of the workflow is unknown, or no longer exists.
+            _CannotReload: the origin of the workflow is unknown, or no longer exists.
             WorkflowError, WorkflowArgumentError: the current workflow or its arguments have an error.
         """
         submitted = self._submitted()
         given = {name: self._argument(name) for name in submitted.given} | dict(changes)
         with working_in(submitted.loaded_in):  # A script may use relative paths.
-            submission = self.submission = _named_as_before(self._packed(submitted, given, changes), self._before)
+            submission = self.submission = _with_old_dag_name(self._pack(submitted, given, changes), self._old_spec)
         now = submission.spec.submitted or submitted
         self.other_python = submitted.python if submitted.python != now.python else ""
         packages = dict(now.installed)
@@ -314,14 +314,14 @@ class _Mending:
             if packages.get(name, version) != version
         ]
         record, requests = creation_requests(submission, self._new, time.time())
-        *ahead, create = requests
+        *preceding, create = requests
         assert isinstance(create, CreateRun), create
-        stored: list[Request] = [*ahead, *(PutBlob(self._new, key, data) for key, data in create.blobs.items())]
-        before, given_anew = self._old.arguments, [name.partition(".")[0] for name in changes]
+        stored: list[Request] = [*preceding, *(PutBlob(self._new, key, data) for key, data in create.blobs.items())]
+        before, overridden = self._old.arguments, [name.partition(".")[0] for name in changes]
         changed = {
             name: value
             for name, value in submission.arguments.items()
-            if name not in before or before[name] != record.arguments[name] or name in given_anew
+            if name not in before or before[name] != record.arguments[name] or name in overridden
         }
         is_gone = isinstance(self._client.ask(GetField(self._old.run, "meta", "")), Refused)
         return Revision(submission.spec, submission.dags, record, stored, submission.arguments, changed, is_gone)
@@ -332,87 +332,87 @@ class _Mending:
             spec = wire.decode(WorkflowSpec, data) if isinstance(data, bytes) else None
         except PeerError:
             spec = None  # The retry will report the error.
-        self._before = spec
-        submitted = None if spec is None else spec.submitted or self._found_out(spec)
+        self._old_spec = spec
+        submitted = None if spec is None else spec.submitted or self._infer_submitted(spec)
         if spec is None or submitted is None:
-            raise _CannotMend("the run does not contain the place of its workflow file")
+            raise _CannotReload("the run does not contain the place of its workflow file")
         self._keeps_data = not spec.clear_data_store
         return submitted
 
-    def _found_out(self, spec: WorkflowSpec) -> Submitted | None:
+    def _infer_submitted(self, spec: WorkflowSpec) -> Submitted | None:
         """The origin of a run that an earlier version of MeshFlow has stored."""
         stored = [self._client.ask(GetBlob(self._old.run, f"dag/{name}")) for name in spec.dags]
         try:
             dags = [wire.decode(DagDefinition, data) for data in stored if isinstance(data, bytes)]
             if any(task.fingerprint for dag in dags for task in dag.spec.tasks):
                 return None  # The run is from this version, and was created in another way.
-            return submitted_as(spec, dags, self._old.arguments, self._client.config.workflows)
+            return infer_origin(spec, dags, self._old.arguments, self._client.config.workflows)
         except (PeerError, WorkflowImportError):
             return None
 
     def _argument(self, name: str) -> Any:
         """The original value of an argument. For large arguments, the record contains only the size. In this case the
         value from the document is used, which tasks may have changed."""
-        told: object = self._old.arguments
+        summary: object = self._old.arguments
         for part in name.split("."):
-            told = told.get(part) if isinstance(told, dict) else None
-        if is_left_out(told):
+            summary = summary.get(part) if isinstance(summary, dict) else None
+        if is_left_out(summary):
             match self._client.ask(GetField(self._old.run, "data", name)):
                 case (True, value):
                     return decode(value, name)
                 case _:
-                    raise _CannotMend(f"its argument {name!r} is gone")
-        return decode(told, name)
+                    raise _CannotReload(f"its argument {name!r} is gone")
+        return decode(summary, name)
 
-    def _packed(self, submitted: Submitted, given: Mapping[str, Any], changes: Mapping[str, Any]) -> Submission:
+    def _pack(self, submitted: Submitted, given: Mapping[str, Any], changes: Mapping[str, Any]) -> Submission:
         config, queue = self._client.config, self._old.queue
         if not submitted.path:
-            here = [each for each in vars(sys.modules["__main__"]).values() if isinstance(each, WorkflowFunction)]
-            found = [each for each in here if each.name == submitted.function]
+            defined = [each for each in vars(sys.modules["__main__"]).values() if isinstance(each, WorkflowFunction)]
+            found = [each for each in defined if each.name == submitted.function]
             if not found:
-                raise _CannotMend("the workflow is from a notebook or prompt, and can be loaded again only there")
+                raise _CannotReload("the workflow is from a notebook or prompt, and can be loaded again only there")
             workflow = Workflow.from_function(found[-1], queue=queue, clear_data_store=not self._keeps_data)
-            return self._pack_again(workflow, given, changes, submitted.folder)
+            return self._repack(workflow, given, changes, submitted.folder)
         if not Path(submitted.path).is_file():
-            raise _CannotMend(f"{submitted.path} is gone")
+            raise _CannotReload(f"{submitted.path} is gone")
         source = resolve(Path(submitted.path), config)
         if isinstance(source, Composition | Template):
-            with working_in(self._here):
-                return pack_file(source, config, given, queue, typed_in=submitted.folder, new=changes)
+            with working_in(self._cwd):
+                return pack_file(source, config, given, queue, base_folder=submitted.folder, new=changes)
         script = Script(Path(submitted.path), submitted.module if "." in submitted.module else "")
         workflow = load_script(script, config, given, queue=queue, keep_data=self._keeps_data)
         if submitted.function:
             if submitted.function not in workflow.dag_names:
-                raise _CannotMend(f"{submitted.path} has no workflow {submitted.function!r} any more")
+                raise _CannotReload(f"{submitted.path} has no workflow {submitted.function!r} any more")
             workflow.narrow(submitted.function)
         new = [name for name in changes if name not in submitted.given]
         workflow.parameters.check_known(new, f"workflow {workflow.name!r}")
-        return self._pack_again(workflow, given, changes, submitted.folder, self._of_program())
+        return self._repack(workflow, given, changes, submitted.folder, self._program_code())
 
-    def _of_program(self) -> submissions.Code | None:
+    def _program_code(self) -> submissions.CodeSource | None:
         """The variables and settings of the program that has submitted the old run. Loading its file does not repeat
         what it has done below `if __name__ == "__main__"`. None: the run was submitted as a script."""
-        if self._old.source or self._before is None or not self._before.dags:
+        if self._old.source or self._old_spec is None or not self._old_spec.dags:
             return None
         with suppress(Exception):  # The code may be damaged, or a library missing. Then all tasks count as changed.
-            data = self._client.ask(GetBlob(self._old.run, f"dag/{self._before.dags[0]}"))
+            data = self._client.ask(GetBlob(self._old.run, f"dag/{self._old_spec.dags[0]}"))
             dag = wire.decode(DagDefinition, data if isinstance(data, bytes) else b"")
-            variables, sent = Bundle(next(iter(dag.payloads.values()))).set_for_tasks()
+            variables, pickled = Bundle(next(iter(dag.payloads.values()))).environment_and_settings()
             counted = next(iter((dag.spec.ingredients or {}).values()))
             variables = {name: text for name, text in variables.items() if f"variable {name}" in counted}
-            made = {name: pickler.loads(each) for name, each in sent.items() if name in counted}
-            return submissions.Code(None, None, variables, settings=made)
+            library_settings = {name: pickler.loads(each) for name, each in pickled.items() if name in counted}
+            return submissions.CodeSource(None, None, variables, settings=library_settings)
         return None
 
-    def _pack_again(
+    def _repack(
         self,
         workflow: Workflow,
         given: Mapping[str, Any],
         changes: Mapping[str, Any],
         folder: str,
-        of_program: submissions.Code | None = None,
+        program_code: submissions.CodeSource | None = None,
     ) -> Submission:
         """Of the arguments, `changes` were typed here, and the others in `folder`."""
-        with working_in(self._here):
-            given, folder = retyped(workflow.parameters, given, changes, folder)
-        return pack(workflow, given, typed_in=folder or self._here, of_program=of_program)
+        with working_in(self._cwd):
+            given, folder = rebase_for_retry(workflow.parameters, given, changes, folder)
+        return pack(workflow, given, base_folder=folder or self._cwd, program_code=program_code)

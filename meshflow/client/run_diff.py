@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from meshflow.client.run_search import path_of, whole_arguments
+from meshflow.client.run_search import full_arguments, path_of
 from meshflow.core.run.packs import expand_packs
 from meshflow.errors import MeshflowError
 from meshflow.ids import RunId, flow_run_id
@@ -29,10 +29,10 @@ from meshflow.views.value_diff import ABSENT, Difference, differences
 if TYPE_CHECKING:
     from meshflow.client.client import Client
 
-_MAX_OF_VALUE = 100
+_MAX_DIFFERENCES = 100
 """The number of differences that are given for one result or argument."""
 
-_READ, _MADE = (Kind.READ, Kind.INPUT), (Kind.WROTE, Kind.SAVED)
+_READ, _WRITTEN = (Kind.READ, Kind.INPUT), (Kind.WROTE, Kind.SAVED)
 
 
 class Timing(NamedTuple):
@@ -77,30 +77,30 @@ class _Run:
 
     def __init__(self, client: "Client", record: RunRecord) -> None:
         self._client = client
-        self.arguments = whole_arguments(client, record)
+        self.arguments = full_arguments(client, record)
         self.code: dict[str, str] = {}
         self.versions: dict[str, str] = {}
         self.tasks: dict[str, _Task] = {}
         self.read: dict[str, str] = {}
-        self.made: dict[str, str] = {}
+        self.written: dict[str, str] = {}
         self.is_observed = True
         self._add(record, "")
 
     def _add(self, record: RunRecord, prefix: str) -> None:
         view = self._client.run(record.run).view()
-        made_with = provenance(self._client, view)
-        self.code |= made_with.files
-        self.versions |= made_with.versions
+        origin = provenance(self._client, view)
+        self.code |= origin.files
+        self.versions |= origin.versions
         ends: dict[tuple[RunId, int], TaskEnded] = {}
         for run, entry in task_ends(self._client, [dag.run for dag in view.dags.values()]):
             ends |= {(run, end.task): end for end in expand_packs([entry]) if isinstance(end, TaskEnded)}
         for number, dag in enumerate(view.dags.values()):
             self.is_observed &= dag.spec is None or dag.spec.ingredients is not None
             start = prefix + (f"{dag.name}/" if number else "")
-            groups = {place: task.name for task in dag.tasks for place in task.instances or ()}
-            for place, task in enumerate(dag.tasks):
-                end = None if record.has_parts else ends.get((dag.run, place))  # A flow returns the id of its run.
-                self.tasks[start + task.name] = _Task(dag, place, task, end, start + groups.get(place, task.name))
+            groups = {index: task.name for task in dag.tasks for index in task.instances or ()}
+            for index, task in enumerate(dag.tasks):
+                end = None if record.has_parts else ends.get((dag.run, index))  # A flow returns the id of its run.
+                self.tasks[start + task.name] = _Task(dag, index, task, end, start + groups.get(index, task.name))
                 if end is not None and end.dependencies:
                     self._add_files(end.dependencies)
         for task in view.tasks if record.has_parts else ():
@@ -111,8 +111,8 @@ class _Run:
         for each in dependencies.decode(record).dependencies:
             if each.state in (dependencies.ABSENT, dependencies.FOLDER) or each.detail == dependencies.POSSIBLE:
                 continue
-            if each.kind in _MADE:
-                self.made[path_of(each)] = each.state
+            if each.kind in _WRITTEN:
+                self.written[path_of(each)] = each.state
             elif each.kind is Kind.TREE or (each.kind in _READ and each.detail != dependencies.MEASURED):
                 self.read[path_of(each)] = each.state
 
@@ -147,23 +147,25 @@ def diff_runs(client: "Client", first: RunRecord, second: RunRecord) -> RunDiff:
     """
     one, other = _Run(client, first), _Run(client, second)
     _name_by_labels(one, other)
-    unknown = [name for name in {**one.arguments, **other.arguments} if _is_gone(name, one) or _is_gone(name, other)]
+    unknown = [
+        name for name in {**one.arguments, **other.arguments} if _is_missing(name, one) or _is_missing(name, other)
+    ]
     not_compared = [f"argument {name}: it is large, and the document of the run was not kept" for name in unknown]
     if not (one.is_observed and other.is_observed):
         not_compared.append("files: an earlier version of MeshFlow has not recorded them")
-    given = [{name: _unpickled(v) for name, v in run.arguments.items() if name not in unknown} for run in (one, other)]
-    code = _by_name(one.code, other.code, _unified)
+    given = [{name: _unpickle(v) for name, v in run.arguments.items() if name not in unknown} for run in (one, other)]
+    code = _compare_by_name(one.code, other.code, _diff_code)
     seconds = one.seconds(), other.seconds()
     times = [Timing(name, seconds[0].get(name), seconds[1].get(name)) for name in {**seconds[0], **seconds[1]}]
-    read = [{path: state for path, state in run.read.items() if path not in run.made} for run in (one, other)]
+    read = [{path: state for path, state in run.read.items() if path not in run.written} for run in (one, other)]
     return RunDiff(
-        _flattened(_by_name(given[0], given[1], _of_values)),
+        _flatten(_compare_by_name(given[0], given[1], _diff_values)),
         code,
-        _flattened(_by_name(one.versions, other.versions, _of_values)),
-        [each for each in _flattened(_by_name(read[0], read[1], _of_files)) if each.place not in code],
-        [*_of_states(one, other), *([] if code else _of_fingerprints(one, other))],
-        list(_of_results(one, other, not_compared)),
-        _flattened(_by_name(one.made, other.made, _of_files)),
+        _flatten(_compare_by_name(one.versions, other.versions, _diff_values)),
+        [each for each in _flatten(_compare_by_name(read[0], read[1], _diff_files)) if each.place not in code],
+        [*_diff_states(one, other), *([] if code else _diff_fingerprints(one, other))],
+        list(_diff_results(one, other, not_compared)),
+        _flatten(_compare_by_name(one.written, other.written, _diff_files)),
         sorted(times, key=lambda each: -abs((each.first_s or 0.0) - (each.second_s or 0.0))),
         not_compared,
     )
@@ -189,22 +191,22 @@ def _name_by_labels(*runs: _Run) -> None:
         }
 
 
-def _is_gone(name: str, run: _Run) -> bool:
+def _is_missing(name: str, run: _Run) -> bool:
     return run.arguments.get(name.partition(".")[0]) is ...
 
 
-def _unpickled(value: object) -> object:
-    from meshflow.pickling.pickler import load_harmless, loads
+def _unpickle(value: object) -> object:
+    from meshflow.pickling.pickler import load_restricted, loads
 
     if isinstance(value, Pickled):
-        for load in (load_harmless, loads):
+        for load in (load_restricted, loads):
             with suppress(Exception):  # Its class may be missing here. Then the pickles are compared.
                 return load(value.data)
         return value.data
-    return [*map(_unpickled, value)] if isinstance(value, list) else value
+    return [*map(_unpickle, value)] if isinstance(value, list) else value
 
 
-def _by_name(
+def _compare_by_name(
     first: Mapping[str, Any], second: Mapping[str, Any], compare: Callable[..., list[Any]]
 ) -> dict[str, list[Any]]:
     compared = (
@@ -213,17 +215,17 @@ def _by_name(
     return {name: found for name, found in compared if found}
 
 
-def _flattened(by_name: Mapping[str, list[Difference]]) -> list[Difference]:
+def _flatten(by_name: Mapping[str, list[Difference]]) -> list[Difference]:
     return [each for found in by_name.values() for each in found]
 
 
-def _of_values(name: str, first: object, second: object) -> list[Difference]:
-    found = list(islice(differences(first, second, name), _MAX_OF_VALUE + 1))
-    more = Difference(name, note=f"it has more than these {_MAX_OF_VALUE} differences")
-    return found if len(found) <= _MAX_OF_VALUE else [*found[:-1], more]
+def _diff_values(name: str, first: object, second: object) -> list[Difference]:
+    found = list(islice(differences(first, second, name), _MAX_DIFFERENCES + 1))
+    more = Difference(name, note=f"it has more than these {_MAX_DIFFERENCES} differences")
+    return found if len(found) <= _MAX_DIFFERENCES else [*found[:-1], more]
 
 
-def _unified(name: str, first: object, second: object) -> list[str]:
+def _diff_code(name: str, first: object, second: object) -> list[str]:
     """The true lines are compared, and shown without secrets. A secret may stand below its name, so each text is
     hidden as a whole."""
     texts = [text if isinstance(text, str) else "" for text in (first, second)]
@@ -237,7 +239,7 @@ def _unified(name: str, first: object, second: object) -> list[str]:
     return lines
 
 
-def _of_files(path: str, first: object, second: object) -> list[Difference]:
+def _diff_files(path: str, first: object, second: object) -> list[Difference]:
     if first == second:
         return []
     if ABSENT in (first, second):
@@ -247,19 +249,19 @@ def _of_files(path: str, first: object, second: object) -> list[Difference]:
     return [Difference(path, note="another time; its content was not recorded" if is_unsure else "other content")]
 
 
-def _of_states(one: _Run, other: _Run) -> Iterator[Difference]:
+def _diff_states(one: _Run, other: _Run) -> Iterator[Difference]:
     for name in {**one.tasks, **other.tasks}:
         first, second = (run.tasks[name].view.state.value if name in run.tasks else ABSENT for run in (one, other))
         if first != second:
             yield Difference(name, first, second)
 
 
-def _of_fingerprints(one: _Run, other: _Run) -> Iterator[Difference]:
+def _diff_fingerprints(one: _Run, other: _Run) -> Iterator[Difference]:
     """The code of notebooks is in no file, and a script may read its settings when it is imported."""
     for name, task in one.tasks.items():
-        twin = other.tasks.get(name)
-        if twin is not None and name == task.group:
-            (before, first), (now, second) = _ingredients(task), _ingredients(twin)
+        counterpart = other.tasks.get(name)
+        if counterpart is not None and name == task.group:
+            (before, first), (now, second) = _ingredients(task), _ingredients(counterpart)
             names = [each or "its function" for each in {**first, **second} if first.get(each) != second.get(each)]
             if before != now and (not names or "its function" in names or one.arguments == other.arguments):
                 yield Difference(name, note=f"differs in {', '.join(names) or 'its code or its arguments'}")
@@ -271,23 +273,23 @@ def _ingredients(task: _Task) -> tuple[str, Mapping[str, str]]:
     return fingerprint.partition(OF_LISTS)[0], (task.dag.spec.ingredients or {}).get(fingerprint, {})
 
 
-def _of_results(one: _Run, other: _Run, not_compared: list[str]) -> Iterator[Difference]:
+def _diff_results(one: _Run, other: _Run, not_compared: list[str]) -> Iterator[Difference]:
     """The results of the dags come first, because users look for them."""
     problems: dict[tuple[str, str], int] = Counter()
     for name, task in sorted(one.tasks.items(), key=lambda item: item[1].view.name != item[1].dag.result):
-        twin = other.tasks.get(name)
-        if twin is not None and task.view.name == task.dag.result:
-            has = ["a result" if each.view.state is State.COMPLETED else ABSENT for each in (task, twin)]
+        counterpart = other.tasks.get(name)
+        if counterpart is not None and task.view.name == task.dag.result:
+            has = ["a result" if each.view.state is State.COMPLETED else ABSENT for each in (task, counterpart)]
             yield from [Difference(name, has[0], has[1])] * (has[0] != has[1])
-        if twin is None or task.end is None or twin.end is None or task.view.instances is not None:
+        if counterpart is None or task.end is None or counterpart.end is None or task.view.instances is not None:
             continue
-        is_same = not task.end.value.blob and task.end.value == twin.end.value
-        if is_same or not task.end.state is twin.end.state is State.COMPLETED:
+        is_same = not task.end.value.blob and task.end.value == counterpart.end.value
+        if is_same or not task.end.state is counterpart.end.state is State.COMPLETED:
             continue
         try:
-            yield from _of_values(name, one.result(task), other.result(twin))
+            yield from _diff_values(name, one.result(task), other.result(counterpart))
         except Exception as problem:  # Unpickling may raise anything.
-            is_gone = isinstance(problem, MeshflowError) and "no longer exists" in str(problem)
-            why = "it is large, and was not kept" if is_gone else f"{type(problem).__name__}: {problem}"
+            is_missing = isinstance(problem, MeshflowError) and "no longer exists" in str(problem)
+            why = "it is large, and was not kept" if is_missing else f"{type(problem).__name__}: {problem}"
             problems[task.group, why] += 1
     not_compared += [f"result of {group}{f' ({n:,} times)' * (n > 1)}: {why}" for (group, why), n in problems.items()]

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 _FIRST_PAGE, _LAST_PAGE = 64, 2048
 """The number of records in a request grows, because most searches end among the newest runs."""
 
-_DESCRIBED = re.compile(r"<\w+, \d+ bytes>")
+_LARGE_ARGUMENT = re.compile(r"<\w+, \d+ bytes>")
 """Stands for a large argument in a record (`session/runs/creation.py`)."""
 
 _USES = {Kind.WROTE: "made", Kind.SAVED: "made", Kind.READ: "read", Kind.INPUT: "read"}
@@ -40,7 +40,7 @@ class FileUse(NamedTuple):
     """What a run has done with a file."""
 
     action: str
-    """`made`, `read`; `given` if an argument names it; `folder` if the run has used a folder around it that has too
+    """`outputs`, `read`; `given` if an argument names it; `folder` if the run has used a folder around it that has too
     many files to note each."""
     path: str
     """A path, or a key on a volume."""
@@ -70,39 +70,39 @@ def all_runs(client: "Session", workflow: str | None = None, before: float | Non
         before, count = math.nextafter(last_at, math.inf), min(2 * count, _LAST_PAGE)
 
 
-def whole_arguments(client: "Session", record: RunRecord, names: Collection[str] | None = None) -> dict[str, object]:
+def full_arguments(client: "Session", record: RunRecord, names: Collection[str] | None = None) -> dict[str, object]:
     """The arguments of a run by their dotted names. Large ones are `...` if the document of the run is gone. `names`:
     only these must be whole."""
     arguments = dict(record.arguments)
     for name, value in arguments.items():
         is_wanted = names is None or any(each.partition(".")[0] == name for each in names)
-        if is_wanted and isinstance(value, str) and _DESCRIBED.fullmatch(value):
+        if is_wanted and isinstance(value, str) and _LARGE_ARGUMENT.fullmatch(value):
             answer = client.ask(GetField(record.run, "data", name))
             arguments[name] = answer[1] if isinstance(answer, tuple) and answer[0] else ...
-    return dict(_flat(arguments, ""))
+    return dict(_flatten(arguments, ""))
 
 
-def _flat(arguments: Mapping[str, object], prefix: str) -> Iterator[tuple[str, object]]:
+def _flatten(arguments: Mapping[str, object], prefix: str) -> Iterator[tuple[str, object]]:
     for name, value in arguments.items():
         if isinstance(value, dict) and value:
-            yield from _flat(value, f"{prefix}{name}.")
+            yield from _flatten(value, f"{prefix}{name}.")
         else:
             yield f"{prefix}{name}", value
 
 
-def value_fits(pattern: str, value: object) -> bool:
+def value_matches(pattern: str, value: object) -> bool:
     """Whether an argument, or an element of it, is what a user has typed: the same text, number or time, the end of a
     path, or a pattern with `*`."""
     if isinstance(value, Pickled):
-        from meshflow.pickling.pickler import load_harmless
+        from meshflow.pickling.pickler import load_restricted
 
         with suppress(ValueError):
-            value = load_harmless(value.data)
+            value = load_restricted(value.data)
     match value:
         case list() | tuple() | set() | frozenset():
-            typed = [each.strip(" '\"") for each in pattern.strip("[]()").split(",")]
-            is_whole = len(typed) == len(value) and all(map(value_fits, typed, value))
-            return is_whole or pattern in ("*", str(value)) or any(value_fits(pattern, each) for each in value)
+            given = [each.strip(" '\"") for each in pattern.strip("[]()").split(",")]
+            is_equal = len(given) == len(value) and all(map(value_matches, given, value))
+            return is_equal or pattern in ("*", str(value)) or any(value_matches(pattern, each) for each in value)
         case bool() | None:
             return pattern.lower() in ("*", str(value).lower(), "null" if value is None else "yes" if value else "no")
         case int() | float():
@@ -113,10 +113,10 @@ def value_fits(pattern: str, value: object) -> bool:
         case datetime():
             with suppress(ValueError):
                 return value.isoformat().startswith(pattern) or value == datetime.fromisoformat(pattern)
-    return path_fits(pattern, hide_passwords(str(value)))
+    return path_matches(pattern, hide_passwords(str(value)))
 
 
-def path_fits(pattern: str, path: str) -> bool:
+def path_matches(pattern: str, path: str) -> bool:
     """Whether a path is the pattern, or ends with it after a slash."""
     if path == pattern or path.endswith(f"/{pattern}"):
         return True
@@ -124,28 +124,28 @@ def path_fits(pattern: str, path: str) -> bool:
     return is_pattern and (fnmatchcase(path, pattern) or fnmatchcase(path, f"*/{pattern}"))
 
 
-class _File:
+class _FileQuery:
     """The file that is searched for. If it exists here, its content identifies it too."""
 
-    def __init__(self, typed: str) -> None:
+    def __init__(self, given: str) -> None:
         from meshflow.dependencies import states
 
-        self._pattern = os.path.normpath(typed)
-        self._paths = {os.path.abspath(typed), os.path.realpath(typed)}
+        self._pattern = os.path.normpath(given)
+        self._paths = {os.path.abspath(given), os.path.realpath(given)}
         self._states: dict[Kind, Collection[str]] = {}
         with suppress(OSError):
-            if os.path.isfile(typed) and os.path.getsize(typed):
-                own = states.of_file(typed), states.of_file(typed, -1)
+            if os.path.isfile(given) and os.path.getsize(given):
+                own = states.file_state(given), states.file_state(given, -1)
                 self._states = dict.fromkeys((Kind.READ, Kind.WROTE), own)
-                if os.path.getsize(typed) <= 1024 * states.SMALL_BYTES:
-                    with open(typed, "rb") as file:
+                if os.path.getsize(given) <= 1024 * states.SMALL_BYTES:
+                    with open(given, "rb") as file:
                         checksum = hashlib.file_digest(file, "sha256").hexdigest()
                     self._states |= dict.fromkeys((Kind.INPUT, Kind.SAVED), (checksum,))
 
-    def is_named(self, path: str) -> bool:
+    def matches_path(self, path: str) -> bool:
         is_key = not path.startswith("/") and "/" in self._pattern  # The typed path may lead into its volume.
         is_inside = is_key and any(each.endswith(f"/{path}") for each in self._paths)
-        return path in self._paths or is_inside or path_fits(self._pattern, path)
+        return path in self._paths or is_inside or path_matches(self._pattern, path)
 
     def use_in(self, dependency: Dependency) -> FileUse | None:
         kind, path, state = dependency.kind, path_of(dependency), dependency.state
@@ -156,7 +156,7 @@ class _File:
         is_same = state in self._states[kind] if kind in self._states else None
         if is_same is False and " " in state:  # Only its size and time are known, and a copy has another time.
             is_same = None if state.split()[0] == [*self._states[kind]][-1].split()[0] else False
-        return FileUse(_USES[kind], path, is_same) if is_same or self.is_named(path) else None
+        return FileUse(_USES[kind], path, is_same) if is_same or self.matches_path(path) else None
 
 
 def path_of(dependency: Dependency) -> str:
@@ -180,7 +180,7 @@ class RunSearch:
         before: float | None = None,
     ) -> None:
         self._client, self._arguments = client, arguments or {}
-        self._file = None if file is None else _File(file)
+        self._file = None if file is None else _FileQuery(file)
         self._workflow, self._states, self._since, self._before = workflow, states, since, before
         self.names: set[str] = set()
         """The names of the arguments of the runs that were looked at."""
@@ -197,22 +197,24 @@ class RunSearch:
 
     def _matches(self) -> Iterator[Match]:
         for page in all_runs(self._client, self._workflow, self._before):
-            records = [record for record in page if record.created_at >= self._since and self._fits(record)]
+            records = [record for record in page if record.created_at >= self._since and self._is_match(record)]
             yield from map(Match, records) if self._file is None else self._with_file(records, self._file)
             if page and page[-1].created_at < self._since:
                 return
 
-    def _fits(self, record: RunRecord) -> bool:
+    def _is_match(self, record: RunRecord) -> bool:
         if self._states and self._state_of(record) not in self._states:
             return False
-        own = whole_arguments(self._client, record, self._arguments) if self._arguments else {}
+        own = full_arguments(self._client, record, self._arguments) if self._arguments else {}
         self.names.update(own)
         unknown = [name for name in self._arguments if own.get(name.partition(".")[0]) is ...]
         known = ((name, pattern) for name, pattern in self._arguments.items() if name not in unknown)
-        fits = all(name in own and value_fits(pattern, without_secrets(own[name], name)) for name, pattern in known)
-        if fits and unknown:
+        is_match = all(
+            name in own and value_matches(pattern, without_secrets(own[name], name)) for name, pattern in known
+        )
+        if is_match and unknown:
             self.undecided.append(record.run)
-        return fits and not unknown
+        return is_match and not unknown
 
     def _state_of(self, record: RunRecord) -> str:
         """The word that lists show, such as `waiting`."""
@@ -224,7 +226,7 @@ class RunSearch:
     def _reports(self) -> "list[NodeReport]":
         return self._client.nodes()
 
-    def _with_file(self, records: Sequence[RunRecord], file: _File) -> Iterator[Match]:
+    def _with_file(self, records: Sequence[RunRecord], file: _FileQuery) -> Iterator[Match]:
         answers = self._client.mesh.perform([ListRuns(parent=record.run) for record in records])
         dag_runs = [dag.run for dags in answers if isinstance(dags, tuple) for dag in dags]
         uses: dict[RunId, dict[FileUse | None, None]] = {record.run: {} for record in records}
@@ -237,11 +239,11 @@ class RunSearch:
         for record in records:
             found = [use for use in uses[record.run] if use is not None]
             if not found and record.run in unobserved:  # Stores of format 1 and 2 have the outputs only in the results.
-                made = (each.file for each in self._client.run(record.run).files())
-                found = [use for each in made if (use := file.use_in(Dependency(Kind.SAVED, each.key, each.sha256)))]
-            values = (each for _, value in _flat(record.arguments, "") for each in _elements(value))
+                outputs = (each.file for each in self._client.run(record.run).files())
+                found = [use for each in outputs if (use := file.use_in(Dependency(Kind.SAVED, each.key, each.sha256)))]
+            values = (each for _, value in _flatten(record.arguments, "") for each in _elements(value))
             found = found or [
-                FileUse("given", each) for each in values if isinstance(each, str) and file.is_named(each)
+                FileUse("given", each) for each in values if isinstance(each, str) and file.matches_path(each)
             ]
             if found:
                 yield Match(record, tuple(sorted(found, key=lambda use: (use.action != "made", not use.is_same))))

@@ -23,7 +23,7 @@ from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import SCHEDULES, RunId, new_run_id
-from meshflow.interpreter.variable_reads import read_variables
+from meshflow.interpreter.variable_reads import record_variable_reads
 from meshflow.protocol.records import Missed, RunRecord, Schedule, State
 from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
 from meshflow.protocol.structs import Struct, replace
@@ -90,7 +90,7 @@ class Schedules:
             UsageError: the expression, the time zone or `missed` is invalid.
             Others: as `Client.submit` for the workflow, its arguments, `queue` and `keep_data`.
         """
-        with read_variables() as variables:
+        with record_variable_reads() as variables:
             packed = find_and_pack(self._client, workflow, arguments, queue=queue, keep_data=keep_data)
         return self.add_packed(cron, packed, timezone=timezone, missed=missed, overlaps=overlaps, variables=variables)
 
@@ -114,7 +114,7 @@ class Schedules:
             raise UsageError(f"{cron!r} names no time within the next fifty years")
         check_steps(cron)
         record, requests = creation_requests(submission, new_run_id(random.SystemRandom()), now)
-        record = as_schedule(replace(record, arguments=_lasting(record.arguments, submission)), schedule)
+        record = as_schedule(replace(record, arguments=_fixed_arguments(record.arguments, submission)), schedule)
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
         save_code(self._client, submission)
         try:
@@ -159,14 +159,14 @@ class Schedules:
 
     def pause(self, reference: str) -> RunId:
         """Start no runs of a schedule until `resume`. Returns the id of the schedule. Raises: as `remove`."""
-        return self._turn(reference, State.STOPPED)
+        return self._set_state(reference, State.STOPPED)
 
     def resume(self, reference: str) -> RunId:
         """Continue a paused schedule, and return its id. Times during the pause do not count as missed. Raises: as
         `remove`."""
-        return self._turn(reference, State.COMPLETED)
+        return self._set_state(reference, State.COMPLETED)
 
-    def _turn(self, reference: str, state: State) -> RunId:
+    def _set_state(self, reference: str, state: State) -> RunId:
         is_done = False
         while not is_done:  # unless a run was made in between
             found = self._find(reference)
@@ -191,7 +191,7 @@ class Schedules:
         return found[0]
 
 
-def _lasting(arguments: dict[str, object], submission: "Submission") -> dict[str, object]:
+def _fixed_arguments(arguments: dict[str, object], submission: "Submission") -> dict[str, object]:
     """The arguments to show for all runs. A default that is a date may be another one in each of them."""
     if (recipe := submission.recipe) is None or not submission.source:
         return arguments

@@ -6,14 +6,14 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Unpack
 
-from meshflow.containers.order import WORKSPACE, Mount, Order, size_in_bytes
-from meshflow.containers.running import ready_runtime, run_order
+from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount, size_in_bytes
+from meshflow.containers.running import find_runtime, run_container
 from meshflow.errors import UsageError, WorkflowError
 from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.volumes.working_folder import kept_on_failure, working_folder
+from meshflow.volumes.working_folder import retain_on_failure, working_folder
 
 
 class ContainerTask(CommandStep):
@@ -99,18 +99,18 @@ class ContainerTask(CommandStep):
         image = self._image or self.flow_image
         if image is None:
             raise WorkflowError(f"task {self.name!r} names no image, and neither does its flow; give it image=")
-        runtime = ready_runtime(self._runtime)
+        runtime = find_runtime(self._runtime)
 
         def execute(command: Command, stdout: Sink, stderr: Sink) -> int:
             program = ("/bin/sh", "-c", command) if isinstance(command, str) else command
-            order = self._order(image, program, folder)
-            return run_order(runtime, order, stdout, stderr, stop=stop, limit_s=self._time_limit_s)
+            spec = self._spec(image, program, folder)
+            return run_container(runtime, spec, stdout, stderr, stop=stop, limit_s=self._time_limit_s)
 
         with self._folder(staged) as folder:
             yield execute
 
-    def _order(self, image: str, command: tuple[str, ...], folder: str) -> Order:
-        return Order(
+    def _spec(self, image: str, command: tuple[str, ...], folder: str) -> ContainerSpec:
+        return ContainerSpec(
             image=image,
             command=command,
             mounts=(Mount(folder, WORKSPACE, is_writable=True), *self._mounts),
@@ -128,8 +128,8 @@ class ContainerTask(CommandStep):
             yield str(staged)
             return
         if self._workspace is None:
-            with working_folder() as made, kept_on_failure(self.name, made):
-                yield str(made)
+            with working_folder() as created, retain_on_failure(self.name, created):
+                yield str(created)
             return
         folder = Path(self._workspace).absolute()
         if not folder.is_dir():

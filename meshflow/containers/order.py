@@ -12,7 +12,7 @@ WORKSPACE = "/workspace"
 _SIZE = re.compile(r"(\d+)([bkmgt]?)", re.IGNORECASE)
 _FACTORS = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
-_CANNOT_BE_MOUNTED = ',:"\n'
+_FORBIDDEN_CHARACTERS = ',:"\n'
 """Each of these characters has a meaning for one of the runtimes, and no runtime can escape them in all versions."""
 
 
@@ -32,12 +32,12 @@ class Mount:
 
     def __post_init__(self) -> None:
         for path in (self.source, self.target):
-            if not path.startswith("/") or any(character in path for character in _CANNOT_BE_MOUNTED):
+            if not path.startswith("/") or any(character in path for character in _FORBIDDEN_CHARACTERS):
                 raise UsageError(f'cannot mount {path!r}: expected an absolute path without any of , : " or newline')
 
 
 @dataclass(frozen=True, slots=True)
-class Order:
+class ContainerSpec:
     """One command in one new container."""
 
     image: str

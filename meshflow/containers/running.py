@@ -29,8 +29,15 @@ from pathlib import Path
 from signal import strsignal
 from uuid import uuid4
 
-from meshflow.containers.order import Order
-from meshflow.containers.runtimes import LACKS_CALL, Runtime, inspect_call, names_call, remove_call, run_call
+from meshflow.containers.order import ContainerSpec
+from meshflow.containers.runtimes import (
+    DOCKER_INFO_COMMAND,
+    Runtime,
+    inspect_command,
+    list_command,
+    remove_command,
+    run_command,
+)
 from meshflow.errors import WorkflowError
 from meshflow.system.process_group import Sink, StopSignal, TimeLimitReached, running
 from meshflow.system.reaper import run_at_exit
@@ -41,22 +48,24 @@ PREFIX = "meshflow-"
 _PROC = Path("/proc")
 
 
-def new_name() -> str:
+def new_container_name() -> str:
     """A new name for a container of this process."""
-    return f"{PREFIX}{_place()}-{os.getpid()}-{_birth(os.getpid())}-{uuid4().hex[:8]}"
+    return f"{PREFIX}{_host_id()}-{os.getpid()}-{_start_ticks(os.getpid())}-{uuid4().hex[:8]}"
 
 
-def abandoned(names: Iterable[str]) -> list[str]:
+def orphan_names(names: Iterable[str]) -> list[str]:
     """The names whose process belonged to this user and host, and has ended."""
-    place, found = _place(), []
+    host_id, found = _host_id(), []
     for name in names:
         match name.removeprefix(PREFIX).split("-"):
-            case [there, pid, birth, _] if there == place and birth and birth != _birth(int(pid)):
+            case [owner_id, pid, start_ticks, _] if (
+                owner_id == host_id and start_ticks and start_ticks != _start_ticks(int(pid))
+            ):
                 found.append(name)
     return found
 
 
-def _place() -> str:
+def _host_id() -> str:
     """An identifier for this user and process namespace. Process ids of other namespaces have another meaning."""
     try:
         host = (_PROC / "sys/kernel/random/boot_id").read_text() + os.readlink(_PROC / "self/ns/pid")
@@ -65,7 +74,7 @@ def _place() -> str:
     return blake2b(f"{host} {os.geteuid()}".encode(), digest_size=6).hexdigest()
 
 
-def _birth(pid: int) -> str:
+def _start_ticks(pid: int) -> str:
     """The start time of a process, in ticks since the start of the host; empty if the process does not exist or has
     ended."""
     try:
@@ -86,7 +95,7 @@ APPTAINER_FAILED = 255
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class ContainerState:
     """The information of a runtime about a container."""
 
     is_out_of_memory: bool = False
@@ -94,31 +103,31 @@ class Record:
     """Whether the command was started. In this case, the exit code is that of the command."""
 
 
-def parsed(printed: str) -> Record:
-    """The record from the output of `inspect_call`. It is empty if there is no such container."""
-    match printed.split():
+def parse_state(output: str) -> ContainerState:
+    """The record from the output of `inspect_command`. It is empty if there is no such container."""
+    match output.split():
         case [is_out_of_memory, status]:
-            return Record(is_out_of_memory == "true", status in ("exited", "running", "stopped", "dead"))
+            return ContainerState(is_out_of_memory == "true", status in ("exited", "running", "stopped", "dead"))
         case _:
-            return Record()
+            return ContainerState()
 
 
-def reason(code: int, runtime: Runtime, order: Order, record: Record) -> str:
+def describe_exit(code: int, runtime: Runtime, spec: ContainerSpec, state: ContainerState) -> str:
     """The reason for the exit code `code`, which is not 0, as a text that follows "the command"."""
-    if record.is_out_of_memory:
-        return f"was ended, or a part of it, at its memory limit of {order.memory_bytes} bytes"
+    if state.is_out_of_memory:
+        return f"was ended, or a part of it, at its memory limit of {spec.memory_bytes} bytes"
     if code < 0:
         return f"was lost: {runtime} was ended by a signal ({strsignal(-code)})"
-    if code == RUNTIME_FAILED and runtime is not Runtime.APPTAINER and not record.has_run:
+    if code == RUNTIME_FAILED and runtime is not Runtime.APPTAINER and not state.has_run:
         return f"was not run: {runtime} failed (exit code {code})"
     if code == APPTAINER_FAILED and runtime is Runtime.APPTAINER:
         return f"was not run, or ended with exit code {code}, by which {runtime} also tells its own failures"
     if code == NOT_EXECUTABLE:
-        return f"could not be run in image {order.image!r}: {order.command[0]!r} cannot be executed (exit code {code})"
+        return f"could not be run in image {spec.image!r}: {spec.command[0]!r} cannot be executed (exit code {code})"
     if code == NOT_FOUND:
-        return f"could not be run: a program was not found in image {order.image!r} (exit code {code})"
-    if code == KILLED and order.memory_bytes is not None:
-        return f"was killed (exit code {code}), as happens at the memory limit, here of {order.memory_bytes} bytes"
+        return f"could not be run: a program was not found in image {spec.image!r} (exit code {code})"
+    if code == KILLED and spec.memory_bytes is not None:
+        return f"was killed (exit code {code}), as happens at the memory limit, here of {spec.memory_bytes} bytes"
     if 128 < code <= 128 + 64:
         return f"was ended by a signal ({strsignal(code - 128) or code - 128}), exit code {code}"
     return f"ended with exit code {code}"
@@ -126,10 +135,10 @@ def reason(code: int, runtime: Runtime, order: Order, record: Record) -> str:
 
 _log = logging.getLogger(__name__)
 
-TIME_IS_OVER = 124
+TIMED_OUT = 124
 """The exit code after the time limit, as for the program `timeout`."""
 
-_ANSWER_S = 30.0
+_QUERY_TIMEOUT_S = 30.0
 """The time limit for an answer of a runtime, and for the removal of a killed container."""
 
 _GRACE_S = 1.0
@@ -141,11 +150,11 @@ _OUT_OF_MEMORY = "oom"
 """podman's monitor of a container writes this file into its working directory, even if only a part of the command was
 killed. podman itself has no record of this."""
 
-_NEW_CONTROL_GROUPS = Path("/sys/fs/cgroup/cgroup.controllers")
+_CGROUP_V2 = Path("/sys/fs/cgroup/cgroup.controllers")
 """This file exists if the kernel has control groups of the second version."""
 
 
-def ready_runtime(wanted: str | None) -> Runtime:
+def find_runtime(wanted: str | None) -> Runtime:
     """The container runtime of this node: the requested one, or the first available. Also removes containers of tasks
     that were killed together with the processes that would have removed them.
 
@@ -158,19 +167,19 @@ def ready_runtime(wanted: str | None) -> Runtime:
     for name in names if wanted is None else [wanted]:
         if shutil.which(name) is not None:
             runtime = Runtime(name)
-            if left := abandoned(_names(runtime)):
-                _answer(remove_call(runtime, *left))
-                if left := abandoned(_names(runtime)):
-                    _log.warning("%s does not remove what tasks have left in it: %s", runtime, " ".join(left))
+            if orphans := orphan_names(_container_names(runtime)):
+                _query(remove_command(runtime, *orphans))
+                if orphans := orphan_names(_container_names(runtime)):
+                    _log.warning("%s does not remove what tasks have left in it: %s", runtime, " ".join(orphans))
             return runtime
-    looked_for = wanted or ", ".join(names)
+    searched = wanted or ", ".join(names)
     raise WorkflowError(
-        f"this node has no container runtime (looked for {looked_for}), and the task does not run without; "
+        f"this node has no container runtime (looked for {searched}), and the task does not run without; "
         "install one, or give the task a queue that only nodes with a runtime serve"
     )
 
 
-def suited(runtime: Runtime, order: Order) -> Order:
+def adapt_spec(runtime: Runtime, spec: ContainerSpec) -> ContainerSpec:
     """The order, changed so that the runtime of this node executes it correctly.
 
     A rootless docker daemon treats the user of the node as root, and any other user as one of its own. Without the
@@ -179,26 +188,26 @@ def suited(runtime: Runtime, order: Order) -> Order:
     Raises:
         WorkflowError: the order has such a limit.
     """
-    limits = {"memory": order.memory_bytes, "processors": order.cpus}
+    limits = {"memory": spec.memory_bytes, "processors": spec.cpus}
     ignored = [name for name, limit in limits.items() if limit is not None]
-    if runtime is Runtime.DOCKER and (ignored or order.user_id):
-        told = _answer(LACKS_CALL).split()
-        ignored = [name for name in ignored if name in told]
-        if "root" in told:
-            order = replace(order, user_id=0, group_id=0)
-    elif runtime is not Runtime.PODMAN or not order.user_id or _NEW_CONTROL_GROUPS.exists():
+    if runtime is Runtime.DOCKER and (ignored or spec.user_id):
+        text = _query(DOCKER_INFO_COMMAND).split()
+        ignored = [name for name in ignored if name in text]
+        if "root" in text:
+            spec = replace(spec, user_id=0, group_id=0)
+    elif runtime is not Runtime.PODMAN or not spec.user_id or _CGROUP_V2.exists():
         ignored = []
     if ignored:
         raise WorkflowError(
             f"{runtime} cannot limit {' or '.join(ignored)} on this node, as it has no control groups there for that; "
             "leave the limit out, or give the task a queue of nodes that can"
         )
-    return order
+    return spec
 
 
-def run_order(
+def run_container(
     runtime: Runtime,
-    order: Order,
+    spec: ContainerSpec,
     stdout: Sink,
     stderr: Sink,
     *,
@@ -211,52 +220,52 @@ def run_order(
         StopTask: the run was aborted. The container has ended by then.
         WorkflowError: the runtime would ignore a limit.
     """
-    order = suited(runtime, order)
-    name = new_name()
-    call = run_call(runtime, order, name)
+    spec = adapt_spec(runtime, spec)
+    name = new_container_name()
+    call = run_command(runtime, spec, name)
     with contextlib.ExitStack() as stack:
         is_podman = runtime is Runtime.PODMAN
         cwd = stack.enter_context(tempfile.TemporaryDirectory(prefix="meshflow-podman-")) if is_podman else None
-        if removal := remove_call(runtime, name):
-            stack.enter_context(run_at_exit(removal, _ANSWER_S, lambda: _tell_if_there(runtime, name, stderr)))
+        if removal := remove_command(runtime, name):
+            stack.enter_context(run_at_exit(removal, _QUERY_TIMEOUT_S, lambda: _report_leftover(runtime, name, stderr)))
         env = {**os.environ, **call.env}
         try:
             with running(call.arguments, stdout=stdout, stderr=stderr, cwd=cwd, env=env, grace_s=_GRACE_S) as group:
                 code = group.wait(stop, limit_s)
         except TimeLimitReached as exc:
             stderr.feed(f"{runtime}: {exc}\n".encode())
-            return TIME_IS_OVER
-        if code or order.memory_bytes is not None:
-            record = parsed(_answer(inspect_call(runtime, name)))
-            if record.is_out_of_memory or (cwd is not None and Path(cwd, _OUT_OF_MEMORY).exists()):
-                record = replace(record, is_out_of_memory=True)
+            return TIMED_OUT
+        if code or spec.memory_bytes is not None:
+            state = parse_state(_query(inspect_command(runtime, name)))
+            if state.is_out_of_memory or (cwd is not None and Path(cwd, _OUT_OF_MEMORY).exists()):
+                state = replace(state, is_out_of_memory=True)
                 # A shell continues after one of its programs was killed, and may report success.
                 code = code or KILLED
         if code:
-            stderr.feed(f"{runtime}: the command {reason(code, runtime, order, record)}\n".encode())
+            stderr.feed(f"{runtime}: the command {describe_exit(code, runtime, spec, state)}\n".encode())
         return code
 
 
-def _tell_if_there(runtime: Runtime, name: str, stderr: Sink) -> None:
+def _report_leftover(runtime: Runtime, name: str, stderr: Sink) -> None:
     """Report the failed removal of a container, unless the container was never created."""
-    if name in _names(runtime):
-        told = (
+    if name in _container_names(runtime):
+        text = (
             f"{runtime}: container {name} could not be removed, and may still run; see: {runtime} rm --force {name}\n"
         )
-        stderr.feed(told.encode())
+        stderr.feed(text.encode())
 
 
-def _names(runtime: Runtime) -> list[str]:
+def _container_names(runtime: Runtime) -> list[str]:
     """The names of all containers of tasks."""
-    return _answer(names_call(runtime, PREFIX)).split()
+    return _query(list_command(runtime, PREFIX)).split()
 
 
-def _answer(question: Sequence[str] | None) -> str:
+def _query(command: Sequence[str] | None) -> str:
     """The output of the runtime; empty if it does not answer or has failed."""
-    if question is None:
+    if command is None:
         return ""
     with contextlib.suppress(subprocess.SubprocessError):
         return subprocess.run(
-            question, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_ANSWER_S, check=True
+            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=_QUERY_TIMEOUT_S, check=True
         ).stdout
     return ""

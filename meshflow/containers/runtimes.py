@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshflow.containers.order import WORKSPACE, Order
+from meshflow.containers.order import WORKSPACE, ContainerSpec
 
 
 class Runtime(StrEnum):
@@ -32,7 +32,7 @@ class Invocation:
     """Variables that are added to the environment of the caller."""
 
 
-_OBEYED = (
+_RUNTIME_VARIABLES = (
     *("PATH", "HOME", "USER", "TMPDIR", "LD_", "XDG_", "DBUS_", "GO", "SSH_", "SSL_", "HTTP", "http", "HTTPS", "https"),
     *("NO_PROXY", "no_proxy", "ALL_PROXY", "all_proxy", "DOCKER_", "BUILDKIT_", "CONTAINER", "REGISTRY_", "BUILDAH_"),
     *("STORAGE_", "NOTIFY_", "LISTEN_", "PODMAN_", "_"),
@@ -43,7 +43,7 @@ _REMOVE_WITH_PODMAN = """\
 podman rm --force --time=0 --volumes "$@" || { podman kill "$@"; podman rm --force --volumes "$@"; }"""
 """Without `--time`, podman waits ten seconds for each container. Versions before 4 do not accept this option."""
 
-LACKS_CALL = (
+DOCKER_INFO_COMMAND = (
     *("docker", "info", "--format"),
     "{{if not .MemoryLimit}}memory {{end}}{{if not .CPUCfsQuota}}processors {{end}}"
     '{{range .SecurityOptions}}{{if eq . "name=rootless"}}root{{end}}{{end}}',
@@ -52,13 +52,13 @@ LACKS_CALL = (
 them, and `root` if it runs without root's rights."""
 
 
-def run_call(runtime: Runtime, order: Order, name: str) -> Invocation:
-    """The command that runs `order` in the foreground, in a container with the name `name`. apptainer does not use the
+def run_command(runtime: Runtime, spec: ContainerSpec, name: str) -> Invocation:
+    """The command that runs `spec` in the foreground, in a container with the name `name`. apptainer does not use the
     name."""
-    return _apptainer(order) if runtime is Runtime.APPTAINER else _podman_or_docker(runtime, order, name)
+    return _apptainer_command(spec) if runtime is Runtime.APPTAINER else _podman_or_docker_command(runtime, spec, name)
 
 
-def inspect_call(runtime: Runtime, name: str) -> tuple[str, ...] | None:
+def inspect_command(runtime: Runtime, name: str) -> tuple[str, ...] | None:
     """The command that reads the end of a container. It prints `true` or `false` for "out of memory", and the
     container's status. None: the runtime keeps no record."""
     if runtime is Runtime.APPTAINER:
@@ -66,7 +66,7 @@ def inspect_call(runtime: Runtime, name: str) -> tuple[str, ...] | None:
     return (runtime, "container", "inspect", "--format", "{{.State.OOMKilled}} {{.State.Status}}", name)
 
 
-def names_call(runtime: Runtime, prefix: str) -> tuple[str, ...] | None:
+def list_command(runtime: Runtime, prefix: str) -> tuple[str, ...] | None:
     """The command that prints the names of all containers that contain `prefix`, one per line. None: the containers of
     this runtime have no names."""
     if runtime is Runtime.APPTAINER:
@@ -74,7 +74,7 @@ def names_call(runtime: Runtime, prefix: str) -> tuple[str, ...] | None:
     return (runtime, "ps", "--all", f"--filter=name={prefix}", "--format={{.Names}}")
 
 
-def remove_call(runtime: Runtime, *names: str) -> tuple[str, ...] | None:
+def remove_command(runtime: Runtime, *names: str) -> tuple[str, ...] | None:
     """The command that ends and removes containers. None: they have ended with the program of the runtime."""
     match runtime:
         case Runtime.PODMAN:
@@ -85,52 +85,52 @@ def remove_call(runtime: Runtime, *names: str) -> tuple[str, ...] | None:
             return None
 
 
-def _podman_or_docker(runtime: Runtime, order: Order, name: str) -> Invocation:
+def _podman_or_docker_command(runtime: Runtime, spec: ContainerSpec, name: str) -> Invocation:
     arguments = [runtime.value, "run", f"--name={name}", f"--workdir={WORKSPACE}"]
     # The output comes to this process; a second copy would fill the disk of the node.
     arguments.append("--log-driver=none")
-    arguments.append(f"--user={order.user_id}:{order.group_id}")
+    arguments.append(f"--user={spec.user_id}:{spec.group_id}")
     arguments.append("--security-opt=label=disable")  # Otherwise, SELinux would hide the mounts.
     if runtime is Runtime.PODMAN:
         arguments.append("--quiet")
-        if order.user_id:
+        if spec.user_id:
             # Without root's rights, podman maps its own user to root. This option maps it to itself.
             arguments.append("--userns=keep-id")
     else:
         arguments.append("--userns=host")  # A daemon may map users to others without rights here.
     arguments += [
         f"--mount=type=bind,source={each.source},target={each.target}{'' if each.is_writable else ',readonly'}"
-        for each in order.mounts
+        for each in spec.mounts
     ]
-    if order.memory_bytes is not None:
-        arguments += [f"--memory={order.memory_bytes}", f"--memory-swap={order.memory_bytes}"]
-    if order.cpus is not None:
-        arguments.append(f"--cpus={order.cpus:g}")
-    if not order.has_network:
+    if spec.memory_bytes is not None:
+        arguments += [f"--memory={spec.memory_bytes}", f"--memory-swap={spec.memory_bytes}"]
+    if spec.cpus is not None:
+        arguments.append(f"--cpus={spec.cpus:g}")
+    if not spec.has_network:
         arguments.append("--network=none")
-    hidden = {}
+    env = {}
     # An image does not know the caller. The home folder would be `/`, where the caller cannot write.
-    for key, value in (({"HOME": "/tmp"} if order.user_id else {}) | dict(order.env)).items():
-        if key.startswith(_OBEYED):
+    for key, value in (({"HOME": "/tmp"} if spec.user_id else {}) | dict(spec.env)).items():
+        if key.startswith(_RUNTIME_VARIABLES):
             arguments.append(f"--env={key}={value}")
         else:
             arguments.append(f"--env={key}")
-            hidden[key] = value
-    program, *rest = order.command
-    return Invocation((*arguments, f"--entrypoint={program}", order.image, *rest), hidden)
+            env[key] = value
+    program, *rest = spec.command
+    return Invocation((*arguments, f"--entrypoint={program}", spec.image, *rest), env)
 
 
-def _apptainer(order: Order) -> Invocation:
+def _apptainer_command(spec: ContainerSpec) -> Invocation:
     arguments = ["apptainer", "--silent", "exec", "--containall", "--cleanenv", "--no-home", f"--pwd={WORKSPACE}"]
-    arguments += [f"--bind={each.source}:{each.target}:{'rw' if each.is_writable else 'ro'}" for each in order.mounts]
-    if order.memory_bytes is not None:
-        arguments += [f"--memory={order.memory_bytes}", f"--memory-swap={order.memory_bytes}"]
-    if order.cpus is not None:
-        arguments.append(f"--cpus={order.cpus:g}")
-    if not order.has_network:
+    arguments += [f"--bind={each.source}:{each.target}:{'rw' if each.is_writable else 'ro'}" for each in spec.mounts]
+    if spec.memory_bytes is not None:
+        arguments += [f"--memory={spec.memory_bytes}", f"--memory-swap={spec.memory_bytes}"]
+    if spec.cpus is not None:
+        arguments.append(f"--cpus={spec.cpus:g}")
+    if not spec.has_network:
         arguments += ["--net", "--network=none"]
-    hidden = {f"APPTAINERENV_{key}": value for key, value in order.env.items()}
-    return Invocation((*arguments, _image_for_apptainer(order.image), *order.command), hidden)
+    env = {f"APPTAINERENV_{key}": value for key, value in spec.env.items()}
+    return Invocation((*arguments, _image_for_apptainer(spec.image), *spec.command), env)
 
 
 def _image_for_apptainer(image: str) -> str:

@@ -16,8 +16,8 @@ class ObservedFunction:
         observer.listen()
         observer.begin()
         try:
-            observer.note_values((arguments, keywords))
-            observer.note_code(self, (self._function,), is_loaded=True)
+            observer.record_values((arguments, keywords))
+            observer.record_code(self, (self._function,), is_loaded=True)
             result = self._function(*arguments, **keywords)
         finally:
             record = observer.end()

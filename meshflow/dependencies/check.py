@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from meshflow.dependencies import states
-from meshflow.dependencies.places import Code, stream
+from meshflow.dependencies.places import CodeVersion, stream_dependency
 from meshflow.protocol.dependencies import Dependency, Kind, decode
 from meshflow.sources import program
 
@@ -19,45 +19,45 @@ class RecordedResult(NamedTuple):
     result: object
     record: bytes
 
-    def holds(self, code: bytes, identity: str) -> bool:
+    def is_valid(self, code: bytes, identity: str) -> bool:
         """Whether the program that sends this pickled function would get the same result now, for a call whose random
         numbers have this identity."""
         found = decode(self.record).dependencies
         others = [each for each in found if each.kind is not Kind.STREAM or each.name != identity]
-        return hold_here(others, Code.of(None, program.origin_of(code)))
+        return are_valid_locally(others, CodeVersion.from_snapshot(None, program.origin_of(code)))
 
 
-def state_of(dependency: Dependency, code: Code) -> str:
+def current_state(dependency: Dependency, code: CodeVersion) -> str:
     """The current state of a dependency of one of the kinds `ON_DISK`."""
     path = code.path_of(dependency.name)
     match dependency.kind:
         case Kind.MODULE:
-            return states.of_module(path, code.values_in(dependency.name))
+            return states.module_state(path, code.values_digest(dependency.name))
         case Kind.EXISTS:
             return states.kind_of(states.status_of(path))
         case Kind.LINK:
-            return states.of_link(path)
+            return states.link_state(path)
         case Kind.LISTED:
-            return states.of_folder(path, dependency.detail, code.entries_of(dependency.name))
+            return states.folder_state(path, dependency.detail, code.entries_of(dependency.name))
         case Kind.TREE:
-            return states.of_tree(path)
+            return states.tree_state(path)
         case _:
-            return states.of_file_as(path, dependency.state)
+            return states.file_state_like(path, dependency.state)
 
 
 def differences(dependencies: Iterable[Dependency], state: Callable[[Dependency], str]) -> dict[Dependency, str]:
     """Those dependencies whose `state` differs, each with it."""
     found = {each: state(each) for each in dict.fromkeys(dependencies)}
-    return {each: now for each, now in found.items() if now != each.state}
+    return {each: current for each, current in found.items() if current != each.state}
 
 
-def hold_here(dependencies: Iterable[Dependency], code: Code) -> bool:
+def are_valid_locally(dependencies: Iterable[Dependency], code: CodeVersion) -> bool:
     """Whether a call in this process would find the same files and modules. Those on volumes are not looked at."""
     for each in dependencies:
         if each.kind is Kind.UNKNOWN or (each.kind is Kind.CWD and each.name != os.getcwd()):
             return False
-        if each.kind is Kind.STREAM and each != stream():
+        if each.kind is Kind.STREAM and each != stream_dependency():
             return False
-        if each.kind in ON_DISK and state_of(each, code) != each.state:
+        if each.kind in ON_DISK and current_state(each, code) != each.state:
             return False
     return True

@@ -20,14 +20,14 @@ from string import Template
 from typing import NamedTuple
 
 from meshflow.dependencies import states
-from meshflow.dependencies.places import name_of
+from meshflow.dependencies.places import dependency_name
 from meshflow.protocol.dependencies import FILE
 
 _SCRIPTS = (".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl")
 _SHELLS = ("sh", "bash", "dash", "zsh", "ksh")
 _WRAPPERS = ("exec", "env", "nice", "time", "timeout", "nohup", "xargs", "then", "do", "else", "if", "!", "{")
 """After one of these words, the name of a program follows."""
-_NO_READERS = ("cd", "mkdir", "rm", "rmdir", "echo", "printf", "pushd")
+_NON_READING = ("cd", "mkdir", "rm", "rmdir", "echo", "printf", "pushd")
 """The content of what these commands name makes no difference."""
 _IMPLIED = {"make": ("Makefile", "makefile", "GNUmakefile"), "snakemake": ("Snakefile",)}
 
@@ -50,15 +50,15 @@ _IMPORTED = re.compile(r"(?:import|from) +\.*([\w.]+)")
 
 _MAX_SCRIPT_BYTES = 256 * 1024
 _MAX_SCRIPTS = 200
-_MAX_CASE = 3
+_MAX_CASE_PATTERN = 3
 """A shorter pattern, such as `-*`, is rather one of `case`."""
 _MAX_FOLLOWED = 100
 _LISTS = (".txt", ".list", ".lst", ".fofn", ".tsv", ".csv", ".yaml", ".yml", ".json", ".toml", ".ini", ".cfg")
-_PEEKED, _MAX_LISTED = 40, 10_000
+_SAMPLED_WORDS, _MAX_LISTED = 40, 10_000
 """A text is a list of files if one of its first words names a file."""
 
 
-class Named(NamedTuple):
+class CommandPaths(NamedTuple):
     """What a command names, as absolute paths."""
 
     paths: dict[str, None]
@@ -73,9 +73,9 @@ class Named(NamedTuple):
     """Paths of which the command shows that it writes them."""
 
 
-def has_python(named: Named) -> bool:
+def has_python(referenced: CommandPaths) -> bool:
     """Whether the command starts Python, which may import any module of the run."""
-    return any(_PYTHON.fullmatch(os.path.basename(path)) for path in named.code)
+    return any(_PYTHON.fullmatch(os.path.basename(path)) for path in referenced.code)
 
 
 def is_interpreter(path: str) -> bool:
@@ -83,23 +83,23 @@ def is_interpreter(path: str) -> bool:
     return os.path.basename(path) in _SHELLS or bool(_PYTHON.fullmatch(os.path.basename(path)))
 
 
-def named_by(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> Named:
+def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> CommandPaths:
     """What the command with these arguments names, if it starts in this folder with these variables."""
-    reader = _Reader(folder, environment)
+    reader = _CommandParser(folder, environment)
     is_shell = os.path.basename(arguments[0]) in _SHELLS
-    reader.program(arguments[0])
+    reader.add_program(arguments[0])
     for argument in arguments[1:]:
         if is_shell and argument.startswith("/dev/fd/"):  # A command that is too long for an argument.
             with suppress(OSError), open(argument, "rb") as file:
-                reader.text(os.fsdecode(file.read() if file.seekable() else b""), is_shell=True)
-        reader.path(argument)
-        reader.text(argument, is_shell=is_shell)
-    reader.outputs(shlex.join(arguments))
-    reader.follow()
-    return reader.named
+                reader.add_text(os.fsdecode(file.read() if file.seekable() else b""), is_shell=True)
+        reader.add_path(argument)
+        reader.add_text(argument, is_shell=is_shell)
+    reader.add_outputs(shlex.join(arguments))
+    reader.add_related()
+    return reader.referenced
 
 
-def _text_of(path: str) -> str:
+def _read_text(path: str) -> str:
     """The content of a small text file; empty for all others."""
     with suppress(OSError):
         found = states.status(path)
@@ -109,112 +109,112 @@ def _text_of(path: str) -> str:
     return ""
 
 
-class _Reader:
+class _CommandParser:
     def __init__(self, folder: str, environment: Mapping[str, str]) -> None:
-        self.named = Named({}, {}, {}, {}, {})
+        self.referenced = CommandPaths({}, {}, {}, {}, {})
         self._folders = {folder: None}
         """All folders from which a relative path may start."""
         self._environment = environment
 
-    def program(self, word: str) -> None:
+    def add_program(self, word: str) -> None:
         if "/" not in word:
             word = shutil.which(word, path=self._environment.get("PATH", os.defpath)) or word
-        for path in self._places(word):
+        for path in self._resolve(word):
             if states.kind_of(states.status_of(path)) == FILE:
-                self._code(path)
+                self._add_code(path)
         for name in _IMPLIED.get(os.path.basename(word), ()):
-            self.path(name)
+            self.add_path(name)
 
-    def path(self, word: str) -> None:
-        for path in self._places(word):
+    def add_path(self, word: str) -> None:
+        for path in self._resolve(word):
             is_script = path.endswith(_SCRIPTS) or os.path.basename(path).lower().endswith(("makefile", "snakefile"))
-            is_script = is_script or (os.access(path, os.X_OK) and _text_of(path).startswith("#!"))
+            is_script = is_script or (os.access(path, os.X_OK) and _read_text(path).startswith("#!"))
             if is_script and states.kind_of(states.status_of(path)) == FILE:
-                self._code(path)
+                self._add_code(path)
             else:
-                self.named.paths[path] = None
+                self.referenced.paths[path] = None
 
-    def text(self, text: str, *, is_shell: bool) -> None:
+    def add_text(self, text: str, *, is_shell: bool) -> None:
         if not is_shell:
-            self._words(text)
+            self._add_words(text)
             for module in _IMPORTED.findall(text):
                 for end in (".py", "/__init__.py"):
-                    self._existing(module.replace(".", "/") + end)
+                    self._add_if_file(module.replace(".", "/") + end)
             return
         text = _GUARD.sub("", text)
         text = re.sub(r"\$\{(\w+)\}", r"$\1", Template(text).safe_substitute(self._environment))
-        self.outputs(text)
+        self.add_outputs(text)
         for word in _APPENDED.findall(text):
-            self.named.logs.update(dict.fromkeys(self._places(word.strip("\"'"))))
+            self.referenced.logs.update(dict.fromkeys(self._resolve(word.strip("\"'"))))
         for command in _COMMAND.findall(_APPENDED.sub("", text)):
             words = [word.strip("\"'") for word in command.split() if "=" not in word]
             first, *others = [word for word in words if word not in _WRAPPERS and word[:1] not in "-0123456789"] or [""]
             if first in ("cd", "pushd") and others:
-                self._folders |= dict.fromkeys(self._places(others[0]))
-            if first in _NO_READERS:
+                self._folders |= dict.fromkeys(self._resolve(others[0]))
+            if first in _NON_READING:
                 command = command.partition(">")[2]
             elif first and not first.startswith("#"):
-                self.program(first)
-            self._words(command, has_patterns=True)
+                self.add_program(first)
+            self._add_words(command, has_patterns=True)
 
-    def outputs(self, text: str) -> None:
+    def add_outputs(self, text: str) -> None:
         for word in _OUTPUT.findall(text):
-            self.named.outputs.update(dict.fromkeys(self._places(word.strip("\"'"))))
+            self.referenced.outputs.update(dict.fromkeys(self._resolve(word.strip("\"'"))))
 
-    def follow(self) -> None:
+    def add_related(self) -> None:
         """Add the files to which the named ones lead."""
         names = cache(lambda folder: [entry.name for entry in states.entries_of(folder)])
-        for path in list(self.named.paths)[:_MAX_FOLLOWED]:
+        for path in list(self.referenced.paths)[:_MAX_FOLLOWED]:
             folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
-            if not name_of(path):
+            if not dependency_name(path):
                 continue
             for name in islice(names(folder), bisect(names(folder), start), None):
                 if not name.startswith(start):
                     break
                 if not name.endswith(_SCRIPTS):
-                    self.named.paths[f"{folder}/{name}"] = None
-            if path.endswith(_LISTS) and 0 < len(words := _WORD.findall(_text_of(path))) <= _MAX_LISTED:
+                    self.referenced.paths[f"{folder}/{name}"] = None
+            if path.endswith(_LISTS) and 0 < len(words := _WORD.findall(_read_text(path))) <= _MAX_LISTED:
                 self._folders[folder] = None
-                if any(map(self._is_file, words[:_PEEKED])):
-                    self.named.paths.update((each, None) for word in words for each in self._places(word))
+                if any(map(self._is_file, words[:_SAMPLED_WORDS])):
+                    self.referenced.paths.update((each, None) for word in words for each in self._resolve(word))
 
     def _is_file(self, word: str) -> bool:
-        return any(states.kind_of(states.status_of(path)) == FILE for path in self._places(word))
+        return any(states.kind_of(states.status_of(path)) == FILE for path in self._resolve(word))
 
-    def _words(self, text: str, *, has_patterns: bool = False) -> None:
+    def _add_words(self, text: str, *, has_patterns: bool = False) -> None:
         quoted = (double or single for double, single in _QUOTED.findall(text))
         for word in dict.fromkeys([*quoted, *_WORD.findall(text)]):
             word = word[2:] if word[:1] == "-" and word[2:3] == "/" else word  # -I/data
             pattern = _VARIABLE.sub("*", word) if has_patterns else word
             if _PATTERN.fullmatch(pattern) or (
-                has_patterns and len(word) > _MAX_CASE and word[:1] not in "$[" and glob.has_magic(word)
+                has_patterns and len(word) > _MAX_CASE_PATTERN and word[:1] not in "$[" and glob.has_magic(word)
             ):
-                written = dict.fromkeys(self._places(word)).keys() & self.named.outputs.keys()
-                self.named.patterns.update({} if written else dict.fromkeys(self._places(pattern)))
+                written = dict.fromkeys(self._resolve(word)).keys() & self.referenced.outputs.keys()
+                self.referenced.patterns.update({} if written else dict.fromkeys(self._resolve(pattern)))
             elif "." in word.strip(".") or "/" in word.strip("/"):
-                self.path(word)
+                self.add_path(word)
                 if word.startswith(("/", "$")):  # It may follow a variable with the folder of the script.
-                    self._existing(word.partition("/")[2])
+                    self._add_if_file(word.partition("/")[2])
             elif has_patterns:
-                self.path(word)
+                self.add_path(word)
             else:
-                self._existing(word)
+                self._add_if_file(word)
 
-    def _existing(self, word: str) -> None:
+    def _add_if_file(self, word: str) -> None:
         if self._is_file(word):
-            self.path(word)
+            self.add_path(word)
 
-    def _code(self, path: str) -> None:
-        if path in self.named.code:
+    def _add_code(self, path: str) -> None:
+        if path in self.referenced.code:
             return
-        self.named.code[path] = None
-        if len(self.named.code) <= _MAX_SCRIPTS and (text := _text_of(path)):
+        self.referenced.code[path] = None
+        if len(self.referenced.code) <= _MAX_SCRIPTS and (text := _read_text(path)):
             if "python" in text.partition("\n")[0]:
-                self.program(sys.executable)
+                self.add_program(sys.executable)
             self._folders[os.path.dirname(path)] = None
-            self.text(text, is_shell=not path.endswith(_SCRIPTS[2:]))
+            self.add_text(text, is_shell=not path.endswith(_SCRIPTS[2:]))
 
-    def _places(self, word: str) -> Iterator[str]:
+    def _resolve(self, word: str) -> Iterator[str]:
         word = os.path.expanduser(word)
         if word.strip("./") and "\0" not in word and len(word) < 4096:
             for folder in [""] if word.startswith("/") else list(self._folders):

@@ -31,10 +31,10 @@ class CompiledPackages:
 
     def __init__(self) -> None:
         self._count = 0
-        self._tops = {*sys.stdlib_module_names, *_HARMLESS}
+        self._ignored = {*sys.stdlib_module_names, *_HARMLESS}
         self._are_loaded = False
 
-    def take_as_harmless(self) -> None:
+    def set_baseline(self) -> None:
         """The modules so far are those of MeshFlow."""
         self._count = len(sys.modules)
 
@@ -43,7 +43,7 @@ class CompiledPackages:
         if not self._are_loaded and self._count != len(sys.modules):
             names = list(islice(reversed(sys.modules), max(0, len(sys.modules) - self._count)))
             self._count = len(sys.modules)
-            files = (file_of(sys.modules.get(name)) for name in names if name.partition(".")[0] not in self._tops)
+            files = (file_of(sys.modules.get(name)) for name in names if name.partition(".")[0] not in self._ignored)
             if any(file and (is_installed(file) or not file.endswith(".py")) for file in files):  # A look takes 2 ms.
                 with suppress(OSError), open("/proc/self/maps", "rb") as maps:
                     self._are_loaded = any(top.decode() not in _HARMLESS for top in _EXTENSION.findall(maps.read()))

@@ -16,9 +16,9 @@ _UNOBSERVED = tuple(
     for name in ("volumes.", "notebooks.", "containers.", "dependencies.states", "models.", "processes.entry_points")
 )
 """These modules note their dependencies themselves, or have none."""
-_FOR_THE_TASK = frozenset(("_from_file", "loads", "run", "__call__"))
+_USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "__call__"))
 """Except in these functions, which run code of the user."""
-_OF_PYTHON = ("importlib._bootstrap", "importlib.metadata", "importlib_metadata", "zipimport", "linecache")
+_IMPORT_MACHINERY = ("importlib._bootstrap", "importlib.metadata", "importlib_metadata", "zipimport", "linecache")
 """What these look at does not reach the task."""
 
 
@@ -45,7 +45,7 @@ def is_library(frame: FrameType | None) -> bool:
     return frame is None or is_standard(frame) or is_installed(frame.f_code.co_filename)
 
 
-def importer(frame: FrameType | None) -> FrameType | None:
+def importing_frame(frame: FrameType | None) -> FrameType | None:
     """The frame that has asked for the import in which this one runs."""
     return next((each for each in stack(frame) if not module_of(each).startswith("importlib")), None)
 
@@ -76,12 +76,12 @@ def is_observed(frame: FrameType | None) -> bool:
     """Whether this frame works for the task, and not for Python or MeshFlow."""
     for each in stack(frame):
         module = module_of(each)
-        if module.startswith(_OF_PYTHON) or (module.startswith(_UNOBSERVED) and not _is_for_the_task(each)):
+        if module.startswith(_IMPORT_MACHINERY) or (module.startswith(_UNOBSERVED) and not _calls_user_code(each)):
             return False
         if module.startswith("meshflow.") or not is_library(each) or each.f_code.co_name == "<module>":
             break
     return True
 
 
-def _is_for_the_task(frame: FrameType) -> bool:
-    return module_of(frame).startswith(LOADING_PARTS) and frame.f_code.co_name in _FOR_THE_TASK
+def _calls_user_code(frame: FrameType) -> bool:
+    return module_of(frame).startswith(LOADING_PARTS) and frame.f_code.co_name in _USER_CODE_CALLERS

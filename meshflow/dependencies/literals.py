@@ -11,7 +11,7 @@ from typing import Any
 from meshflow.interpreter.loaded_modules import file_of, is_installed
 
 _MAX_OBJECTS = 20_000
-_LIKE_A_PATH = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")
+_PATH_LIKE = re.compile(r"[^\n\0]{0,1000}(?:/[^\n\0/]{1,255}|\w\.[A-Za-z]\w{0,7})")
 _NUMBERS = (int, float, complex, bool)
 
 
@@ -19,17 +19,17 @@ def paths_in(values: Iterable[object], *, has_code: bool = False) -> list[str]:
     """The possible paths in these values. `has_code`: also in the user's functions among them, and in their globals."""
     found: dict[str, None] = {}
     seen: dict[int, object] = {}
-    ahead = list(values)
-    for value in ahead:
-        if issubclass(type(value), PurePath) or (issubclass(type(value), str) and _LIKE_A_PATH.fullmatch(str(value))):
+    worklist = list(values)
+    for value in worklist:
+        if issubclass(type(value), PurePath) or (issubclass(type(value), str) and _PATH_LIKE.fullmatch(str(value))):
             found[str(value)] = None
-        elif type(value) not in _NUMBERS and id(value) not in seen and len(ahead) < _MAX_OBJECTS:
+        elif type(value) not in _NUMBERS and id(value) not in seen and len(worklist) < _MAX_OBJECTS:
             seen[id(value)] = value
-            ahead += _within(value, has_code)
+            worklist += _children(value, has_code)
     return list(found)
 
 
-def _within(value: Any, has_code: bool) -> Iterable[object]:
+def _children(value: Any, has_code: bool) -> Iterable[object]:
     kind = type(value)
     if issubclass(kind, list | tuple):
         return value[:_MAX_OBJECTS] if len(value) < 100 or type(value[0]) not in _NUMBERS else ()
@@ -38,33 +38,33 @@ def _within(value: Any, has_code: bool) -> Iterable[object]:
     if issubclass(kind, set | frozenset):
         return list(islice(value, _MAX_OBJECTS))
     if kind.__module__.partition(".")[0] in ("numpy", "pandas"):
-        return _texts_of_table(value)
+        return _table_strings(value)
     if kind is FunctionType:
-        return _of_function(value) if has_code and not is_installed(value.__code__.co_filename) else ()
+        return _function_references(value) if has_code and not is_installed(value.__code__.co_filename) else ()
     if kind is CodeType:
         return value.co_consts  # type: ignore[no-any-return]
     if issubclass(kind, type):
-        return list(vars(value).values()) if has_code and _is_own(value) else ()
+        return list(vars(value).values()) if has_code and _is_user_class(value) else ()
     if has_code and kind.__name__ == "_lru_cache_wrapper":
         return (value.__wrapped__,)
-    return (getattr(value, "__dict__", None),) if kind is not ModuleType and _is_own(kind) else ()
+    return (getattr(value, "__dict__", None),) if kind is not ModuleType and _is_user_class(kind) else ()
 
 
-def _texts_of_table(table: Any) -> list[object]:
+def _table_strings(table: Any) -> list[object]:
     """The cells of an array, series or data frame that may be texts. Large ones contain data, and no lists of files."""
     if type(table).__name__ not in ("ndarray", "Series", "DataFrame") or table.size > _MAX_OBJECTS:
         return []
     if type(table).__name__ == "DataFrame":
-        return [table.iloc[:, place] for place, each in enumerate(table.dtypes) if each.kind in "OU"]
+        return [table.iloc[:, index] for index, each in enumerate(table.dtypes) if each.kind in "OU"]
     return list(table.flat if type(table).__name__ == "ndarray" else table) if table.dtype.kind in "OU" else []
 
 
-def _is_own(kind: type) -> bool:
+def _is_user_class(kind: type) -> bool:
     file = file_of(sys.modules.get(kind.__module__))
     return kind.__module__ not in sys.stdlib_module_names and not (file and is_installed(file))
 
 
-def _of_function(function: FunctionType) -> Iterator[object]:
+def _function_references(function: FunctionType) -> Iterator[object]:
     yield from (function.__code__, function.__defaults__, function.__kwdefaults__)
     codes = [function.__code__]
     for code in codes:

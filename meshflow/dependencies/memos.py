@@ -18,45 +18,45 @@ _MAX_CONTAINERS = 5000
 _CONTAINERS = (dict, list, set)
 
 
-class Memo:
+class RetainedState:
     """The state of a module or a cached function."""
 
-    def __init__(self, holder: object, is_own: Callable[[str], bool]) -> None:
+    def __init__(self, owner: object, is_own: Callable[[str], bool]) -> None:
         """`is_own` tells whether the objects of the classes and functions of a module belong to the holder."""
-        self._holder, self._is_own = holder, is_own
+        self._owner, self._is_own = owner, is_own
         self._short: list[object] = []
         self._long: list[Any] = []
-        self.cached: set[tuple[str, int]] = set()
+        self.cached_locations: set[tuple[str, int]] = set()
         """The places of the code of its functions that remember their results."""
         self.caches: list[Any] = []
         """These functions."""
         self._content: list[object] = []
         self._lengths: list[int] = []
-        self.renew()
+        self.reset()
 
-    def renew(self) -> None:
+    def reset(self) -> None:
         """Make the current state the one with which later states are compared."""
         self._short, self._long, self.caches = [], [], []
         seen: dict[int, object] = {}
-        ahead: list[Any] = [vars(self._holder) if isinstance(self._holder, ModuleType) else self._holder]
-        for each in ahead:
+        worklist: list[Any] = [vars(self._owner) if isinstance(self._owner, ModuleType) else self._owner]
+        for each in worklist:
             if id(each) in seen or len(seen) > _MAX_CONTAINERS:
                 continue
             seen[id(each)] = each
             if type(each) is functools._lru_cache_wrapper:
                 self.caches.append(each)
                 if code := getattr(inspect.unwrap(each), "__code__", None):
-                    self.cached.add(place_of(code))
+                    self.cached_locations.add(code_location(code))
             elif issubclass(type(each), _CONTAINERS) and len(each) > _MAX_LENGTH:
                 self._long.append(each)
             else:
-                parts = self._within(each)
+                parts = self._children(each)
                 if issubclass(type(each), (*_CONTAINERS, CellType)):
                     self._short.append(each)
-                ahead += (part for part in parts if gc.is_tracked(part) or type(part) is dict)
+                worklist += (part for part in parts if gc.is_tracked(part) or type(part) is dict)
         self._content, self._lengths = gc.get_referents(*self._short), list(map(len, self._long))
 
-    def _within(self, value: Any) -> Iterable[object]:
+    def _children(self, value: Any) -> Iterable[object]:
         kind = type(value)  # `isinstance` would wake a lazy object.
         if issubclass(kind, dict):
             return [each for name, each in dict.items(value) if not (type(name) is str and name.startswith("__"))]
@@ -71,13 +71,13 @@ class Memo:
         return (getattr(value, "__dict__", None),) if is_own else ()
 
     @property
-    def has_other_content(self) -> bool:
+    def has_changed(self) -> bool:
         """Whether a variable or a container has changed."""
         content = gc.get_referents(*self._short)
         is_same = len(content) == len(self._content) and all(map(operator.is_, content, self._content))
         return not is_same or list(map(len, self._long)) != self._lengths
 
 
-def place_of(code: CodeType) -> tuple[str, int]:
+def code_location(code: CodeType) -> tuple[str, int]:
     """What all copies of a function have in common."""
     return code.co_filename, code.co_firstlineno

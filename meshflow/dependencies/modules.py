@@ -11,10 +11,10 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from types import CodeType
 
 from meshflow.dependencies import states
-from meshflow.dependencies.check import ON_DISK, hold_here
-from meshflow.dependencies.memos import Memo, place_of
-from meshflow.dependencies.places import Code, module_at, name_of
-from meshflow.dependencies.recording import NAMED
+from meshflow.dependencies.check import ON_DISK, are_valid_locally
+from meshflow.dependencies.memos import RetainedState, code_location
+from meshflow.dependencies.places import CodeVersion, dependency_name, module_at
+from meshflow.dependencies.recording import REFERENCED
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import POSSIBLE, Dependency, Kind
@@ -23,7 +23,7 @@ from meshflow.sources import importer
 REFERENCE = "reference"
 """The `detail` of a module that was only imported to unpickle code or values."""
 
-_MAX_KEEPING = 200
+_MAX_RETAINING = 200
 """After so many tasks have left something in modules, the records of further tasks would grow too large."""
 
 _INHERITED = (
@@ -44,44 +44,46 @@ Stacks = Mapping[Dependency, Sequence[CodeType]]
 """The functions that were running when a dependency was first noted."""
 
 
-class Modules:
+class ModuleTracker:
     """The modules of this process."""
 
     def __init__(self) -> None:
         self._files: dict[str, str] = {}
         """The name in records for the file of each module of the user."""
         self._imports: dict[str, dict[Dependency, None]] = {}
-        self._kept: dict[str, dict[Dependency, None]] = {}
+        self._retained: dict[str, dict[Dependency, None]] = {}
         self._cached: dict[Dependency, None] = {}
         """What cached functions have kept."""
-        self._memos: dict[object, tuple[str, Memo]] = {}
-        self._keeping_count = 0
-        self.entered = importer.entered
+        self._retained_states: dict[object, tuple[str, RetainedState]] = {}
+        self._retaining_count = 0
+        self.active = importer.active
         """The code that these modules come from."""
         self.has_dependencies = False
         """Whether any module passes something on."""
 
     @property
-    def may_keep(self) -> bool:
+    def may_retain(self) -> bool:
         """Whether there is anything that could keep what a task reads."""
-        return bool(self._imports or reducers.lasting_objects())
+        return bool(self._imports or reducers.long_lived_functions())
 
     @property
     def is_full(self) -> bool:
         """Whether the next task should get a new process."""
-        return self._keeping_count >= _MAX_KEEPING
+        return self._retaining_count >= _MAX_RETAINING
 
     def is_own(self, name: str) -> bool:
         """Whether this is an imported module of the user."""
         if name not in self._files and (module := sys.modules.get(name)) is not None:
             origin = getattr(spec_of(module), "origin", None)
-            if type(module) is importer.ScriptModule and importer.entered is not None:
-                self._files[name] = importer.entered.origin.file
+            if type(module) is importer.ScriptModule and importer.active is not None:
+                self._files[name] = importer.active.origin.file
             else:
-                self._files[name] = name_of(origin) if isinstance(origin, str) and origin.startswith("/") else ""
+                self._files[name] = (
+                    dependency_name(origin) if isinstance(origin, str) and origin.startswith("/") else ""
+                )
         return bool(self._files.get(name))
 
-    def note_import(self, name: str, events: Sequence[Dependency], *, is_new: bool) -> None:
+    def record_import(self, name: str, events: Sequence[Dependency], *, is_new: bool) -> None:
         """These things have happened while the module was imported. `is_new`: anything was loaded for it."""
         is_running = getattr(spec_of(sys.modules.get(name)), "_initializing", False)
         if not (is_new or is_running or name in self._imports):  # Nobody has seen what it has imported.
@@ -93,77 +95,84 @@ class Modules:
         """All imported modules of the user."""
         return [name for name in list(sys.modules) if self.is_own(name)]
 
-    def clear_outdated_caches(self, code: Code) -> None:
+    def clear_outdated_caches(self, code: CodeVersion) -> None:
         """Let cached functions forget their results if a file has changed that they have read for an earlier run."""
-        for name, memo in self._memos.values():
-            files = [each for each in self._kept.get(name, ()) if each.kind in ON_DISK and each.state != NAMED]
-            if memo.caches and not hold_here([each for each in files if not is_import(each)], code):
-                for each in memo.caches:
+        for name, state in self._retained_states.values():
+            files = [each for each in self._retained.get(name, ()) if each.kind in ON_DISK and each.state != REFERENCED]
+            if state.caches and not are_valid_locally([each for each in files if not is_import(each)], code):
+                for each in state.caches:
                     each.cache_clear()
-                self._kept[name] = {each: None for each in self._kept[name] if each not in self._cached}
+                self._retained[name] = {each: None for each in self._retained[name] if each not in self._cached}
 
     def watch(self) -> None:
         """Take the present state of all modules as the one before the running task has read anything."""
-        for _, memo in self._memos.values():
-            if memo.has_other_content:
-                memo.renew()
+        for _, state in self._retained_states.values():
+            if state.has_changed:
+                state.reset()
         self.watch_new()
 
     def watch_new(self) -> None:
         """The same for the modules that are not watched yet."""
         for name in self._imports:
-            if name not in self._memos and type(module := sys.modules.get(name)) is not importer.ScriptModule:
-                self._memos[name] = name, Memo(module, self.is_own)
-        for name, function in reducers.lasting_objects().items():
-            if id(function) not in self._memos:
-                self._memos[id(function)] = of_lasting(name).name, Memo(function, self.is_own)
+            if name not in self._retained_states and type(module := sys.modules.get(name)) is not importer.ScriptModule:
+                self._retained_states[name] = name, RetainedState(module, self.is_own)
+        for name, function in reducers.long_lived_functions().items():
+            if id(function) not in self._retained_states:
+                self._retained_states[id(function)] = (
+                    cached_function_event(name).name,
+                    RetainedState(function, self.is_own),
+                )
 
-    def note_kept(self, stacks: Stacks) -> None:
+    def record_retained(self, stacks: Stacks) -> None:
         """A task has ended. Modules that may have kept something from it get its dependencies."""
-        is_keeping = False
-        for name, memo in self._memos.values():
-            kept = [each for each, stack in stacks.items() if memo.cached and memo.cached & {*map(place_of, stack)}]
-            self._cached |= dict.fromkeys(kept)
-            if memo.has_other_content:
+        is_retaining = False
+        for name, state in self._retained_states.values():
+            retained = [
+                each
+                for each, stack in stacks.items()
+                if state.cached_locations and state.cached_locations & {*map(code_location, stack)}
+            ]
+            self._cached |= dict.fromkeys(retained)
+            if state.has_changed:
                 file = file_of(sys.modules.get(name))
-                within = [each for each, stack in stacks.items() if any(code.co_filename == file for code in stack)]
-                kept += within or stacks
-            if new := [each for each in kept if _is_inherited(each) and each not in self._kept.get(name, ())]:
-                self._kept.setdefault(name, {}).update(dict.fromkeys(new))
-                is_keeping = self.has_dependencies = True
-        self._keeping_count += is_keeping
+                in_module = [each for each, stack in stacks.items() if any(code.co_filename == file for code in stack)]
+                retained += in_module or stacks
+            if new := [each for each in retained if _is_inherited(each) and each not in self._retained.get(name, ())]:
+                self._retained.setdefault(name, {}).update(dict.fromkeys(new))
+                is_retaining = self.has_dependencies = True
+        self._retaining_count += is_retaining
 
-    def inherited(self, events: Iterable[Dependency], code: Code) -> list[Dependency]:
+    def inherited(self, events: Iterable[Dependency], code: CodeVersion) -> list[Dependency]:
         """The dependencies that follow from the modules among these events. An event with a `detail` only refers to
         a module: the fingerprint has the part of it that matters."""
         found: dict[Dependency, None] = {}
         seen: dict[tuple[str, bool], None] = {}
-        ahead = [(each.name, not each.detail) for each in events if is_import(each)]
-        for name, is_whole in ahead:
+        worklist = [(each.name, not each.detail) for each in events if is_import(each)]
+        for name, is_whole in worklist:
             if (name, is_whole) in seen:
                 continue
             seen[name, is_whole] = None
             if is_whole and self.is_own(name):
-                found[_of_module(self._files[name], code)] = None
-            for table, is_of_import in ((self._imports, True), (self._kept, False)):
+                found[_module_dependency(self._files[name], code)] = None
+            for table, is_import_table in ((self._imports, True), (self._retained, False)):
                 for each in table.get(name, ()):
                     if is_import(each):
-                        ahead.append((each.name, is_whole if is_of_import else not each.detail))
+                        worklist.append((each.name, is_whole if is_import_table else not each.detail))
                     else:
                         found[each] = None
         return list(found)
 
 
-def all_of_the_run(code: Code) -> list[Dependency]:
+def snapshot_modules(code: CodeVersion) -> list[Dependency]:
     """All modules that another Python may import from the snapshot, except the script."""
-    script = importer.entered.origin.file if importer.entered else ""
+    script = importer.active.origin.file if importer.active else ""
     paths = (entry.path for root in code.roots for entry in states.walk(root))
-    names = (name_of(path) for path in paths if path.endswith((".py", *_EXTENSIONS)))
-    found = (_of_module(name, code) for name in names if name and name != script and module_at(name))
+    names = (dependency_name(path) for path in paths if path.endswith((".py", *_EXTENSIONS)))
+    found = (_module_dependency(name, code) for name in names if name and name != script and module_at(name))
     return [each._replace(detail=POSSIBLE) for each in found]
 
 
-def of_lasting(name: str) -> Dependency:
+def cached_function_event(name: str) -> Dependency:
     """The event for the use of a cached function of the script, which keeps things as a module does."""
     return Dependency(Kind.MODULE, f"{name}()", "", REFERENCE)
 
@@ -181,9 +190,9 @@ _states: dict[tuple[str, bytes], str] = {}
 """The states of modules by their paths. A module stays as it was imported, even if its file changes."""
 
 
-def _of_module(name: str, code: Code) -> Dependency:
+def _module_dependency(name: str, code: CodeVersion) -> Dependency:
     key = code.path_of(name), code.changes
     if key not in _states:
         is_file = os.path.isabs(name)
-        _states[key] = states.of_file(name) if is_file else states.of_module(key[0], code.values_in(name))
+        _states[key] = states.file_state(name) if is_file else states.module_state(key[0], code.values_digest(name))
     return Dependency(Kind.READ if os.path.isabs(name) else Kind.MODULE, name, _states[key])

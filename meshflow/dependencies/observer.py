@@ -33,8 +33,8 @@ from urllib.parse import unquote, urlsplit
 from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.literals import paths_in
-from meshflow.dependencies.modules import REFERENCE, Modules
-from meshflow.dependencies.places import Code, name_of, record_of, stream
+from meshflow.dependencies.modules import REFERENCE, ModuleTracker
+from meshflow.dependencies.places import CodeVersion, dependency_name, encode_record, stream_dependency
 from meshflow.dependencies.recording import Recording
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of
@@ -46,14 +46,14 @@ from meshflow.protocol.structs import Struct
 from meshflow.sources import distributions, importer
 from meshflow.system import linux
 
-_OF_KERNELS = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
+_KERNEL_MODULES = ("meshflow.notebooks.", "meshflow.volumes.", "meshflow.system.reaper")
 _PICKLERS = ("meshflow.", "cloudpickle", "importlib")
 _EXISTS = frozenset(("exists", "lexists", "isfile", "isdir", "is_file", "is_dir"))
-_MEASURES = frozenset(("getsize", "getmtime", "getctime"))
-_MAKERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
-_WRITING = os.O_WRONLY | os.O_RDWR
+_STAT_FUNCTIONS = frozenset(("getsize", "getmtime", "getctime"))
+_INCIDENTAL_CALLERS = frozenset(("makedirs", "mkdir", "_select_from", "select_from", "which", "_access_check"))
+_WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_PATH = 4096
-_NEVER_OWN = frozenset(("meshflow", "cloudpickle", "builtins", "os", "sys", "functools", "copyreg"))
+_IGNORED_PACKAGES = frozenset(("meshflow", "cloudpickle", "builtins", "os", "sys", "functools", "copyreg"))
 
 _IMPORTLIB: Any = importlib._bootstrap
 
@@ -65,7 +65,7 @@ class _Unbound(staticmethod):  # type: ignore[type-arg]
         return self.__wrapped__.__name__
 
 
-class _Code(Struct, frozen=False):
+class _TaskCode(Struct, frozen=False):
     """What the observer knows of the code of some tasks."""
 
     references: dict[Dependency, None]
@@ -74,7 +74,7 @@ class _Code(Struct, frozen=False):
     """Those among its constants; None before they are needed."""
 
 
-_NO_CODE = _Code({}, [])
+_NO_CODE = _TaskCode({}, [])
 
 
 class Observer:
@@ -82,13 +82,13 @@ class Observer:
 
     def __init__(self) -> None:
         self._recording: Recording | None = None
-        self._blank = Recording()
+        self._next_recording = Recording()
         self._stacks: dict[Dependency, Sequence[CodeType]] = {}
-        self._modules: Modules | None = None
+        self._modules: ModuleTracker | None = None
         self._compiled = CompiledPackages()
         self._thread = threading.local()
         self._is_prepared = self._is_listening = self._is_watching = False
-        self._codes: dict[object, _Code] = {}
+        self._codes: dict[object, _TaskCode] = {}
         self._code = _NO_CODE
         self._functions: Sequence[object] = ()
         self._values: Sequence[object] = ()
@@ -121,21 +121,21 @@ class Observer:
         if self._is_prepared:
             return
         self._is_prepared = True
-        self._compiled.take_as_harmless()
+        self._compiled.set_baseline()
         for name, handler in (("stat", self._on_status), ("lstat", self._on_status), ("readlink", self._on_link)):
-            plain = getattr(os, name)
-            setattr(os, name, wrapped := self._wrapped(plain, handler, "os"))
-            for known in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
-                known |= {wrapped} if plain in known else set()
-        importlib.util.find_spec = self._wrapped(importlib.util.find_spec, self._on_search, "importlib.util")
-        os.getcwd = self._wrapped(os.getcwd, self._on_folder, "os")
-        os.fsencode = self._wrapped(os.fsencode, self._on_library_path, "os")
+            original = getattr(os, name)
+            setattr(os, name, wrapped := self._wrap(original, handler, "os"))
+            for tracker in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+                tracker |= {wrapped} if original in tracker else set()
+        importlib.util.find_spec = self._wrap(importlib.util.find_spec, self._on_find_spec, "importlib.util")
+        os.getcwd = self._wrap(os.getcwd, self._on_getcwd, "os")
+        os.fsencode = self._wrap(os.fsencode, self._on_library_path, "os")
         for name in ("expanduser", "abspath"):
-            setattr(posixpath, name, self._wrapped(getattr(posixpath, name), self._on_library_path, "posixpath"))
+            setattr(posixpath, name, self._wrap(getattr(posixpath, name), self._on_library_path, "posixpath"))
         once_imported("h5py", partial(wrap, path="Group.__getitem__", after=self._on_hdf5))
-        posixpath.join = self._naming(posixpath.join)
+        posixpath.join = self._wrap_path_function(posixpath.join)
         for name in ("__str__", "__fspath__"):
-            setattr(PurePath, name, self._naming(getattr(PurePath, name)))
+            setattr(PurePath, name, self._wrap_path_function(getattr(PurePath, name)))
 
     def listen(self) -> None:
         """Install the other hooks. They cost a little time for as long as the process lives."""
@@ -145,26 +145,26 @@ class Observer:
         self._is_listening = True
         handlers = self._handlers
 
-        def hear(event: str, arguments: tuple[Any, ...]) -> None:
+        def audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
             if event in handlers and self._recording is not None:
                 self._handle(handlers[event], arguments)
 
-        sys.addaudithook(hear)
-        _posixsubprocess.fork_exec = self._wrapped(_posixsubprocess.fork_exec, self._on_spawn, "_posixsubprocess")
-        builtins.__import__ = self._importing(builtins.__import__)
-        _IMPORTLIB._gcd_import = self._importing_by_name(_IMPORTLIB._gcd_import)
+        sys.addaudithook(audit_hook)
+        _posixsubprocess.fork_exec = self._wrap(_posixsubprocess.fork_exec, self._on_spawn, "_posixsubprocess")
+        builtins.__import__ = self._wrap_import(builtins.__import__)
+        _IMPORTLIB._gcd_import = self._wrap_import_module(_IMPORTLIB._gcd_import)
 
     def enter_run(self, run: str) -> None:
         """The next tasks belong to this run. A warm process serves several."""
         if run != self._run:
             self._run, self._packages = run, {}
             if self._modules is not None and self._modules.has_dependencies:
-                self._modules.clear_outdated_caches(Code.entered())
+                self._modules.clear_outdated_caches(CodeVersion.active())
 
     def begin(self) -> None:
         """Start the recording of a task."""
-        self._recording = self._blank
-        self._blank.began_ns = time.time_ns()
+        self._recording = self._next_recording
+        self._next_recording.started_ns = time.time_ns()
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -175,81 +175,83 @@ class Observer:
         finally:
             self._recording = recording
 
-    def note_code(self, key: object, functions: Sequence[object], *, is_loaded: bool = False) -> None:
+    def record_code(self, key: object, functions: Sequence[object], *, is_loaded: bool = False) -> None:
         """The task consists of these functions and classes, which were unpickled since `begin`, or earlier with the
         same key. `is_loaded`: they were unpickled before."""
-        self._code = self._codes.get(key) or self._codes.setdefault(key, _Code({}))
+        self._code = self._codes.get(key) or self._codes.setdefault(key, _TaskCode({}))
         self._functions = functions
         if self._recording is not None and (events := self._recording.events):
             self._code.references.update((each, None) for each in events if each.detail == REFERENCE)
             events[:] = [each for each in events if each.detail != REFERENCE]
-        while reducers.just_loaded:
-            self._code.references[modules.of_lasting(reducers.just_loaded.popitem()[0])] = None
+        while reducers.recently_loaded:
+            self._code.references[modules.cached_function_event(reducers.recently_loaded.popitem()[0])] = None
         if is_loaded:
-            self._code.references |= dict.fromkeys(map(modules.of_lasting, reducers.lasting_objects()))
-            for name in self._known().names():
-                self._known().note_import(name, (), is_new=False)
+            self._code.references |= dict.fromkeys(map(modules.cached_function_event, reducers.long_lived_functions()))
+            for name in self._tracker().names():
+                self._tracker().record_import(name, (), is_new=False)
                 self._code.references[Dependency(Kind.MODULE, name, "", REFERENCE)] = None
 
-    def note_values(self, values: Sequence[object]) -> None:
+    def record_values(self, values: Sequence[object]) -> None:
         """The task gets these values."""
         self._values = values
 
-    def forget(self) -> None:
+    def clear_code(self) -> None:
         """Forget the code of all tasks."""
         self._codes.clear()
 
     def end(self) -> bytes:
         """End the recording, and return its record."""
-        recording, known = self._recording, self._known()
+        recording, tracker = self._recording, self._tracker()
         if recording is not None:
             if recording.has_programs or self._compiled.are_loaded():
-                self._handle(self._name_constants, ())
-            if random_streams.drawn():
-                recording.events.append(stream())
+                self._handle(self._record_path_constants, ())
+            if random_streams.used_identity():
+                recording.events.append(stream_dependency())
             if self._new_packages:
                 recording.events += self._new_packages
                 self._new_packages = []
         references, self._recording, self._code = self._code.references, None, _NO_CODE
         self._functions = self._values = ()
-        if recording is None or not (recording.is_used or known.has_dependencies):
+        if recording is None or not (recording.is_used or tracker.has_dependencies):
             return b""
-        stacks, self._stacks, self._blank = self._stacks, {}, Recording()
+        stacks, self._stacks, self._next_recording = self._stacks, {}, Recording()
         is_watching, self._is_watching = self._is_watching, False
         try:
-            recording.events += self._of_forks()
+            recording.events += self._fork_events()
             record = self._record(recording, [*references, *recording.events])
             if is_watching:
-                known.note_kept(stacks)
+                tracker.record_retained(stacks)
         except Exception as problem:  # The result of the task must not be lost.
-            return record_of([_failure(problem)])
+            return encode_record([_failure(problem)])
         return record
 
-    def since_last(self) -> bytes:
+    def flush(self) -> bytes:
         """A record of what the running task has done since this was last asked."""
         found: list[bytes] = []
 
-        def take(_: object) -> None:
+        def collect(_: object) -> None:
             recording = self._current
-            events = [*self._code.references, *recording.events[recording.taken_count :]]
-            recording.taken_count = len(recording.events)
+            events = [*self._code.references, *recording.events[recording.flushed_count :]]
+            recording.flushed_count = len(recording.events)
             found.append(self._record(recording, events))
 
         if self._recording is not None:
-            self._handle(take, ())
+            self._handle(collect, ())
         return b"".join(found)
 
     def _record(self, recording: Recording, events: Sequence[Dependency]) -> bytes:
-        known, code = self._known(), Code.entered()
+        tracker, code = self._tracker(), CodeVersion.active()
         own = [each for each in events if not modules.is_import(each)]
-        return record_of(recording.finished([*known.inherited(events, code), *own], code, self._compiled.are_loaded))
+        return encode_record(
+            recording.dependencies([*tracker.inherited(events, code), *own], code, self._compiled.are_loaded)
+        )
 
-    def _name_constants(self, _: object) -> None:
+    def _record_path_constants(self, _: object) -> None:
         if self._code.paths is None:
             self._code.paths = paths_in(self._functions, has_code=True)
         for path in (*self._code.paths, *paths_in(self._values)):
             if states.kind_of(states.status_of(path)) == dependencies.FILE:
-                self._named(path)
+                self._record_path(path)
 
     @property
     def events(self) -> Sequence[Dependency]:
@@ -266,14 +268,16 @@ class Observer:
         if self._recording is not None:
             self._handle(lambda _: self._events.extend(found), ())
 
-    def note_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
+    def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
         if self._recording is not None:
-            self._handle(lambda _: self._start([sys.executable, *(text for text, _ in cells)], folder, os.environ), ())
+            self._handle(
+                lambda _: self._record_command([sys.executable, *(text for text, _ in cells)], folder, os.environ), ()
+            )
 
-    def _known(self) -> Modules:
-        if self._modules is None or self._modules.entered is not importer.entered:
-            self._modules = Modules()
+    def _tracker(self) -> ModuleTracker:
+        if self._modules is None or self._modules.active is not importer.active:
+            self._modules = ModuleTracker()
         return self._modules
 
     @property
@@ -296,24 +300,24 @@ class Observer:
             frame = sys._getframe(1).f_back
             handler(frame, *arguments)
             if len(events) > count:
-                self._after(events[count:], frame)
+                self._after_events(events[count:], frame)
         except Exception as problem:  # It would be raised in the task.
             events.append(_failure(problem))
         finally:
             thread.is_busy = False
 
-    def _after(self, events: Sequence[Dependency], frame: FrameType | None) -> None:
+    def _after_events(self, events: Sequence[Dependency], frame: FrameType | None) -> None:
         if self._forks is not None and os.getpid() != self._pid:
             os.write(self._forks, json.dumps(events).encode() + b"\n")
-        elif self._known().may_keep and (
+        elif self._tracker().may_retain and (
             new := [each for each in events if each not in self._stacks and each.detail != REFERENCE]
         ):
             if not self._is_watching:
                 self._is_watching = True
-                self._known().watch()
+                self._tracker().watch()
             self._stacks |= dict.fromkeys(new, tuple(each.f_code for each in frames.stack(frame)))
 
-    def _of_forks(self) -> Iterator[Dependency]:
+    def _fork_events(self) -> Iterator[Dependency]:
         forks, self._forks = self._forks, None
         if forks is not None:
             with open(forks, "rb") as file:
@@ -323,37 +327,37 @@ class Observer:
 
     # --- wrappers ---
 
-    def _wrapped(self, plain: Callable[..., Any], handler: Callable[..., None], module: str) -> Any:
+    def _wrap(self, original: Callable[..., Any], handler: Callable[..., None], module: str) -> Any:
         def call(*arguments: Any, **keywords: Any) -> object:
             if self._recording is not None and (arguments or not keywords) and keywords.get("dir_fd") is None:
                 self._handle(handler, arguments[:1])
             try:
-                return plain(*arguments, **keywords)
+                return original(*arguments, **keywords)
             except BaseException as exc:
                 exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
                 raise
 
-        update_wrapper(call, plain).__module__ = module
-        return call if isinstance(plain, FunctionType) else _Unbound(call)
+        update_wrapper(call, original).__module__ = module
+        return call if isinstance(original, FunctionType) else _Unbound(call)
 
-    def _naming(self, plain: Callable[..., Any]) -> Any:
+    def _wrap_path_function(self, original: Callable[..., Any]) -> Any:
         def call(*arguments: Any) -> object:
-            path = plain(*arguments)
+            path = original(*arguments)
             if self._recording is not None and not frames.is_standard(sys._getframe(1)):
-                self._handle(self._on_name, (path,))
+                self._handle(self._on_path, (path,))
             return path
 
-        return update_wrapper(call, plain)
+        return update_wrapper(call, original)
 
-    def _importing(self, plain: Callable[..., Any]) -> Any:
+    def _wrap_import(self, original: Callable[..., Any]) -> Any:
         def call(name: str, globals: Any = None, locals: Any = None, fromlist: Any = None, level: int = 0) -> object:
             recording = self._recording
-            if recording is None or (not level and name.partition(".")[0] in _NEVER_OWN):
+            if recording is None or (not level and name.partition(".")[0] in _IGNORED_PACKAGES):
                 count = -1
             else:
                 count, module_count = len(recording.events), len(sys.modules)
             try:
-                return plain(name, globals, locals, fromlist, level)
+                return original(name, globals, locals, fromlist, level)
             except BaseException as exc:
                 exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
                 raise
@@ -362,13 +366,13 @@ class Observer:
                     package = (globals or {}).get("__package__") if level else ""
                     self._handle(self._on_import, ("." * level + name, package, fromlist, count, module_count))
 
-        return update_wrapper(call, plain)
+        return update_wrapper(call, original)
 
-    def _importing_by_name(self, plain: Callable[..., Any]) -> Any:
+    def _wrap_import_module(self, original: Callable[..., Any]) -> Any:
         def call(name: str, package: str | None = None, level: int = 0) -> object:
             count, module_count = len(self._events), len(sys.modules)
             try:
-                return plain(name, package, level)
+                return original(name, package, level)
             except BaseException as exc:
                 exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next
                 raise
@@ -376,7 +380,7 @@ class Observer:
                 if self._recording is not None:
                     self._handle(self._on_import, ("." * level + name, package, None, count, module_count))
 
-        return update_wrapper(call, plain)
+        return update_wrapper(call, original)
 
     # --- events ---
 
@@ -385,49 +389,49 @@ class Observer:
     ) -> None:
         with suppress(ImportError):
             name = importlib.util.resolve_name(name, package)
-        known, (top, *inner) = self._known(), name.split(".")
+        tracker, (top, *inner) = self._tracker(), name.split(".")
         if (
             top in sys.modules
-            and not known.is_own(top)
+            and not tracker.is_own(top)
             and (top in sys.stdlib_module_names or file_of(sys.modules[top]))
         ):
             if top not in sys.stdlib_module_names and top not in self._packages:
-                self._note_package(top, frames.importer(frame))
+                self._record_package(top, frames.importing_frame(frame))
             return
-        caller = frames.importer(frame)
+        caller = frames.importing_frame(frame)
         is_reference = frames.module_of(caller).startswith(_PICKLERS)
         wanted = [".".join([top, *inner[:length]]) for length in range(len(inner) + 1)]
         wanted += [f"{name}.{each}" for each in names or ()]
-        during = self._events[count:]
-        for each in filter(known.is_own, wanted):
+        import_events = self._events[count:]
+        for each in filter(tracker.is_own, wanted):
             is_script = type(sys.modules.get(each)) is importer.ScriptModule
             if not is_script or not (is_reference or names in ([], ())):  # `pickle` looks for a function.
-                known.note_import(each, during, is_new=is_script or module_count != len(sys.modules))
+                tracker.record_import(each, import_events, is_new=is_script or module_count != len(sys.modules))
                 self._events.append(Dependency(Kind.MODULE, each, "", REFERENCE if is_reference else ""))
         if name not in sys.modules and not is_reference and not frames.is_library(caller):
-            self._note_places(name)
+            self._record_module_paths(name)
         if self._is_watching and module_count != len(sys.modules) and not frames.is_importing(frame):
-            known.watch_new()
+            tracker.watch_new()
 
-    def _note_package(self, name: str, caller: FrameType | None) -> None:
+    def _record_package(self, name: str, caller: FrameType | None) -> None:
         if not frames.is_library(caller) or frames.module_of(caller).startswith("cloudpickle"):
             self._packages[name] = None
             if version := distributions.version_of(name):
                 self._new_packages.append(Dependency(Kind.PACKAGE, name, version))
 
-    def _on_search(self, frame: FrameType | None, name: str) -> None:
+    def _on_find_spec(self, frame: FrameType | None, name: str) -> None:
         if not frames.is_library(frame):
-            self._note_places(name)
+            self._record_module_paths(name)
 
-    def _note_places(self, module: str) -> None:
+    def _record_module_paths(self, module: str) -> None:
         """The task depends on whether the snapshot has this module."""
-        for root in Code.entered().roots:
+        for root in CodeVersion.active().roots:
             for path in (f"{root}/{module.replace('.', '/')}{end}" for end in ("", ".py")):
-                self._current.note(Kind.EXISTS, path, states.kind_of(states.status_of(path)))
+                self._current.add(Kind.EXISTS, path, states.kind_of(states.status_of(path)))
 
     def _on_open(self, frame: FrameType | None, path: object, mode: object, flags: int) -> None:
         if frames.module_of(frame).startswith("importlib._bootstrap"):
-            path = None if frames.is_importing(frame) else _source_of(path, flags)
+            path = None if frames.is_importing(frame) else _module_source(path, flags)
         elif (
             not frames.is_observed(frame)
             or flags & (os.O_DIRECTORY | os.O_PATH)
@@ -436,17 +440,17 @@ class Observer:
             return
         if absolute := self._absolute(path):
             if flags & os.O_APPEND and not flags & os.O_RDWR:
-                self._current.note(Kind.APPENDED, absolute)
+                self._current.add(Kind.APPENDED, absolute)
                 return
             if not flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL):
-                self._current.read(absolute)
-            if flags & _WRITING:
-                self._current.write(absolute)
+                self._current.add_read(absolute)
+            if flags & _WRITE_FLAGS:
+                self._current.add_write(absolute)
 
     def _on_change(self, frame: FrameType | None, path: object, *others: object) -> None:
-        is_beside = len(others) > 0 and others[-1] not in (None, -1) and not os.path.isabs(str(path))
-        if not is_beside and frames.is_observed(frame) and (absolute := self._absolute(path)):
-            self._current.write(absolute)
+        is_relative_to_fd = len(others) > 0 and others[-1] not in (None, -1) and not os.path.isabs(str(path))
+        if not is_relative_to_fd and frames.is_observed(frame) and (absolute := self._absolute(path)):
+            self._current.add_write(absolute)
 
     def _on_rename(self, frame: FrameType | None, source: object, target: object, *folders: object) -> None:
         if frames.is_observed(frame):
@@ -463,15 +467,15 @@ class Observer:
     def _on_listing(self, frame: FrameType | None, path: object) -> None:
         if frames.is_observed(frame) and (absolute := self._absolute("." if path is None else path)):
             standard = [each for _, each in zip(range(8), frames.stack(frame), strict=False)]
-            own = next((place for place, each in enumerate(standard) if not frames.is_standard(each)), len(standard))
+            own = next((index for index, each in enumerate(standard) if not frames.is_standard(each)), len(standard))
             is_search = any(
                 frames.module_of(each) == "glob" or "select" in each.f_code.co_name for each in standard[:own]
             )
             patterns = "/".join(self._current.patterns) if is_search else ""
-            self._current.listing(absolute, patterns)
+            self._current.add_listing(absolute, patterns)
             if frame is not None and "scandir" in frame.f_code.co_names and not frames.is_library(frame):
                 for entry in states.entries_of(absolute):  # Nobody sees whether it asks them for their times.
-                    self._current.note(Kind.READ, entry.path, states.of_file(entry.path, -1), MEASURED)
+                    self._current.add(Kind.READ, entry.path, states.file_state(entry.path, -1), MEASURED)
 
     def _on_status(self, frame: FrameType | None, path: object) -> None:
         while frame is not None and frames.is_standard(frame) and frame.f_code.co_name in ("stat", "lstat"):
@@ -479,74 +483,74 @@ class Observer:
         if frame is None:
             return
         function = frame.f_code.co_name
-        if not frames.is_standard(frame) or function in _MEASURES:
-            if frames.is_library(frame.f_back if function in _MEASURES else frame):
-                self._on_name(frame, path)
+        if not frames.is_standard(frame) or function in _STAT_FUNCTIONS:
+            if frames.is_library(frame.f_back if function in _STAT_FUNCTIONS else frame):
+                self._on_path(frame, path)
             elif absolute := self._absolute(path):
-                self._current.note(Kind.READ, absolute, states.of_file(absolute, -1), MEASURED)
+                self._current.add(Kind.READ, absolute, states.file_state(absolute, -1), MEASURED)
         elif function in _EXISTS and frames.is_observed(frame):
             caller = next((each for each in frames.stack(frame) if each.f_code.co_name not in _EXISTS), frame)
-            if not (frames.is_standard(caller) and caller.f_code.co_name in _MAKERS) and (
+            if not (frames.is_standard(caller) and caller.f_code.co_name in _INCIDENTAL_CALLERS) and (
                 absolute := self._absolute(path)
             ):
-                self._current.note(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
+                self._current.add(Kind.EXISTS, absolute, states.kind_of(states.status_of(absolute)))
                 if frames.is_library(caller):
-                    self._named(absolute)
+                    self._record_path(absolute)
 
-    def _on_folder(self, frame: FrameType | None) -> None:
+    def _on_getcwd(self, frame: FrameType | None) -> None:
         if not frames.is_library(next((each for each in frames.stack(frame) if not frames.is_standard(each)), None)):
             self._absolute(".")
 
     def _on_link(self, frame: FrameType | None, path: object) -> None:
         if frames.is_observed(frame) and (absolute := self._absolute(path)):
-            self._current.note(Kind.LINK, absolute, states.of_link(absolute))
+            self._current.add(Kind.LINK, absolute, states.link_state(absolute))
 
-    def _on_name(self, frame: FrameType | None, path: object) -> None:
+    def _on_path(self, frame: FrameType | None, path: object) -> None:
         if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
             return
         if frames.is_observed(frame):
-            self._named(path)
+            self._record_path(path)
 
     def _on_library_path(self, frame: FrameType | None, path: object) -> None:
         """A library prepares a path for its compiled code. A dataset may be a whole folder."""
         if frame is None or frames.is_standard(frame) or frames.module_of(frame).startswith("meshflow."):
             return
         if not frames.is_library(frame) or frames.is_importing_library(frame):
-            return self._on_name(frame, path)
+            return self._on_path(frame, path)
         if not isinstance(path, str | bytes | PurePath) or not frames.is_observed(frame):
             return
-        self._named(path)
+        self._record_path(path)
         absolute, is_reading = os.path.abspath(os.fsdecode(path)), frames.is_reading(frame)
-        kind = states.kind_of(states.status_of(absolute)) if name_of(absolute) else None
-        around = (os.getcwd(), gettempdir(), *(importer.entered.origin.roots if importer.entered else ()))
+        kind = states.kind_of(states.status_of(absolute)) if dependency_name(absolute) else None
+        enclosing = (os.getcwd(), gettempdir(), *(importer.active.origin.roots if importer.active else ()))
         if is_reading is False:
-            self._current.name_output(absolute)
-        if kind == dependencies.FOLDER and not any(f"{each}/".startswith(f"{absolute}/") for each in around):
-            self._current.offer_all(self._absolute(path), is_input=bool(is_reading))
+            self._current.add_output(absolute)
+        if kind == dependencies.FOLDER and not any(f"{each}/".startswith(f"{absolute}/") for each in enclosing):
+            self._current.watch_folder(self._absolute(path), is_input=bool(is_reading))
         elif kind == dependencies.FILE and is_reading and not absolute.endswith(".py"):
-            self._current.read(absolute)
+            self._current.add_read(absolute)
         elif kind == dependencies.ABSENT and glob.has_magic(absolute):
-            self._current.offer_matches(self._absolute(path))
+            self._current.watch_matches(self._absolute(path))
 
-    def _named(self, path: object) -> None:
+    def _record_path(self, path: object) -> None:
         if isinstance(path, str | bytes | PurePath) and (text := os.fsdecode(path)) and len(text) < _MAX_PATH:
             if not text.startswith("/") and states.kind_of(states.status_of(text)) == dependencies.FILE:
                 self._absolute(text)
-            self._current.name(os.path.abspath(text))
+            self._current.add_reference(os.path.abspath(text))
 
     def _on_library(self, frame: FrameType | None, path: object) -> None:
         if path and not frames.is_importing_library(frame):
             self._current.has_programs = True
-            self._named(path)
+            self._record_path(path)
 
     def _on_database(self, frame: FrameType | None, path: Any) -> None:
         text = os.fsdecode(path)
         text = unquote(urlsplit(text).path) if text.startswith("file:") else text
         if text not in ("", ":memory:") and frames.is_observed(frame) and (absolute := self._absolute(text)):
-            self._current.offer(absolute)
+            self._current.watch_file(absolute)
             if "mode=ro" not in os.fsdecode(path):
-                self._current.name_output(absolute)
-            self._current.read(f"{absolute}-wal")  # Rows of a writer that is still open.
+                self._current.add_output(absolute)
+            self._current.add_read(f"{absolute}-wal")  # Rows of a writer that is still open.
 
     def _on_hdf5(self, item: Any, *_: object) -> None:
         """A link or a virtual dataset may lead to another file."""
@@ -555,7 +559,7 @@ class Observer:
             file = os.fsdecode(sys.modules["h5py"].h5f.get_name(item.id))
             sources = item.virtual_sources() if getattr(item, "is_virtual", False) else ()
             for path in (file, *(os.path.join(os.path.dirname(file), each.file_name) for each in sources)):
-                self._named(path)
+                self._record_path(path)
 
         if self._recording is not None:
             self._handle(name, ())
@@ -568,30 +572,30 @@ class Observer:
 
     def _on_command(self, frame: FrameType | None, program: Any, arguments: Any, folder: Any, environment: Any) -> None:
         if frames.is_importing_library(frame) or any(
-            frames.module_of(each).startswith(_OF_KERNELS) for each in frames.stack(frame)
+            frames.module_of(each).startswith(_KERNEL_MODULES) for each in frames.stack(frame)
         ):
             return
         listed = [arguments] if isinstance(arguments, str | bytes | PurePath) else list(arguments)
         words = [os.fsdecode(each) for each in (program or listed[0], *listed[1:])]
         variables = {os.fsdecode(name): os.fsdecode(text) for name, text in (environment or os.environ).items()}
-        self._start(words, os.fsdecode(folder or "."), variables)
+        self._record_command(words, os.fsdecode(folder or "."), variables)
 
     def _on_spawn(self, frame: FrameType | None, arguments: Any) -> None:
         """`multiprocessing` and joblib start their workers without an audit event."""
         if frames.module_of(frame) != "subprocess" and not any(
             b"resource_tracker" in os.fsencode(each) for each in arguments
         ):
-            self._start([sys.executable], "/", os.environ)
+            self._record_command([sys.executable], "/", os.environ)
 
     def _on_exec(self, frame: FrameType | None, program: Any, arguments: Any, environment: Any) -> None:
         self._on_command(frame, program, arguments, None, environment)
 
-    def _start(self, words: Sequence[str], folder: str, environment: Any) -> None:
-        named = commands.named_by(words, os.path.abspath(folder), environment)
-        if self._current.start(named, os.path.abspath(folder)) and not os.path.isabs(folder):
+    def _record_command(self, words: Sequence[str], folder: str, environment: Any) -> None:
+        referenced = commands.parse_command(words, os.path.abspath(folder), environment)
+        if self._current.add_command(referenced, os.path.abspath(folder)) and not os.path.isabs(folder):
             self._absolute(".")
-        if commands.has_python(named):
-            self._events.extend(modules.all_of_the_run(Code.entered()))
+        if commands.has_python(referenced):
+            self._events.extend(modules.snapshot_modules(CodeVersion.active()))
 
     def _absolute(self, path: object) -> str:
         """The absolute form of a path that counts; empty for all others, and for descriptors."""
@@ -599,20 +603,20 @@ class Observer:
             return ""
         text = os.fsdecode(path)
         absolute = os.path.abspath(text)
-        if not name_of(absolute):
+        if not dependency_name(absolute):
             return ""
-        if not text.startswith("/") and name_of(folder := os.getcwd()):
+        if not text.startswith("/") and dependency_name(folder := os.getcwd()):
             self._events.append(Dependency(Kind.CWD, folder))
         return absolute
 
 
-def _source_of(path: object, flags: int) -> str | None:
+def _module_source(path: object, flags: int) -> str | None:
     """The file of a module that `importlib` opens. None for those of the snapshot, which count as modules."""
-    if flags & _WRITING or not isinstance(path, str):
+    if flags & _WRITE_FLAGS or not isinstance(path, str):
         return None
     with suppress(ValueError):
         path = importlib.util.source_from_cache(path)
-    return path if name_of(path).startswith("/") else None
+    return path if dependency_name(path).startswith("/") else None
 
 
 def _failure(problem: Exception) -> Dependency:

@@ -22,8 +22,8 @@ _SYSTEM = (
     *("/proc", "/sys", "/dev", "/etc", "/run/user", "/run/lock", "/var/run", "/var/cache", "/bin", "/sbin", "/lib"),
     *("/lib64", *(f"/usr{local}/{name}" for local in ("", "/local") for name in ("bin", "sbin", "lib", "share"))),
 )
-_OF_PYTHON = ("bin", "lib", "share", "etc", "include", "conda-meta", "pyvenv.cfg")
-_OF_THE_USER = (".cache", ".config", ".local", ".ipython", ".jupyter", ".conda", ".matplotlib", ".astropy", ".nv")
+_PYTHON_FOLDERS = ("bin", "lib", "share", "etc", "include", "conda-meta", "pyvenv.cfg")
+_HOME_FOLDERS = (".cache", ".config", ".local", ".ipython", ".jupyter", ".conda", ".matplotlib", ".astropy", ".nv")
 _VARIABLES = ("XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR", "XDG_STATE_HOME", "MPLCONFIGDIR")
 _SCRATCH = (
     "/__pycache__/",
@@ -36,37 +36,37 @@ _SCRATCH = (
 
 
 @lru_cache(maxsize=1)
-def _foreign() -> tuple[str, ...]:
+def _excluded_folders() -> tuple[str, ...]:
     folders = [
         *_SYSTEM,
-        *(f"{prefix}/{name}" for prefix in (sys.prefix, sys.base_prefix) for name in _OF_PYTHON),
-        *(os.path.expanduser(f"~/{name}") for name in _OF_THE_USER),
+        *(f"{prefix}/{name}" for prefix in (sys.prefix, sys.base_prefix) for name in _PYTHON_FOLDERS),
+        *(os.path.expanduser(f"~/{name}") for name in _HOME_FOLDERS),
         *filter(None, map(os.environ.get, _VARIABLES)),
     ]
     return tuple(os.path.join(each, "") for each in folders)
 
 
-def name_of(path: str) -> str:
+def dependency_name(path: str) -> str:
     """The name of an absolute path in a record; empty if it does not count."""
-    entered, inner = importer.entered, f"{path}/"
+    active, inner = importer.active, f"{path}/"
     if any(each in inner for each in _SCRATCH):
         return ""
-    if entered is not None and entered.origin.snapshot and path.startswith(f"{entered.folder}/"):
-        return path[len(entered.folder) + 1 :]
+    if active is not None and active.origin.snapshot and path.startswith(f"{active.folder}/"):
+        return path[len(active.folder) + 1 :]
     if is_installed(inner):
         return ""
-    around = [each for each in _foreign() if inner.startswith(each)]
-    roots = () if entered is None or not around else entered.origin.roots
-    is_own = any(inner.startswith(f"{root}/") and root.startswith(tuple(around)) for root in roots)
-    return path if is_own or not around else ""
+    excluded = [each for each in _excluded_folders() if inner.startswith(each)]
+    roots = () if active is None or not excluded else active.origin.roots
+    is_own = any(inner.startswith(f"{root}/") and root.startswith(tuple(excluded)) for root in roots)
+    return path if is_own or not excluded else ""
 
 
-def record_of(found: Sequence[Dependency]) -> bytes:
+def encode_record(found: Sequence[Dependency]) -> bytes:
     """The record with these dependencies of a task of this process."""
     return encode(Record(os.uname().nodename, tuple(found)))
 
 
-def stream() -> Dependency:
+def stream_dependency() -> Dependency:
     """The seeded random numbers that the running task gets."""
     return Dependency(Kind.STREAM, random_streams.identity(), digest_of(settings.applied_seeds())[:DIGITS])
 
@@ -77,7 +77,7 @@ def module_at(name: str) -> str:
     return ".".join(each for each in (*folders.split("/"), file.partition(".")[0]) if each not in ("", "__init__"))
 
 
-class Code(NamedTuple):
+class CodeVersion(NamedTuple):
     """The current version of the code of a run."""
 
     roots: tuple[str, ...] = ()
@@ -88,16 +88,16 @@ class Code(NamedTuple):
     """As in `Origin`."""
 
     @classmethod
-    def entered(cls) -> Self:
+    def active(cls) -> Self:
         """The code of the run that this task process serves."""
-        entered = importer.entered
-        if entered is None:
+        active = importer.active
+        if active is None:
             return cls()
-        roots = tuple(f"{entered.folder}/{number}" for number in range(len(entered.origin.roots)))
-        return cls(roots, {}, entered.origin.changes)
+        roots = tuple(f"{active.folder}/{number}" for number in range(len(active.origin.roots)))
+        return cls(roots, {}, active.origin.changes)
 
     @classmethod
-    def of(cls, snapshot: Snapshot | None, origin: importer.Origin | None) -> Self:
+    def from_snapshot(cls, snapshot: Snapshot | None, origin: importer.Origin | None) -> Self:
         """The code that a client is about to submit."""
         if origin is None:
             return cls()
@@ -117,11 +117,11 @@ class Code(NamedTuple):
             return None
         return {each[len(name) + 1 :].partition("/")[0] for each in self.paths if each.startswith(f"{name}/")}
 
-    def values_in(self, name: str) -> str:
+    def values_digest(self, name: str) -> str:
         """A digest of the values that the script has set in the module with this path."""
         return _digest_of_values(self.changes, module_at(name))
 
 
 @lru_cache(maxsize=1024)
 def _digest_of_values(changes: bytes, module: str) -> str:
-    return digest_of(dict(importer.changed_in(changes, module)))[:DIGITS]
+    return digest_of(dict(importer.changed_values_in(changes, module)))[:DIGITS]

@@ -19,21 +19,21 @@ from itertools import islice
 from pathlib import PurePath
 
 from meshflow.dependencies import commands, states
-from meshflow.dependencies.places import Code, name_of
+from meshflow.dependencies.places import CodeVersion, dependency_name
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
 
-NAMED = "named"
+REFERENCED = "named"
 """The state of a file that compiled code may read or write, until the attempt has ended."""
 
-_UNSTEADY = "unsteady"
+_UNSTABLE = "unsteady"
 """A state that no file has."""
 
 _HASHED_BYTES = 32 * 1024 * 1024
 """After so much, small files are known by their size and time too."""
-_MAX_NAMED_FILES = 200
+_MAX_LISTED_FILES = 200
 """The files below a folder that a command names are dependencies one by one up to this number."""
 _MIN_PREFIX = 3
-_MAX_OF_FOLDER = 5000
+_MAX_FILES_PER_FOLDER = 5000
 """More files of one folder are replaced by their tree."""
 _MAX_DEPENDENCIES = 100_000
 _TICK_NS = 10_000_000
@@ -53,13 +53,13 @@ class Recording:
         self.has_programs = False
         """Whether it has started programs or loaded libraries, which cannot be observed."""
         self.has_forks = False
-        self.taken_count = 0
+        self.flushed_count = 0
         """The number of events that were sent with a request."""
         self._read: dict[str, Dependency] = {}
-        self._named: dict[str, None] = {}
-        self._young: dict[str, None] = {}
+        self._referenced: dict[str, None] = {}
+        self._recent: dict[str, None] = {}
         """What it has looked at although it was made only after its start, by name."""
-        self._before: dict[str, str] = {}
+        self._initial_states: dict[str, str] = {}
         """The states of the paths that programs may change."""
         self._folders: dict[str, None] = {}
         """The folders in which programs may write."""
@@ -68,8 +68,8 @@ class Recording:
         self._inputs: dict[str, None] = {}
         """The paths that programs are known to write, and those that they only read."""
         self._written_before: int | None = None
-        self._room_bytes = _HASHED_BYTES
-        self.began_ns = 0
+        self._hash_budget_bytes = _HASHED_BYTES
+        self.started_ns = 0
 
     @property
     def is_used(self) -> bool:
@@ -79,198 +79,205 @@ class Recording:
             or self.has_programs
             or self.has_forks
             or self.patterns
-            or self._named
-            or self._before
+            or self._referenced
+            or self._initial_states
             or self._folders
         )
 
-    def name(self, path: str) -> None:
+    def add_reference(self, path: str) -> None:
         """The attempt has a path that it may give to compiled code."""
-        if path not in self._named:
-            self._named[path] = None
-            self._count_writing()
-            self.note(Kind.READ, path, NAMED)
+        if path not in self._referenced:
+            self._referenced[path] = None
+            self._start_write_count()
+            self.add(Kind.READ, path, REFERENCED)
 
-    def name_output(self, path: str) -> None:
+    def add_output(self, path: str) -> None:
         """Compiled code is about to write this path."""
         self._outputs[path] = None
-        self.name(path)
+        self.add_reference(path)
 
-    def read(self, path: str) -> None:
+    def add_read(self, path: str) -> None:
         """The attempt is about to read a file."""
-        if path not in self._read and (name := name_of(path)):
+        if path not in self._read and (name := dependency_name(path)):
             self._read[path] = Dependency(Kind.READ, name, self._state(path))
-            self._note_age(name, path)
+            self._mark_if_recent(name, path)
         if path in self._read:
             self.events.append(self._read[path])
 
-    def note(self, kind: Kind, path: str, state: str = "", detail: str = "") -> None:
+    def add(self, kind: Kind, path: str, state: str = "", detail: str = "") -> None:
         """Add a dependency on a path."""
-        if name := name_of(path):
+        if name := dependency_name(path):
             self.events.append(Dependency(kind, name, state, detail))
-            if state not in (ABSENT, NAMED) or kind is Kind.LISTED:
-                self._note_age(name, path)
+            if state not in (ABSENT, REFERENCED) or kind is Kind.LISTED:
+                self._mark_if_recent(name, path)
 
-    def _note_age(self, name: str, path: str) -> None:
-        if self._is_young(states.status_of(path)):
-            self._young[name] = None
+    def _mark_if_recent(self, name: str, path: str) -> None:
+        if self._is_recent(states.status_of(path)):
+            self._recent[name] = None
 
-    def write(self, path: str) -> None:
+    def add_write(self, path: str) -> None:
         """The attempt is about to write, make or remove a path."""
-        self.note(Kind.WROTE, path, states.kind_of(states.status_of(path)))
+        self.add(Kind.WROTE, path, states.kind_of(states.status_of(path)))
 
-    def listing(self, path: str, patterns: str = "") -> None:
+    def add_listing(self, path: str, patterns: str = "") -> None:
         """The attempt is about to list a folder."""
-        if name_of(path):
-            self.note(Kind.LISTED, path, states.of_folder(path, patterns), patterns)
+        if dependency_name(path):
+            self.add(Kind.LISTED, path, states.folder_state(path, patterns), patterns)
 
-    def start(self, named: commands.Named, folder: str) -> bool:
+    def add_command(self, referenced: commands.CommandPaths, folder: str) -> bool:
         """The attempt is about to start a command in a folder. Returns whether it names something below that."""
         self.has_programs = True
-        self._outputs |= named.outputs
-        for path in named.code:
-            if name_of(path):
-                self.read(path)
+        self._outputs |= referenced.outputs
+        for path in referenced.code:
+            if dependency_name(path):
+                self.add_read(path)
             elif not commands.is_interpreter(path) and "/meshflow-" not in path:
-                self.events.append(Dependency(Kind.READ, path, states.of_program(path)))
-        for path in named.logs:
-            self.note(Kind.APPENDED, path)
-        for pattern in named.patterns:
-            self.offer_matches(pattern)
-        for path in filter(name_of, named.paths):
+                self.events.append(Dependency(Kind.READ, path, states.program_state(path)))
+        for path in referenced.logs:
+            self.add(Kind.APPENDED, path)
+        for pattern in referenced.patterns:
+            self.watch_matches(pattern)
+        for path in filter(dependency_name, referenced.paths):
             if states.kind_of(states.status_of(path)) != FOLDER:
-                self.offer(path)
+                self.watch_file(path)
             elif not f"{folder}/".startswith(f"{path}/") and path.count("/") > 1:
-                self.offer_all(path)
-        paths = [*named.code, *named.patterns, *self._folders, *(path for path in self._before if self._before[path])]
+                self.watch_folder(path)
+        paths = [
+            *referenced.code,
+            *referenced.patterns,
+            *self._folders,
+            *(path for path in self._initial_states if self._initial_states[path]),
+        ]
         return any(path.startswith(os.path.join(folder, "")) for path in paths)
 
-    def offer_matches(self, pattern: str) -> None:
+    def watch_matches(self, pattern: str) -> None:
         """A program may use the files that match a pattern."""
-        if name_of(pattern):
+        if dependency_name(pattern):
             for parent in glob.glob(os.path.dirname(pattern), recursive=True):
-                self.listing(os.path.normpath(parent), os.path.basename(pattern))
+                self.add_listing(os.path.normpath(parent), os.path.basename(pattern))
             for path in glob.glob(pattern, recursive=True):
-                self.offer(path)
+                self.watch_file(path)
 
-    def offer(self, path: str) -> None:
+    def watch_file(self, path: str) -> None:
         """A program may read or write this file."""
-        self._count_writing()
-        self._before.setdefault(path, self._state(path))
-        self._note_age(name_of(path), path)
+        self._start_write_count()
+        self._initial_states.setdefault(path, self._state(path))
+        self._mark_if_recent(dependency_name(path), path)
 
-    def offer_all(self, folder: str, *, is_input: bool = False) -> None:
+    def watch_folder(self, folder: str, *, is_input: bool = False) -> None:
         """A program may read all files below this folder, and unless `is_input` also write there."""
-        self._count_writing()
+        self._start_write_count()
         self._inputs.update({folder: None} if is_input else {})
-        if folder in self._folders or f"{folder}/" in self._before or folder in self._too_large:
+        if folder in self._folders or f"{folder}/" in self._initial_states or folder in self._too_large:
             return
-        entries = list(islice(below := states.walk(folder), _MAX_NAMED_FILES + 1))
+        entries = list(islice(below := states.walk(folder), _MAX_LISTED_FILES + 1))
         self._outputs.update({} if entries else {folder: None})
         if next(islice(below, _MAX_DEPENDENCIES, None), None) is not None:  # It may be a whole disk.
             self._too_large[folder] = None
             self.events.append(Dependency(Kind.UNKNOWN, f"{folder} has more than {_MAX_DEPENDENCIES:,} files"))
             return
-        if len(entries) > _MAX_NAMED_FILES:
-            self._before.setdefault(f"{folder}/", states.of_tree(folder))
+        if len(entries) > _MAX_LISTED_FILES:
+            self._initial_states.setdefault(f"{folder}/", states.tree_state(folder))
             return
         for path in (folder, *(entry.path for entry in entries if entry.is_dir(follow_symlinks=False))):
             self._folders[path] = None
-            self.listing(path)
+            self.add_listing(path)
         for entry in entries:
-            self.offer(entry.path)
+            self.watch_file(entry.path)
 
     def _state(self, path: str) -> str:
         found = states.status_of(path)
-        is_small = found is not None and found.st_size <= min(states.SMALL_BYTES, self._room_bytes)
-        self._room_bytes -= found.st_size if found is not None and is_small else 0
-        return states.of_file(path, states.SMALL_BYTES if is_small else -1)
+        is_small = found is not None and found.st_size <= min(states.SMALL_BYTES, self._hash_budget_bytes)
+        self._hash_budget_bytes -= found.st_size if found is not None and is_small else 0
+        return states.file_state(path, states.SMALL_BYTES if is_small else -1)
 
-    def finished(
-        self, events: Iterable[Dependency], code: Code, is_compiled: Callable[[], bool]
+    def dependencies(
+        self, events: Iterable[Dependency], code: CodeVersion, is_compiled: Callable[[], bool]
     ) -> tuple[Dependency, ...]:
         """The dependencies for these events. `is_compiled` tells whether compiled code may have used files."""
-        events = [*events, *self._of_programs(), *self._made_by_programs()]
+        events = [*events, *self._program_dependencies(), *self._program_outputs()]
         logs = {each.name for each in events if each.kind is Kind.APPENDED}
         found: dict[object, Dependency] = {}
-        named: dict[str, None] = {}
-        for place, each in enumerate(events):
-            if each.state == NAMED:
-                named[each.name] = None
+        referenced: dict[str, None] = {}
+        for index, each in enumerate(events):
+            if each.state == REFERENCED:
+                referenced[each.name] = None
             elif each.kind is Kind.EXISTS:  # A task may wait for a file.
                 found[each.kind, each.name] = each
             else:
-                found.setdefault(place if each.kind in _CHANGES else (each.kind, each.name, each.detail), each)
+                found.setdefault(index if each.kind in _CHANGES else (each.kind, each.name, each.detail), each)
             if each.kind is Kind.LISTED:
-                named |= dict.fromkeys(f"{each.name}/{name}" for name in each.state.splitlines())
-        for name in named if named and (self.has_programs or is_compiled()) else ():
+                referenced |= dict.fromkeys(f"{each.name}/{name}" for name in each.state.splitlines())
+        for name in referenced if referenced and (self.has_programs or is_compiled()) else ():
             is_known = name in logs or (Kind.READ, name, "") in found or (Kind.WROTE, name, "") in found
-            if not is_known and (used := self._of_named(name, code)):
+            if not is_known and (used := self._reference_dependency(name, code)):
                 found.setdefault((used.kind, name, ""), used)
-        return _limited([*self._with_effects([*found.values()], code)], code)
+        return _limit_size([*self._with_effects([*found.values()], code)], code)
 
-    def _count_writing(self) -> None:
+    def _start_write_count(self) -> None:
         if self._written_before is None:
             self._written_before = states.written_bytes()
 
     def _is_output(self, path: str, min_bytes: int = 0) -> bool:
         """Whether the attempt has changed this file itself. Below `min_bytes`, its size proves nothing."""
-        around = [path, *map(str, PurePath(path).parents)]
-        if any(each in self._inputs for each in around):
+        ancestors = [path, *map(str, PurePath(path).parents)]
+        if any(each in self._inputs for each in ancestors):
             return False
         found = states.status_of(path)
-        if found is None or any(each in self._outputs for each in around):
+        if found is None or any(each in self._outputs for each in ancestors):
             return True
         return min_bytes <= found.st_size <= states.written_bytes() - (self._written_before or 0)
 
-    def _is_young(self, found: os.stat_result | None) -> bool:
-        return found is not None and self.began_ns - _TICK_NS <= found.st_ctime_ns <= time.time_ns()
+    def _is_recent(self, found: os.stat_result | None) -> bool:
+        return found is not None and self.started_ns - _TICK_NS <= found.st_ctime_ns <= time.time_ns()
 
-    def _of_programs(self) -> Iterator[Dependency]:
-        made = (entry.path for folder in self._folders for entry in states.entries_of(folder))
-        for path in made:
-            if path not in self._before and name_of(path) and self._is_output(path, states.SMALL_BYTES):
-                yield Dependency(Kind.WROTE, name_of(path), ABSENT)
-        for path, before in self._before.items():
-            if not (name := name_of(path.removesuffix("/"))):
+    def _program_dependencies(self) -> Iterator[Dependency]:
+        created = (entry.path for folder in self._folders for entry in states.entries_of(folder))
+        for path in created:
+            if path not in self._initial_states and dependency_name(path) and self._is_output(path, states.SMALL_BYTES):
+                yield Dependency(Kind.WROTE, dependency_name(path), ABSENT)
+        for path, before in self._initial_states.items():
+            if not (name := dependency_name(path.removesuffix("/"))):
                 continue
             if path.endswith("/"):
-                young = (each.path for each in states.walk(path[:-1]) if self._is_young(states.status_of(each.path)))
-                if states.of_tree(path[:-1]) == before or not any(map(self._is_output, young)):
+                recent = (each.path for each in states.walk(path[:-1]) if self._is_recent(states.status_of(each.path)))
+                if states.tree_state(path[:-1]) == before or not any(map(self._is_output, recent)):
                     yield Dependency(Kind.TREE, name, before)
-            elif states.of_file_as(path, before) != before and (
+            elif states.file_state_like(path, before) != before and (
                 not before or self._is_output(path, states.SMALL_BYTES)
             ):
                 yield Dependency(Kind.WROTE, name, FILE if before else ABSENT)
             elif before:
                 yield Dependency(Kind.READ, name, before)
 
-    def _made_by_programs(self) -> Iterator[Dependency]:
+    def _program_outputs(self) -> Iterator[Dependency]:
         """The files that programs have made below an output, or whose names begin with a word that is no path."""
         entries = cache(states.entries_of)
-        for path in dict.fromkeys([*self._outputs, *(path for path, before in self._before.items() if not before)]):
+        for path in dict.fromkeys(
+            [*self._outputs, *(path for path, before in self._initial_states.items() if not before)]
+        ):
             kind, (folder, start) = states.kind_of(states.status_of(path)), os.path.split(path)
-            if kind == FILE or not name_of(path) or (not kind and len(start) < _MIN_PREFIX):
+            if kind == FILE or not dependency_name(path) or (not kind and len(start) < _MIN_PREFIX):
                 continue
             below = states.walk(path) if kind else (each for each in entries(folder) if each.name.startswith(start))
             for entry in below:
-                if self._is_young(states.status_of(entry.path)) and name_of(entry.path):
-                    yield Dependency(Kind.WROTE, name_of(entry.path), ABSENT)
+                if self._is_recent(states.status_of(entry.path)) and dependency_name(entry.path):
+                    yield Dependency(Kind.WROTE, dependency_name(entry.path), ABSENT)
 
-    def _of_named(self, name: str, code: Code) -> Dependency | None:
+    def _reference_dependency(self, name: str, code: CodeVersion) -> Dependency | None:
         path = code.path_of(name)
         found = states.status_of(path)
         if found is None or states.kind_of(found) != FILE or path.endswith(".py"):
             return None
-        if self._is_young(found) and self._is_output(path):
+        if self._is_recent(found) and self._is_output(path):
             return Dependency(Kind.WROTE, name, FILE)
-        is_unsteady = self._is_young(found) and found.st_ctime_ns > self.began_ns
-        return Dependency(Kind.READ, name, _UNSTEADY if is_unsteady else self._state(path))
+        is_unstable = self._is_recent(found) and found.st_ctime_ns > self.started_ns
+        return Dependency(Kind.READ, name, _UNSTABLE if is_unstable else self._state(path))
 
-    def _with_effects(self, found: Sequence[Dependency], code: Code) -> Iterator[Dependency]:
+    def _with_effects(self, found: Sequence[Dependency], code: CodeVersion) -> Iterator[Dependency]:
         written = {each.name for each in found if each.kind is Kind.WROTE}
         first = {each.name: each for each in reversed(self.events) if each.kind in (Kind.READ, Kind.WROTE)}
-        scratch = {name for name in self._young if states.status_of(code.path_of(name)) is None}
+        scratch = {name for name in self._recent if states.status_of(code.path_of(name)) is None}
         for each in found:
             if each.name in scratch:
                 continue
@@ -283,13 +290,13 @@ class Recording:
                 yield each  # It has read the file before it has replaced it.
 
 
-def _limited(found: list[Dependency], code: Code) -> tuple[Dependency, ...]:
-    if len(found) > _MAX_OF_FOLDER:
+def _limit_size(found: list[Dependency], code: CodeVersion) -> tuple[Dependency, ...]:
+    if len(found) > _MAX_FILES_PER_FOLDER:
         files = (Kind.READ, Kind.EXISTS, Kind.WROTE)
         counts = Counter(os.path.dirname(each.name) for each in found if each.kind in files)
-        large = {folder: None for folder, count in counts.items() if count > _MAX_OF_FOLDER}
+        large = {folder: None for folder, count in counts.items() if count > _MAX_FILES_PER_FOLDER}
         found = [
-            *(Dependency(Kind.TREE, folder, states.of_tree(code.path_of(folder))) for folder in large),
+            *(Dependency(Kind.TREE, folder, states.tree_state(code.path_of(folder))) for folder in large),
             *(
                 each
                 for each in found

@@ -41,7 +41,7 @@ def kind_of(found: os.stat_result | None) -> str:
     return ABSENT if found is None else FOLDER if stat.S_ISDIR(found.st_mode) else FILE
 
 
-def of_file(path: str, max_bytes: int = SMALL_BYTES) -> str:
+def file_state(path: str, max_bytes: int = SMALL_BYTES) -> str:
     """A digest of the file if it has at most `max_bytes`, and otherwise its size and time. For all that is no regular
     file, its kind."""
     found = status_of(path)
@@ -62,7 +62,7 @@ def written_bytes() -> int:
     return 0
 
 
-def of_link(path: str) -> str:
+def link_state(path: str) -> str:
     """The target of a symbolic link; `ABSENT` if there is none."""
     try:
         return posix.readlink(path)
@@ -70,15 +70,15 @@ def of_link(path: str) -> str:
         return ABSENT
 
 
-def of_program(path: str) -> str:
+def program_state(path: str) -> str:
     """The size of an installed program, which is the same on all hosts that have its version."""
     found = status_of(path)
     return ABSENT if found is None else f"{found.st_size} bytes"
 
 
-def of_file_as(path: str, before: str) -> str:
+def file_state_like(path: str, before: str) -> str:
     """The state of a file, in the form that its state `before` has."""
-    return of_program(path) if before.endswith(" bytes") else of_file(path, -1 if " " in before else SMALL_BYTES)
+    return program_state(path) if before.endswith(" bytes") else file_state(path, -1 if " " in before else SMALL_BYTES)
 
 
 @lru_cache(maxsize=4096)
@@ -87,7 +87,7 @@ def _digest(path: str, _identity: object) -> str:
         return blake2b(file.read(), digest_size=DIGITS // 2).hexdigest()
 
 
-def of_folder(path: str, patterns: str = "", among: Container[str] | None = None) -> str:
+def folder_state(path: str, patterns: str = "", among: Container[str] | None = None) -> str:
     """The names in a folder that match one of the patterns, which are separated by slashes; without any, all names. An
     empty pattern matches folders. `among` limits the names."""
     wanted = patterns.split("/")
@@ -117,23 +117,23 @@ def walk(path: str) -> Iterator[os.DirEntry[str]]:
             yield from walk(entry.path)
 
 
-def of_tree(path: str) -> str:
+def tree_state(path: str) -> str:
     """A digest of the names, sizes and times of all files below a folder."""
-    whole = blake2b(digest_size=DIGITS // 2)
+    digest = blake2b(digest_size=DIGITS // 2)
     for entry in walk(path):
-        whole.update(os.fsencode(f"{entry.path[len(path) :]}\0{of_file(entry.path, -1)}\0"))
-    return whole.hexdigest()
+        digest.update(os.fsencode(f"{entry.path[len(path) :]}\0{file_state(entry.path, -1)}\0"))
+    return digest.hexdigest()
 
 
-def of_module(path: str, values: str = "") -> str:
+def module_state(path: str, values: str = "") -> str:
     """A digest of the code in the file of a module. `values` is a digest of what the script has set in it."""
     try:
         with open(path, "rb") as file:
             data = file.read()
     except OSError:
         return ABSENT
-    whole = blake2b(byte_code.digest_of_source(data) if path.endswith(".py") else data, digest_size=DIGITS // 2)
-    whole.update(values.encode())
-    for library in shared_libraries.needed(path) if data.startswith(shared_libraries.MAGIC) else ():
-        whole.update(of_file(library, sys.maxsize).encode())
-    return whole.hexdigest()
+    digest = blake2b(byte_code.digest_of_source(data) if path.endswith(".py") else data, digest_size=DIGITS // 2)
+    digest.update(values.encode())
+    for library in shared_libraries.needed_libraries(path) if data.startswith(shared_libraries.MAGIC) else ():
+        digest.update(file_state(library, sys.maxsize).encode())
+    return digest.hexdigest()

@@ -13,6 +13,7 @@ from typing import Any, Self, TypeVar
 from meshflow.config.document import Source, naming, path_of, read_document
 from meshflow.errors import UsageError
 from meshflow.models.task import BaseTask
+from meshflow.moved import former_names
 from meshflow.tasks.executor import BadExecutor, StepExecutor
 from meshflow.tasks.step import Step
 from meshflow.volumes.volume import BadVolume, Volume
@@ -34,6 +35,7 @@ class UnknownVolume(UsageError):
     """An executor names a volume that is not declared."""
 
 
+@former_names(warn_of_others="warn_of_unknown_tasks")
 class ExecutorPool:
     """Declared executors and volumes, and the assignment of tasks to executors."""
 
@@ -144,21 +146,21 @@ class ExecutorPool:
         And the exceptions of `place` and `Step.check`.
         """
         placed = [self.place(task) for task in tasks]
-        self.warn_of_others([task.name for task in placed])
+        self.warn_of_unknown_tasks([task.name for task in placed])
         steps = [task for task in placed if isinstance(task, Step)]
-        known = {*names, *(name for step in steps for name in step.gives)}
+        known = {*names, *(name for step in steps for name in step.result_names)}
         for step in steps:
             step.check(known)
 
-    def warn_of_others(self, tasks: Collection[str], stacklevel: int = 3) -> None:
+    def warn_of_unknown_tasks(self, tasks: Collection[str], stacklevel: int = 3) -> None:
         """Warn of executors for tasks that are not in `tasks`, because a misspelt name would let the task run
         elsewhere."""
         for name in self._tasks:
             if name not in tasks:
                 close = get_close_matches(name, tasks, 1)
-                meant = f"; did you mean {close[0]!r}?" if close else ""
+                suggestion = f"; did you mean {close[0]!r}?" if close else ""
                 warnings.warn(
-                    f"the pool has an executor for task {name!r}, and there is no such task{meant}",
+                    f"the pool has an executor for task {name!r}, and there is no such task{suggestion}",
                     stacklevel=stacklevel,
                 )
 

@@ -12,17 +12,17 @@ from meshflow.fingerprints.digest import digest_of
 from meshflow.pickling import pickler
 
 _counts = Counter[str]()
-"""The number of classes with each content since `begin`. Two equal classes are still two."""
+"""The number of classes with each content since `reset`. Two equal classes are still two."""
 
 
-def begin() -> None:
+def reset() -> None:
     """A workflow is packed. Its classes get the same ids as in any other submission of it."""
     _counts.clear()
 
 
-def identify(kind: type) -> None:
+def assign_id(kind: type) -> None:
     """Give the class its id, unless it cannot be described."""
     with suppress(Exception):  # A user's __reduce__ may raise anything.
         content = digest_of(kind)
         _counts[content] += 1
-        pickler.give_id(kind, blake2b(f"{content} {_counts[content]}".encode(), digest_size=16).hexdigest())
+        pickler.set_class_id(kind, blake2b(f"{content} {_counts[content]}".encode(), digest_size=16).hexdigest())

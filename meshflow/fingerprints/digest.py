@@ -34,7 +34,7 @@ from types import CodeType, FunctionType, GetSetDescriptorType, MemberDescriptor
 from typing import Any, NamedTuple, TypeVar
 
 from meshflow.interpreter import annotations, byte_code
-from meshflow.interpreter.loaded_modules import file_of, places_of
+from meshflow.interpreter.loaded_modules import file_of, module_paths
 from meshflow.moved import stored_as
 from meshflow.pickling import arrays, module_variables, random_streams, reducers
 from meshflow.pickling.pickler import PROTOCOL, CodePickler
@@ -53,7 +53,7 @@ _EXAMPLES = os.path.join(_MESHFLOW, "examples", "")
 _INSTALLED = (f"{os.sep}site-packages{os.sep}", f"{os.sep}dist-packages{os.sep}")
 _STANDARD = tuple({os.path.join(sysconfig.get_path(name), "") for name in ("stdlib", "platstdlib")})
 
-_OF_A_CLASS = frozenset(
+_IGNORED_CLASS_ATTRIBUTES = frozenset(
     (
         *("__dict__", "__weakref__", "__module__", "__doc__", "_abc_impl", "__firstlineno__", "__static_attributes__"),
         *("__annotate_func__", "__annotations_cache__", "__pydantic_core_schema__", "__pydantic_parent_namespace__"),
@@ -62,20 +62,20 @@ _OF_A_CLASS = frozenset(
 )
 """Attributes of a class that do not affect its behaviour, or that differ between processes."""
 
-_MADE_OF_FIELDS = frozenset(("SchemaSerializer", "SchemaValidator", "ValidateCallWrapper"))
+_PYDANTIC_GENERATED = frozenset(("SchemaSerializer", "SchemaValidator", "ValidateCallWrapper"))
 """Objects that pydantic creates from the fields of a class, or from the annotations of a function. They contain
 addresses and whole modules, so only the fields and annotations are described."""
 
 _COMPILED_FUNCTIONS = frozenset(("builtin_function_or_method", "cython_function_or_method"))
 
-_OF_A_MODULE = frozenset(
+_IGNORED_MODULE_ATTRIBUTES = frozenset(
     (
         *("__builtins__", "__cached__", "__doc__", "__loader__", "__warningregistry__"),
         *("__name__", "__package__", "__path__", "__spec__"),
     )
 )
 
-_READS_ALL = frozenset(("eval", "exec", "globals", "vars"))
+_DYNAMIC_LOOKUPS = frozenset(("eval", "exec", "globals", "vars"))
 """A function that mentions one of these may use any global of its module."""
 
 _HEAP_TYPE = 1 << 9
@@ -111,7 +111,7 @@ class _Description(NamedTuple):
     digest: bytes
     parts: tuple[object, ...]
     """Those to which it refers, in the order of their numbers."""
-    is_whole: bool = True
+    is_complete: bool = True
     """Whether all its objects could be examined."""
 
 
@@ -124,7 +124,7 @@ class Describer:
     """Computes digests of values, and remembers the descriptions of their parts."""
 
     def __init__(self) -> None:
-        self._known: dict[object, tuple[object, _Description]] = {}
+        self._descriptions: dict[object, tuple[object, _Description]] = {}
         """Parts with their descriptions, by key. The part is kept, so that no other object gets its id."""
         self._closures: dict[tuple[object, ...], tuple[bytes, Sequence[object]]] = {}
         """The digest and the keys of all parts to which the parts with these keys lead."""
@@ -135,69 +135,69 @@ class Describer:
 
         Raises all exceptions of a user's `__reduce__`.
         """
-        described = self._described(value)
-        return blake2b(described.digest + self._closure(described.parts)[0], digest_size=_DIGEST_BYTES).hexdigest()
+        description = self._describe(value)
+        return blake2b(description.digest + self._closure(description.parts)[0], digest_size=_DIGEST_BYTES).hexdigest()
 
     def outline(self, value: object) -> tuple[bytes, list[tuple[str, bytes]]]:
         """A digest of the value without its parts, and of each part by a name for users. Raises as `digest`."""
-        described = self._described(value)
-        parts = (self._known[key] for key in self._closure(described.parts)[1])
-        return described.digest, [(_label(part), own.digest) for part, own in parts]
+        description = self._describe(value)
+        parts = (self._descriptions[key] for key in self._closure(description.parts)[1])
+        return description.digest, [(_label(part), own.digest) for part, own in parts]
 
     def _closure(self, parts: Sequence[object]) -> tuple[bytes, Sequence[object]]:
         first = tuple(map(_key, parts))
         if first in self._closures:
             return self._closures[first]
-        whole = blake2b(digest_size=_DIGEST_BYTES)
+        combined = blake2b(digest_size=_DIGEST_BYTES)
         numbers: dict[object, int] = {}
-        ahead = [[*parts]]
-        for each in ahead:
+        worklist = [[*parts]]
+        for each in worklist:
             for part in each:
                 if (key := _key(part)) not in numbers:
                     numbers[key] = len(numbers)
-                    if key not in self._known:
-                        self._known[key] = part, self._of_part(part)
-                    described = self._known[key][1]
-                    whole.update(described.digest)
-                    ahead.append([*described.parts])
-                whole.update(numbers[key].to_bytes(4, "little"))
-            whole.update(b"end.")
-            if each is ahead[-1] and _SUBCLASSES.key in numbers:
-                classes = [part for key in numbers if isinstance(part := self._known[key][0], type)]
-                below: Iterator[type] = chain.from_iterable(map(type.__subclasses__, classes))
-                new: list[object] = [one for one in below if id(one) not in numbers]
-                ahead += [new] if new else []
-        for part, read in ((_TEXTS, byte_code.texts_of), (_NAMES, _name)):
+                    if key not in self._descriptions:
+                        self._descriptions[key] = part, self._describe_part(part)
+                    description = self._descriptions[key][1]
+                    combined.update(description.digest)
+                    worklist.append([*description.parts])
+                combined.update(numbers[key].to_bytes(4, "little"))
+            combined.update(b"end.")
+            if each is worklist[-1] and _SUBCLASSES.key in numbers:
+                classes = [part for key in numbers if isinstance(part := self._descriptions[key][0], type)]
+                subclasses: Iterator[type] = chain.from_iterable(map(type.__subclasses__, classes))
+                new: list[object] = [one for one in subclasses if id(one) not in numbers]
+                worklist += [new] if new else []
+        for part, read in ((_TEXTS, byte_code.documentation_of), (_NAMES, _name)):
             if part.key in numbers:
-                known = (self._known[key][0] for key in numbers)
-                whole.update(self._described([read(each) for each in known if not isinstance(each, _Part)]).digest)
-        self._closures[first] = whole.digest(), list(numbers)
+                known = (self._descriptions[key][0] for key in numbers)
+                combined.update(self._describe([read(each) for each in known if not isinstance(each, _Part)]).digest)
+        self._closures[first] = combined.digest(), list(numbers)
         return self._closures[first]
 
-    def _of_part(self, part: object) -> _Description:
-        described = self._described(_content(part))
-        if described.is_whole:
-            return described
+    def _describe_part(self, part: object) -> _Description:
+        description = self._describe(_content(part))
+        if description.is_complete:
+            return description
         file = _file(part)
         if isinstance(part, _Part) and type(part.value) not in _PLAIN and _installed_name(type(part.value)):
             # Tasks get such an object from the import of its module, and its insides differ between processes.
             file = file_of(module_variables.own_module_of(part.value)) or file
-            described = self._described(type(part.value))
+            description = self._describe(type(part.value))
         with suppress(OSError):
-            return described._replace(digest=described.digest + byte_code.digest_of_source(Path(file).read_bytes()))
-        return described
+            return description._replace(digest=description.digest + byte_code.digest_of_source(Path(file).read_bytes()))
+        return description
 
-    def _described(self, value: object) -> _Description:
+    def _describe(self, value: object) -> _Description:
         try:
-            described = self._pickler.describe(value)
-            return _SortingPickler().describe(value) if self._pickler.may_have_sets else described
+            description = self._pickler.describe(value)
+            return _SortingPickler().describe(value) if self._pickler.may_have_sets else description
         except Exception:  # A user's __reduce__ may raise anything.
             self._pickler = _Pickler()
         try:
-            return _RememberingPickler().describe(value)
+            return _MemoizingPickler().describe(value)
         except Exception:  # As above.
             lenient = _LenientPickler()
-            return lenient.describe(value)._replace(is_whole=lenient.is_whole)
+            return lenient.describe(value)._replace(is_complete=lenient.is_complete)
 
 
 def _key(part: object) -> object:
@@ -213,14 +213,14 @@ class _Digest:
 
     def __init__(self) -> None:
         self.hash = blake2b(digest_size=_DIGEST_BYTES)
-        self.room_bytes = _MAX_BYTES
+        self.remaining_bytes = _MAX_BYTES
         self.may_have_sets = False
 
     def write(self, data: bytes) -> None:
         self.hash.update(data)
         self.may_have_sets = self.may_have_sets or _SETS[0] in data or _SETS[1] in data
-        self.room_bytes -= min(len(data), _FRAME_BYTES)
-        if self.room_bytes < 0:
+        self.remaining_bytes -= min(len(data), _FRAME_BYTES)
+        if self.remaining_bytes < 0:
             raise _TooLarge
 
     def add(self, buffer: PickleBuffer) -> None:
@@ -228,8 +228,8 @@ class _Digest:
         self.hash.update(buffer.raw())
 
 
-@stored_as("meshflow.models.description")
-def _mention(*_: object) -> object:
+@stored_as("meshflow.models.description", "_mention")
+def _token(*_: object) -> object:
     raise AssertionError("this is not to be unpickled")
 
 
@@ -258,13 +258,13 @@ class _Pickler(CodePickler):
 
     def reducer_override(self, obj: object) -> Any:
         """The form in which `obj` is written. Called by `pickle`."""
-        if obj is _mention:
+        if obj is _token:
             return NotImplemented
         if isinstance(obj, _PARTS):
-            return _mention, self._reference(obj)
+            return _token, self._reference(obj)
         if (substitute := _substitute(obj)) is not None:
-            return _mention, substitute
-        return arrays.reduced(obj) or super().reducer_override(obj)
+            return _token, substitute
+        return arrays.reduce_array(obj) or super().reducer_override(obj)
 
     def _reference(self, obj: object) -> tuple[object, ...]:
         if isinstance(obj, CodeType):
@@ -288,17 +288,17 @@ class _SortingPickler(_Pickler):
         return type(obj), ordered, getattr(obj, "__dict__", None)
 
     def _rank(self, element: object) -> tuple[bytes, list[str]]:
-        described = type(self)().describe(element)
-        return described.digest, list(map(_label, described.parts))
+        description = type(self)().describe(element)
+        return description.digest, list(map(_label, description.parts))
 
 
-class _RememberingPickler(_SortingPickler):
+class _MemoizingPickler(_SortingPickler):
     """Describes values that contain themselves."""
 
     def __init__(self) -> None:
         super().__init__()
         self.fast = False
-        self._file.room_bytes = sys.maxsize
+        self._file.remaining_bytes = sys.maxsize
 
     def describe(self, value: object) -> _Description:
         """As `_Pickler.describe`, but only once."""
@@ -312,10 +312,10 @@ class _RememberingPickler(_SortingPickler):
         return self._reference(obj) if isinstance(obj, _PARTS) else super().persistent_id(obj)
 
 
-class _LenientPickler(_RememberingPickler):
+class _LenientPickler(_MemoizingPickler):
     """Describes values that cannot be pickled, such as a lock or an open file."""
 
-    is_whole = True
+    is_complete = True
 
     def persistent_id(self, obj: object) -> object:
         """The replacement for `obj`. Called by `pickle`."""
@@ -326,7 +326,7 @@ class _LenientPickler(_RememberingPickler):
         try:
             _ = _substitute(obj) or obj.__reduce_ex__(PROTOCOL)
         except Exception:  # A user's __reduce__ may raise anything.
-            self.is_whole &= kind.__module__ == "_thread"  # All locks are alike.
+            self.is_complete &= kind.__module__ == "_thread"  # All locks are alike.
             return f"a {kind.__module__}.{kind.__qualname__}"
         return None
 
@@ -334,13 +334,13 @@ class _LenientPickler(_RememberingPickler):
 def _substitute(obj: Any) -> tuple[object, ...] | None:
     """What describes an object whose pickle contains random ids, addresses or compiled code; None for all others."""
     kind = type(obj)
-    if kind.__name__ in _MADE_OF_FIELDS:
+    if kind.__name__ in _PYDANTIC_GENERATED:
         return ()
     if kind.__name__ == "Decorator" and kind.__module__.startswith("pydantic."):
         return obj.cls_var_name, obj.func, obj.info
     if kind is TypeVar:
         return obj.__name__, obj.__bound__, obj.__constraints__
-    if kind.__name__ in _COMPILED_FUNCTIONS and (file := _compiled(obj)):
+    if kind.__name__ in _COMPILED_FUNCTIONS and (file := _extension_parts(obj)):
         return file[0], getattr(obj, "__name__", "")
     if kind.__module__.startswith("numba.") and hasattr(obj, "py_func"):
         signatures = [] if getattr(obj, "_can_compile", True) else list(map(str, obj.signatures))
@@ -359,11 +359,11 @@ def _content(value: object) -> object:
     match value:
         case _Part(name=""):
             data = Path(value.file).read_bytes()
-            return data, [_Part(path, file=path) for path in shared_libraries.needed(value.file)]
+            return data, [_Part(path, file=path) for path in shared_libraries.needed_libraries(value.file)]
         case _Part():
             return value.value
         case ModuleType():
-            return "module", _globals(vars(value), sorted(vars(value))), *_compiled(value)
+            return "module", _globals(vars(value), sorted(vars(value))), *_extension_parts(value)
         case type():
             return _class_content(value)
         case FunctionType() if reducers.is_dispatching(value):
@@ -378,16 +378,16 @@ def _content(value: object) -> object:
 
 def _class_content(cls: type) -> object:
     own = (GetSetDescriptorType, MemberDescriptorType)
-    content = [(name, each) for name, each in sorted(vars(cls).items()) if name not in _OF_A_CLASS]
+    content = [(name, each) for name, each in sorted(vars(cls).items()) if name not in _IGNORED_CLASS_ATTRIBUTES]
     if annotations.ARE_LAZY and "__annotations__" not in vars(cls):
-        content.append(("__annotations__", annotations.own(cls)))
+        content.append(("__annotations__", annotations.own_annotations(cls)))
     # A library with its own kind of classes may use their docstrings, for example as a prompt.
     doc = None if type(cls).__module__ in sys.stdlib_module_names else cls.__doc__
     content = [each for each in content if not isinstance(each[1], own)]
-    return cls.__qualname__, type(cls), cls.__bases__, content, doc, *_compiled(cls)
+    return cls.__qualname__, type(cls), cls.__bases__, content, doc, *_extension_parts(cls)
 
 
-def _compiled(value: object) -> list[_Part]:
+def _extension_parts(value: object) -> list[_Part]:
     """The file of the user's own extension module that `value` is, or that contains it; empty if there is none."""
     name = value.__name__ if isinstance(value, ModuleType) else getattr(value, "__module__", None)
     file = file_of(sys.modules.get(name or ""))
@@ -400,13 +400,13 @@ def _function_content(function: FunctionType) -> object:
         try:
             closure.append(cell.cell_contents)
         except ValueError:  # It is empty.
-            closure.append(_mention)
+            closure.append(_token)
     attributes = sorted(vars(function).items())
     # A function from an installed decorator may use the annotations.
-    texts = byte_code.texts_of(function) if _is_installed(function.__code__.co_filename) else None
+    texts = byte_code.documentation_of(function) if _is_installed(function.__code__.co_filename) else None
     return (
         *(_code_content(function.__code__), function.__defaults__, function.__kwdefaults__, closure, attributes),
-        *(texts, _used(function)),
+        *(texts, _used_globals(function)),
     )
 
 
@@ -437,13 +437,13 @@ def _label(part: object) -> str:
     return " in ".join(str(each) for each in (name, os.path.basename(_file(part))) if each)
 
 
-def _used(function: FunctionType) -> list[object]:
+def _used_globals(function: FunctionType) -> list[object]:
     """The globals that a function mentions. If it only uses attributes of a module of the user, these are returned
     instead of the module."""
-    found: list[object] = [*_globals(function.__globals__, byte_code.names_in_texts(function.__code__))]
-    for name, attributes in _mentions(function.__code__):
+    found: list[object] = [*_globals(function.__globals__, byte_code.query_variables(function.__code__))]
+    for name, attributes in _global_references(function.__code__):
         namespace = function.__globals__
-        if name in _READS_ALL and name not in namespace:
+        if name in _DYNAMIC_LOOKUPS and name not in namespace:
             found += _globals(namespace, sorted(namespace))
         for attribute in attributes:
             value = namespace.get(name)
@@ -453,22 +453,22 @@ def _used(function: FunctionType) -> list[object]:
         found += _globals(namespace, [name])
     if byte_code.mentions(function.__code__, frozenset(["__subclasses__"])):
         found.append(_SUBCLASSES)
-    if byte_code.reads_texts(function.__code__):
+    if byte_code.reads_documentation(function.__code__):
         found += [_TEXTS, function.__globals__.get("__doc__")]
     return [*found, _NAMES] if byte_code.reads_names(function.__code__) else found
 
 
-def _in_place_of(value: object) -> object:
+def _stable_value(value: object) -> object:
     """What counts of a global whose state does not reach the task."""
     if random_streams.is_unseeded(value):
         return "no seed"
-    return value if isinstance(value, _PARTS) else module_variables.of_library(value) or value
+    return value if isinstance(value, _PARTS) else module_variables.library_reference(value) or value
 
 
 def _globals(namespace: Mapping[str, object], names: Sequence[str]) -> list[tuple[str, object]]:
     file = str(namespace.get("__file__") or "")
-    values = [(name, namespace[name]) for name in names if name in namespace and name not in _OF_A_MODULE]
-    values = [(name, _in_place_of(value)) for name, value in values]
+    values = [(name, namespace[name]) for name in names if name in namespace and name not in _IGNORED_MODULE_ATTRIBUTES]
+    values = [(name, _stable_value(value)) for name, value in values]
     return [
         (name, value if isinstance(value, _PARTS) else _Part((id(namespace), name), name, file, value))
         for name, value in values
@@ -476,12 +476,12 @@ def _globals(namespace: Mapping[str, object], names: Sequence[str]) -> list[tupl
 
 
 @functools.lru_cache(maxsize=1024)
-def _mentions(code: CodeType) -> tuple[tuple[str, list[str]], ...]:
+def _global_references(code: CodeType) -> tuple[tuple[str, list[str]], ...]:
     """The names of globals in the code. Each comes with the chain of attributes that the code reads from it."""
-    return tuple(_mentioned(code))
+    return tuple(_scan_global_references(code))
 
 
-def _mentioned(code: CodeType) -> Iterator[tuple[str, list[str]]]:
+def _scan_global_references(code: CodeType) -> Iterator[tuple[str, list[str]]]:
     name, attributes = "", list[str]()
     for instruction in dis.get_instructions(code):
         if name and instruction.opname in ("LOAD_ATTR", "LOAD_METHOD"):
@@ -494,7 +494,7 @@ def _mentioned(code: CodeType) -> Iterator[tuple[str, list[str]]]:
             name = instruction.argval
     for each in code.co_consts:
         if isinstance(each, CodeType):
-            yield from _mentioned(each)
+            yield from _scan_global_references(each)
 
 
 # --- what is installed ---
@@ -508,14 +508,14 @@ def _installed_name(value: object) -> str:
     if module is None or not _is_installed_module(module):
         return ""
     name: str = getattr(value, "__qualname__", "")
-    is_there = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
+    exists = isinstance(value, type) and not value.__flags__ & _HEAP_TYPE
     with suppress(AttributeError):
-        is_there = is_there or attrgetter(name)(module) is value
-    return f"{module.__name__}.{name}" if is_there else ""
+        exists = exists or attrgetter(name)(module) is value
+    return f"{module.__name__}.{name}" if exists else ""
 
 
 def _is_installed_module(module: ModuleType) -> bool:
-    if places := places_of(module):
+    if places := module_paths(module):
         return _is_installed(places[0])
     return module.__name__ != "__main__" and (
         sys.modules.get(module.__name__) is module

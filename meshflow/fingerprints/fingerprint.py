@@ -29,7 +29,7 @@ _INGREDIENT_BYTES = 3
 _MAX_EXPLAINED = 128
 """The number of tasks of a dag whose ingredients are noted, and of the ingredients of each."""
 
-_OF_ONE_TASK = ("_name", "_job_options")
+_PER_TASK_ATTRIBUTES = ("_name", "_job_options")
 """Attributes that may differ between tasks, and do not count as their content."""
 
 _OWN_FUNCTIONS = ("its function", "its callback", "its func")
@@ -51,9 +51,9 @@ class Task(Protocol):
     """What a fingerprint needs of a `BaseTask`."""
 
     def made_of(self) -> dict[str, object]:
-        """All that affects the result, except the name, the options and the inputs."""
+        """All that affects the result, except the name, the options and the inputs: `BaseTask.fingerprint_parts`."""
 
-    def named(self, content: Mapping[str, object]) -> dict[str, object]:
+    def label_parts(self, content: Mapping[str, object]) -> dict[str, object]:
         """These attributes, by names for users."""
 
 
@@ -64,7 +64,7 @@ class Fingerprints:
         self._describer = Describer()
         self._context = {name: digest_of(value) for name, value in (context or {}).items()}
         self._salt = repr((PYTHON, sorted(self._context.items())))
-        self._known: dict[tuple[object, ...], tuple[str, Ingredients]] = {}
+        self._cache: dict[tuple[object, ...], tuple[str, Ingredients]] = {}
         self._tasks: list[Task] = []
         """Those that were described, so that no other object gets the id of one of their attributes."""
 
@@ -77,51 +77,55 @@ class Fingerprints:
         """The fingerprint of a task without its name, options and inputs, and its ingredients; empty if it cannot be
         computed. The lists of a mapped task have their own digest, after `OF_LISTS`."""
         content = vars(task)  # Tasks with the same objects have the same fingerprint.
-        key = (type(task), *content, *[id(value) for name, value in content.items() if name not in _OF_ONE_TASK])
-        if key not in self._known:
+        key = (
+            type(task),
+            *content,
+            *[id(value) for name, value in content.items() if name not in _PER_TASK_ATTRIBUTES],
+        )
+        if key not in self._cache:
             self._tasks.append(task)
             try:
-                self._known[key] = self._computed(task)
+                self._cache[key] = self._compute(task)
             except Exception:  # A user's __reduce__ may raise anything.
-                self._known[key] = "", {}
-        return self._known[key]
+                self._cache[key] = "", {}
+        return self._cache[key]
 
     def for_cache(self, task: Task) -> str:
         """The fingerprint without the lists of a mapped task, of which each instance gets only its row."""
         return self.of(task)[0].partition(OF_LISTS)[0]
 
-    def _computed(self, task: Task) -> tuple[str, Ingredients]:
+    def _compute(self, task: Task) -> tuple[str, Ingredients]:
         content = task.made_of()
-        ingredients = self._ingredients(task, content) if len(self._known) < _MAX_EXPLAINED else {}
+        ingredients = self._ingredients(task, content) if len(self._cache) < _MAX_EXPLAINED else {}
         lists = OF_LISTS + self._describer.digest(content.pop(LISTS))[:_DIGITS] if LISTS in content else ""
         return self._describer.digest((self._salt, type(task), list(content.items())))[:_DIGITS] + lists, ingredients
 
     def _ingredients(self, task: Task, content: Mapping[str, object]) -> Ingredients:
         found = {name: digest.encode() for name, digest in self._context.items()}
-        for name, value in task.named(content).items():
+        for name, value in task.label_parts(content).items():
             found[name], parts = self._describer.outline(value)
-            for place, (label, digest) in enumerate(parts):
-                is_own = not place and name in _OWN_FUNCTIONS
+            for index, (label, digest) in enumerate(parts):
+                is_own = not index and name in _OWN_FUNCTIONS
                 found["" if is_own else label] = found.get("" if is_own else label, b"") + digest
         if len(found) > _MAX_EXPLAINED:
             found = dict(list(found.items())[:_MAX_EXPLAINED])
         return {name: blake2b(digest, digest_size=_INGREDIENT_BYTES).hexdigest() for name, digest in found.items()}
 
 
-def of_function(function: Callable[..., object], context: Context) -> str:
+def function_fingerprint(function: Callable[..., object], context: Context) -> str:
     """The fingerprint of a function that a program calls. Raises all exceptions of a user's `__reduce__`."""
-    content = function.made_of if isinstance(function, Initialized) else function
+    content = function.fingerprint_parts if isinstance(function, Initialized) else function
     return digest_of((PYTHON, content, sorted(context.items())))
 
 
-def of_variables(variables: Mapping[str, str]) -> Context:
+def variables_context(variables: Mapping[str, str]) -> Context:
     """The context for the environment variables that a script or program has set. A package sets its own only at its
     first import, which the next submission of the same program does not see."""
-    packages = {os.fsdecode(name): os.fsdecode(text) for name, text in process_environment.of_packages.items()}
+    packages = {os.fsdecode(name): os.fsdecode(text) for name, text in process_environment.package_variables.items()}
     return {f"variable {name}": text for name, text in variables.items() if packages.get(name) != text}
 
 
-def effects_of(modules: Iterable[ModuleType]) -> Context:
+def side_effects_context(modules: Iterable[ModuleType]) -> Context:
     """What these modules of the user do to others when they are imported, as in `np.seterr(all="raise")`. No function
     refers to this, so it counts for all tasks."""
     found: dict[str, object] = {}

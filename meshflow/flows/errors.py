@@ -27,8 +27,10 @@ class ParameterNotInFlowError(FlowError):
 
     def __init__(self, parameter_name: str, flow_name: str, known: Sequence[str] = ()) -> None:
         close = get_close_matches(parameter_name, known, 1)
-        meant = f"did you mean {close[0]!r}? " if close else ""
-        super().__init__(f"flow {flow_name!r} has no parameter {parameter_name!r}; {meant}it has {_listed(known)}")
+        suggestion = f"did you mean {close[0]!r}? " if close else ""
+        super().__init__(
+            f"flow {flow_name!r} has no parameter {parameter_name!r}; {suggestion}it has {_format_names(known)}"
+        )
         self.parameter_name = parameter_name
         self.flow_name = flow_name
         self.known = tuple(known)
@@ -42,7 +44,7 @@ class ParentFlowNotInFlowsError(FlowError):
 
     def __init__(self, flow_name: str, flows: Sequence[str]) -> None:
         super().__init__(
-            f"another flow depends on flow {flow_name!r}, which is not listed; listed are {_listed(flows)}"
+            f"another flow depends on flow {flow_name!r}, which is not listed; listed are {_format_names(flows)}"
         )
         self.flow_name = flow_name
         self.flows = tuple(flows)
@@ -56,7 +58,7 @@ class TaskNotInFlowError(FlowError):
 
     def __init__(self, flow_name: str, project_name: str | None, task_name: str, known: Sequence[str] = ()) -> None:
         where = f"flow {flow_name!r}" + (f" of project {project_name!r}" if project_name else "")
-        super().__init__(f"{where} has no task {task_name!r}; it has {_listed(known)}")
+        super().__init__(f"{where} has no task {task_name!r}; it has {_format_names(known)}")
         self.flow_name = flow_name
         self.project_name = project_name
         self.task_name = task_name
@@ -96,5 +98,5 @@ class FlowFailedError(WorkflowError):
         return (type(self), (self.flow_name, self.flow_run_id, self.state, self.reason))
 
 
-def _listed(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str]) -> str:
     return ", ".join(map(repr, names)) or "none"

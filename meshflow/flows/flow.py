@@ -12,7 +12,7 @@ from meshflow.flows.flow_results import all_values, task_value
 from meshflow.flows.mapped_parameter import MappedParameter
 from meshflow.flows.outline import check_task
 from meshflow.flows.registry import Registration, find_registration, load_registered, register
-from meshflow.flows.running import FlowRunConfig, asked, await_success
+from meshflow.flows.running import FlowRunConfig, await_success, run_arguments
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models.parameters import Parameters
 from meshflow.models.workflow import Workflow
@@ -50,7 +50,7 @@ class Flow:
         if not isinstance(self.flow_config, FlowConfig):
             raise FlowInvalid(f"flow_config is {self.flow_config!r:.80}, but must be a FlowConfig")
         given = {key: getattr(self, key) for key in _KEYS if key not in ("image", "env")}
-        for key, value in _checked(given, type(self).__name__).items():
+        for key, value in _validate_fields(given, type(self).__name__).items():
             object.__setattr__(self, key, value)
 
     @classmethod
@@ -65,7 +65,7 @@ class Flow:
         if not isinstance(given, Mapping):
             raise FlowInvalid(f"{place} is {given!r:.80}, but must be a mapping with a name")
         check_keys(given, _KEYS, place)
-        return cls(**_checked(given, place), flow_config=FlowConfig.read(given, place))
+        return cls(**_validate_fields(given, place), flow_config=FlowConfig.read(given, place))
 
     def as_dict(self) -> dict[str, Any]:
         """The dictionary from which `read` creates this flow."""
@@ -139,17 +139,17 @@ class Flow:
             ParameterNotInFlowError: the flow does not have such a parameter.
             WorkflowArgumentError: an argument is missing, or cannot be converted.
         """
-        wanted, given = asked(parameters, run_config)
+        run_options, given = run_arguments(parameters, run_config)
         shipped = self.ship(config)
         known = [option.name for option in shipped.parameters]
         for name in given:
             if name not in known:
                 raise ParameterNotInFlowError(name, self.name, known)
-        queue = (self.labels or wanted.labels or ("task",))[0]
+        queue = (self.labels or run_options.labels or ("task",))[0]
         submission = replace(shipped, queue=queue).pack(given)
-        if wanted.run_name is None:
+        if run_options.run_name is None:
             return submission
-        return replace(submission, spec=replace(submission.spec, name=wanted.run_name))
+        return replace(submission, spec=replace(submission.spec, name=run_options.run_name))
 
     def run(
         self,
@@ -187,7 +187,7 @@ class Flow:
         return all_values(run, self.name) if task_name is None else task_value(run, task_name, self.name)
 
 
-def _checked(given: Mapping[Any, Any], place: str) -> dict[str, Any]:
+def _validate_fields(given: Mapping[Any, Any], place: str) -> dict[str, Any]:
     mappings = given.get("mapped_parameters")
     if not isinstance(mappings, Mapping | None):
         raise FlowInvalid(f"{place}.mapped_parameters is {mappings!r:.80}, but must have a mapping per parameter")

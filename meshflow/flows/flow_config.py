@@ -7,10 +7,12 @@ from typing import Any, Self
 from meshflow.flows.errors import FlowInvalid
 from meshflow.flows.fields import optional_text
 from meshflow.models.task import BaseTask
+from meshflow.moved import former_names
 
 _EXPECTED = "must be a list of NAME=value, or a mapping from names to texts or whole numbers"
 
 
+@former_names(give_to="apply_to")
 @dataclass(frozen=True, slots=True)
 class FlowConfig:
     """Defaults for the tasks of a flow, with the names of LUME-services."""
@@ -55,7 +57,7 @@ class FlowConfig:
             raise FlowInvalid(f"flow_config is {other!r:.80}, but must be a FlowConfig")
         return FlowConfig(self.image or other.image, {**other.env, **self.env})
 
-    def give_to(self, task: BaseTask) -> None:
+    def apply_to(self, task: BaseTask) -> None:
         """Store this configuration in a task, so that it is available where the task runs."""
         task.flow_env, task.flow_image = self.env, self.image
 

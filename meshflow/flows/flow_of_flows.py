@@ -22,13 +22,13 @@ from meshflow.flows.flow_task import FlowTask
 from meshflow.flows.outline import check_task
 from meshflow.flows.plan import Plan, make_plan
 from meshflow.flows.registry import Registration, find_registration, load_registered, register
-from meshflow.flows.running import FlowRunConfig, asked, await_success
+from meshflow.flows.running import FlowRunConfig, await_success, run_arguments
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode
 from meshflow.models.parameters import Parameters
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import require_arguments
-from meshflow.packing.relative_paths import with_relative_paths
+from meshflow.packing.relative_paths import relative_path_arguments
 from meshflow.packing.submission import Submission, pack_dag
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session, given_config
@@ -65,8 +65,8 @@ class FlowOfFlows:
         self.project_name = project_name
         self.labels = read_labels({"labels": labels}, "the flow of flows")
         self.flow_config = flow_config or FlowConfig()
-        self.flows = tuple(Flow.read(flow, f"composing_flows[{place}]") for place, flow in enumerate(composing_flows))
-        placed = [
+        self.flows = tuple(Flow.read(flow, f"composing_flows[{index}]") for index, flow in enumerate(composing_flows))
+        configured = [
             replace(
                 flow,
                 project_name=flow.project_name or project_name,
@@ -75,9 +75,9 @@ class FlowOfFlows:
             for flow in self.flows
         ]
         config = given_config(config)
-        self._shipped = {flow.name: flow.ship(config) for flow in placed}
+        self._shipped = {flow.name: flow.ship(config) for flow in configured}
         self._outlines = {name: shipped.outline() for name, shipped in self._shipped.items()}
-        self._plan = make_plan(placed, self._outlines)
+        self._plan = make_plan(configured, self._outlines)
         named = [("workflow", "dag", "task"), self.labels, *(flow.labels for flow in self.flows)]
         named += [outline.queues for outline in self._outlines.values()]
         self.queues = tuple(dict.fromkeys(chain.from_iterable(named)))
@@ -97,7 +97,7 @@ class FlowOfFlows:
         except (UsageError, OSError, TypeError) as problem:
             raise FlowInvalid(f"the flow of flows cannot be read: {problem}") from problem
         if (path := path_of(source)) is not None:
-            config = _looking_in(path.parent, given_config(config))
+            config = _with_search_folder(path.parent, given_config(config))
         place = "the flow of flows"
         flows: Any = given.get("composing_flows")
         with naming(path, (FlowError, WorkflowNotFound), is_yaml=True):
@@ -172,24 +172,24 @@ class FlowOfFlows:
             WorkflowArgumentError: a parameter is unknown, mapped, missing, or cannot be converted.
             PickleFailed: a flow is too large to be sent with the run.
         """
-        wanted, given = asked(parameters, run_config)
+        run_options, given = run_arguments(parameters, run_config)
         options = self.parameters
         self._check_known(given, options)
         require_arguments(self.name, options, given)
         native = {name: encode(value, name) for name, value in options.document(given).items()}
-        labels = {flow.name: flow.labels or wanted.labels or self.labels or ("task",) for flow in self.flows}
+        labels = {flow.name: flow.labels or run_options.labels or self.labels or ("task",) for flow in self.flows}
         tasks = {
             step.flow: FlowTask(self._plan, step, replace(self._shipped[step.flow], queue=labels[step.flow][0]))
             for step in self._plan.steps
         }
-        followers: dict[BaseTask, list[BaseTask]] = {task: [] for task in tasks.values()}
+        successors: dict[BaseTask, list[BaseTask]] = {task: [] for task in tasks.values()}
         for step in self._plan.steps:
             for parent in step.parents:
-                followers[tasks[parent]].append(tasks[step.flow])
+                successors[tasks[parent]].append(tasks[step.flow])
         dag = Dag(self.name)
-        dag.define(followers)
-        folder = current_folder() if with_relative_paths(options, given) else ""  # Its tasks pack the flows there.
-        packed = pack_dag(wanted.run_name or self.name, dag, folder=folder)
+        dag.define(successors)
+        folder = current_folder() if relative_path_arguments(options, given) else ""  # Its tasks pack the flows there.
+        packed = pack_dag(run_options.run_name or self.name, dag, folder=folder)
         return replace(packed, arguments=native, has_parts=True, part_queues=self.queues)
 
     def _check_known(self, given: Mapping[str, Any], options: Parameters) -> None:
@@ -253,9 +253,9 @@ class FlowOfFlows:
         return values[0] if len(values) == 1 else values
 
 
-def _looking_in(folder: Path, config: Config) -> Config:
+def _with_search_folder(folder: Path, config: Config) -> Config:
     """The same configuration, but workflows are searched in this folder first."""
-    placed = copy(config)
+    configured = copy(config)
     folders = dict.fromkeys([str(folder.absolute()), *map(str, workflow_folders(config.settings)[:-1])])
-    placed.settings = replace(config.settings, workflows=tuple(folders))
-    return placed
+    configured.settings = replace(config.settings, workflows=tuple(folders))
+    return configured

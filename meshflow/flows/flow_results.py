@@ -14,7 +14,7 @@ from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
-from meshflow.volumes.made_files import HAD
+from meshflow.volumes.made_files import LEGACY_INPUTS_KEY
 
 
 def task_names(view: RunView) -> tuple[str, ...]:
@@ -60,13 +60,13 @@ def mapped_value(client: Session, run: RunHandle, mapping: MappedParameter) -> A
         return mapping.select(value)
     loaded: list[ResultRef] = []
 
-    def opened(part: Any) -> Any:
+    def dereference(part: Any) -> Any:
         if not isinstance(part, ResultRef):
             return part
         loaded.append(part)
         return load_result(part, client=client)
 
-    found = mapping.select(value, opened)
+    found = mapping.select(value, dereference)
     if not loaded:
         raise SelectionFailed(
             f"task {mapping.parent_task_name!r} of flow {mapping.parent_flow_name!r} returned no saved result there, "
@@ -82,7 +82,7 @@ def _value(run: RunHandle, task: str, dag: str, flow: str) -> Any:
         raise EmptyResultError(f"flow {flow!r}: {problem}") from None
     if not isinstance(value, MultiTaskData):
         return value
-    content = {key: each for key, each in value.default_dataset.data.items() if key != HAD}
+    content = {key: each for key, each in value.default_dataset.data.items() if key != LEGACY_INPUTS_KEY}
     if not content:
         raise EmptyResultError(f"task {task!r} of flow {flow!r} has handed on no data")
     return content

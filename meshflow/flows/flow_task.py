@@ -24,7 +24,7 @@ from meshflow.flows.errors import FlowFailedError, TaskNotInFlowError
 from meshflow.flows.flow_results import mapped_value
 from meshflow.flows.plan import Plan, Step
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.flows.stopping import CANCELLED, ending_with, pause
+from meshflow.flows.stopping import CANCELLED, pause, propagate_stop
 from meshflow.ids import RunId, flow_run_id
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument, DataStoreDocumentSection
@@ -44,13 +44,13 @@ from meshflow.session.runs.creation import creation_requests
 from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session
 
-_LOOK_AGAIN_S = 1.0
+_POLL_S = 1.0
 """Each check takes three small requests to the store, and a failure is reported at most this much later."""
 
 _META = DataStoreDocumentSection.Meta
 
 
-def note_failure(store: DataStoreDocument, run: RunId, flow: str) -> None:
+def record_failure(store: DataStoreDocument, run: RunId, flow: str) -> None:
     """Tell the other flows that `flow` has failed in this run of flows. A failure in the run that this one retries does
     not count."""
     store.push(f"failed_flows.{run}", flow, section=_META)
@@ -61,13 +61,13 @@ def wait_for_others(client: Session, plan: Plan, store: DataStoreDocument, signa
     while True:
         ended = [task.name for task in client.run(run).view().tasks if task.state.is_final]
         failed = store.get(f"failed_flows.{run}", [], section=_META)
-        if not plan.pending(ended, failed) or pause(signal, _LOOK_AGAIN_S):
+        if not plan.pending(ended, failed) or pause(signal, _POLL_S):
             return
 
 
 _MISSING = object()
 
-_TRY_AGAIN_S = 1.0
+_RETRY_DELAY_S = 1.0
 """The pause before the next attempt if the mesh or its store did not answer, which has already taken some seconds."""
 
 
@@ -85,7 +85,7 @@ class FlowTask(BaseTask):
         """The id of the run belongs to the result of the run of flows."""
         return True
 
-    def made_of(self) -> dict[str, object]:
+    def fingerprint_parts(self) -> dict[str, object]:
         """The content of its flow, and the sources of its parameters. Other flows have no effect on it."""
         dags = {
             name: replace(dag.spec, tasks=tuple(task._replace(payload="") for task in dag.spec.tasks))
@@ -108,15 +108,15 @@ class FlowTask(BaseTask):
         """
         run = RunId(context.workflow_id)
         try:
-            while not self._is_done(run, data, store, signal):
-                pause(signal, _TRY_AGAIN_S)
+            while not self._try_run(run, data, store, signal):
+                pause(signal, _RETRY_DELAY_S)
         except Terminated:
-            cancel_with(run, flow_run_id(run, self.name))
+            propagate_cancel(run, flow_run_id(run, self.name))
             raise
         observer.add(Dependency(Kind.RUN, flow_run_id(run, self.name)))
         return Action.of(flow_run_id(run, self.name))
 
-    def _is_done(self, run: RunId, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal) -> bool:
+    def _try_run(self, run: RunId, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal) -> bool:
         """Whether the flow has completed. False: the mesh or its store did not answer; the caller can repeat
         everything.
 
@@ -125,13 +125,13 @@ class FlowTask(BaseTask):
         try:
             with Session() as client:
                 try:
-                    self._drive(client, run, data, store, signal)
+                    self._run_flow(client, run, data, store, signal)
                 except (NoMesh, StoreUnavailable):
                     raise
                 except Exception:
                     if signal.is_stopped:
                         raise StopTask(f"flow {self.name!r} was stopped with the run it is part of") from None
-                    note_failure(store, run, self.name)
+                    record_failure(store, run, self.name)
                     wait_for_others(client, self._plan, store, signal, run)
                     raise
         except (NoMesh, StoreUnavailable):
@@ -140,12 +140,12 @@ class FlowTask(BaseTask):
             return False
         return True
 
-    def _drive(
+    def _run_flow(
         self, client: Session, run: RunId, data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal
     ) -> None:
         flow = self._find(client, flow_run_id(run, self.name)) or self._start(client, run, data, store)
         print(f"flow {self.name!r} is run {flow.id}")
-        with ending_with(signal, client, run, flow):
+        with propagate_stop(signal, client, run, flow):
             state = flow.wait()
         if state is not State.COMPLETED:
             raise FlowFailedError(self.name, flow.id, state.value, flow.reason.partition("\n")[0])
@@ -157,7 +157,7 @@ class FlowTask(BaseTask):
     def _start(self, client: Session, run: RunId, data: MultiTaskData, store: DataStoreDocument) -> RunHandle:
         given = {name: store.get(exposed, _MISSING) for name, exposed in self._step.exposed.items()}
         arguments = {name: value for name, value in given.items() if value is not _MISSING}
-        submission = self._flow.pack(arguments, self._mapped(client, data))
+        submission = self._flow.pack(arguments, self._mapped_values(client, data))
         names = [task.name for dag in submission.dags.values() for task in dag.spec.tasks]
         for step in self._plan.steps:
             for mapping in step.mapped.values():
@@ -165,7 +165,7 @@ class FlowTask(BaseTask):
                     raise TaskNotInFlowError(self.name, None, mapping.parent_task_name, names)
         return submit_part(client, submission, flow_run_id(run, self.name), run)
 
-    def _mapped(self, client: Session, data: MultiTaskData) -> dict[str, Any]:
+    def _mapped_values(self, client: Session, data: MultiTaskData) -> dict[str, Any]:
         """The values from other flows."""
         found = {}
         for parameter, mapping in self._step.mapped.items():
@@ -174,14 +174,14 @@ class FlowTask(BaseTask):
         return found
 
 
-def submit_part(client: Session, submission: Submission, run: RunId, whole: RunId) -> RunHandle:
-    """Submit a workflow as the run with that id, which is part of `whole`. If this run already exists, it is not
+def submit_part(client: Session, submission: Submission, run: RunId, parent_run: RunId) -> RunHandle:
+    """Submit a workflow as the run with that id, which is part of `parent_run`. If this run already exists, it is not
     changed.
 
     Raises:
         UsageError: the store refuses the arguments.
     """
-    record, requests = creation_requests(submission, run, time.time(), part_of=whole)
+    record, requests = creation_requests(submission, run, time.time(), part_of=parent_run)
     for request in requests:
         if isinstance(answer := client.ask(request), Refused):
             raise UsageError(f"flow {record.name!r} cannot be submitted: {answer.reason}")
@@ -189,7 +189,7 @@ def submit_part(client: Session, submission: Submission, run: RunId, whole: RunI
     return client.handle(record)
 
 
-def cancel_with(run: RunId, flow_run: RunId) -> None:
+def propagate_cancel(run: RunId, flow_run: RunId) -> None:
     """Cancel the run of a flow if the run of flows was cancelled."""
     with Session() as client:  # The cancellation may have interrupted a request of the other session.
         if client.load(run).stop is not Stop.CANCEL:

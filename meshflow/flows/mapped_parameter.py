@@ -10,16 +10,16 @@ from typing import Any, Literal, Self, get_args
 from meshflow.flows.errors import FlowInvalid, SelectionFailed
 from meshflow.flows.fields import check_keys, optional_text, text
 from meshflow.volumes import FileRef
-from meshflow.volumes.made_files import MADE, own_files
+from meshflow.volumes.made_files import OUTPUTS_KEY, outputs_by_name
 
 
 def with_files(value: Any, task: str) -> Any:
     """The result of a task, together with the files that it has saved on a volume, under their declared names. If the
     result is a single file and nothing else, return this file."""
-    if not isinstance(value, Mapping) or MADE not in value:
+    if not isinstance(value, Mapping) or OUTPUTS_KEY not in value:
         return value
-    files = own_files(value[MADE], task)
-    others = {key: each for key, each in value.items() if key != MADE}
+    files = outputs_by_name(value[OUTPUTS_KEY], task)
+    others = {key: each for key, each in value.items() if key != OUTPUTS_KEY}
     return next(iter(files.values())) if len(files) == 1 and not others else {**others, **files}
 
 
@@ -68,7 +68,7 @@ class MappedParameter:
         FlowInvalid: a field has an invalid value.
         """
         given = {key: getattr(self, key) for key in self.__slots__}
-        for key, value in _checked(given, type(self).__name__).items():
+        for key, value in _validate_fields(given, type(self).__name__).items():
             object.__setattr__(self, key, value)
 
     @classmethod
@@ -86,7 +86,7 @@ class MappedParameter:
                 f"{place} is {given!r:.80}, but must be a mapping with parent_flow_name, parent_task_name"
             )
         check_keys(given, _KEYS, place)
-        return cls(**_checked(given, place))
+        return cls(**_validate_fields(given, place))
 
     def as_dict(self) -> dict[str, Any]:
         """The dictionary from which `read` creates this mapping."""
@@ -111,12 +111,12 @@ class MappedParameter:
         found = opened(with_files(value, self.parent_task_name) if self.map_type == "file" else value)
         for depth, step in enumerate(self.attribute_index):
             try:
-                found = _below(found, step)
+                found = _select_item(found, step)
             except (LookupError, TypeError, AttributeError):
                 path = "".join(f"[{each!r}]" for each in self.attribute_index[: depth + 1])
                 raise SelectionFailed(
                     f"the result of task {self.parent_task_name!r} of flow {self.parent_flow_name!r} "
-                    f"has nothing at {path}; {_content(found)}"
+                    f"has nothing at {path}; {_describe_content(found)}"
                 ) from None
             found = opened(found)
         if self.map_type == "file":
@@ -124,7 +124,7 @@ class MappedParameter:
         return found
 
 
-def _checked(given: Mapping[Any, Any], place: str) -> dict[str, Any]:
+def _validate_fields(given: Mapping[Any, Any], place: str) -> dict[str, Any]:
     map_type = given.get("map_type", "raw")
     if map_type not in MAP_TYPES:
         raise FlowInvalid(f"{place}.map_type is {map_type!r:.80}, but must be one of {', '.join(MAP_TYPES)}")
@@ -153,7 +153,7 @@ def _is_step(step: object) -> bool:
     return isinstance(step, str | int) and not isinstance(step, bool)
 
 
-def _below(value: Any, step: str | int) -> Any:
+def _select_item(value: Any, step: str | int) -> Any:
     """The item at this step. If the step is a text and the value has no items, the public attribute of this name."""
     if isinstance(step, str) and not hasattr(type(value), "__getitem__"):
         if step.startswith("_"):
@@ -164,7 +164,7 @@ def _below(value: Any, step: str | int) -> Any:
     return value[step]
 
 
-def _content(value: Any) -> str:
+def _describe_content(value: Any) -> str:
     if isinstance(value, Mapping):
         return f"there is {', '.join(map(repr, value)) or 'nothing'}"[:200]
     if isinstance(value, Sequence) and not isinstance(value, str | bytes):

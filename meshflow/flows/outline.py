@@ -14,7 +14,7 @@ class Outline:
     tasks: tuple[str, ...] = ()
     queues: tuple[str, ...] = ()
     """The queues of its dags and tasks."""
-    is_whole: bool = True
+    is_complete: bool = True
     """False: it may have more tasks, which depend on its arguments."""
 
 
@@ -25,5 +25,5 @@ def check_task(outlines: Sequence[Outline], task: str | None, flow: str, project
         TaskNotInFlowError: no flow can have this task.
     """
     known = dict.fromkeys(name for outline in outlines for name in outline.tasks)
-    if task is not None and task not in known and all(outline.is_whole for outline in outlines):
+    if task is not None and task not in known and all(outline.is_complete for outline in outlines):
         raise TaskNotInFlowError(flow, project, task, tuple(known))

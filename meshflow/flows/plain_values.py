@@ -37,14 +37,14 @@ def to_plain(value: object, place: str) -> object:
     """
     numbers = sys.modules.get("numpy")  # If it is not imported, no value has its types.
     if numbers is not None and isinstance(value, numbers.ndarray):
-        return _array_form(value, place)
+        return _encode_array(value, place)
     if numbers is not None and isinstance(value, numbers.generic):
         value = value.item()
     match value:
         case str() if (data := value.encode("utf-8", "surrogatepass")) != value.encode("utf-8", "replace"):
             return {_TEXT: data}
         case int() if value.bit_length() > _MAX_BITS:
-            raise _refusal(place, f"int with {value.bit_length()} bits")
+            raise _type_error(place, f"int with {value.bit_length()} bits")
         case None | bool() | int() | float() | str() | bytes() | datetime():
             return value
         case list() | tuple():
@@ -54,7 +54,7 @@ def to_plain(value: object, place: str) -> object:
                 if not isinstance(name, str):
                     raise UsageError(f"{place} has the key {name!r:.80}; a saved result has texts as keys")
             return {name: to_plain(each, f"{place}.{name}") for name, each in value.items()}
-    raise _refusal(place, type(value).__name__)
+    raise _type_error(place, type(value).__name__)
 
 
 def from_plain(value: Any) -> Any:
@@ -73,13 +73,13 @@ def from_plain(value: Any) -> Any:
     return value
 
 
-def _array_form(array: "numpy.ndarray[Any, Any]", place: str) -> dict[str, object]:
+def _encode_array(array: "numpy.ndarray[Any, Any]", place: str) -> dict[str, object]:
     if array.dtype.kind not in _KINDS:
-        raise _refusal(place, f"array of {array.dtype}")
+        raise _type_error(place, f"array of {array.dtype}")
     return {_ARRAY: array.dtype.str, "shape": list(array.shape), "data": array.tobytes()}
 
 
-def _refusal(place: str, kind: str) -> UsageError:
+def _type_error(place: str, kind: str) -> UsageError:
     return UsageError(
         f"{place} is of type {kind}, which a saved result cannot hold; give numbers, texts, times, lists, dictionaries "
         "or numpy arrays of these (a table as its columns), and keep anything else in a file"

@@ -82,16 +82,16 @@ def make_plan(flows: Sequence[Flow], outlines: Mapping[str, Outline]) -> Plan:
             raise CompositionInvalid(
                 f"a flow cannot be named {flow.name!r}: its parameters are fields of a document, so write no '.' or '/'"
             )
-    places = {flow.name: place for place, flow in enumerate(flows)}
+    indices = {flow.name: index for index, flow in enumerate(flows)}
     parents = {flow.name: _parents(flow) for flow in flows}
     for flow in flows:
         if flow.name in parents[flow.name]:
             raise CompositionInvalid(f"flow {flow.name!r} would have to wait for itself: it is named as its own parent")
-    edges = [(places[parent], places[name]) for name, above in parents.items() for parent in above]
+    edges = [(indices[parent], indices[name]) for name, above in parents.items() for parent in above]
     if cycle := find_cycle(len(flows), edges):
-        path = " -> ".join(flows[place].name for place in [*cycle, cycle[0]])
+        path = " -> ".join(flows[index].name for index in [*cycle, cycle[0]])
         raise CompositionInvalid(f"flows wait for each other in a cycle: {path}")
-    steps = [_step(flows[place], parents, outlines) for place in _in_order(len(flows), edges)]
+    steps = [_step(flows[index], parents, outlines) for index in _topological_order(len(flows), edges)]
     plan = Plan(tuple(steps))
     for name, count in Counter(plan.exposed).items():
         if count > 1:
@@ -113,7 +113,7 @@ def _check_names(flow: Flow, flows: Mapping[str, Flow], outlines: Mapping[str, O
                 f"{mapping.parent_project_name!r}, but the one that is listed is of {parent.project_name!r}"
             )
         outline = outlines[parent.name]
-        if outline.is_whole and mapping.parent_task_name not in outline.tasks:
+        if outline.is_complete and mapping.parent_task_name not in outline.tasks:
             raise TaskNotInFlowError(parent.name, parent.project_name, mapping.parent_task_name, outline.tasks)
     for name in flow.after:
         if name not in flows:
@@ -130,13 +130,13 @@ def _step(flow: Flow, parents: Mapping[str, tuple[str, ...]], outlines: Mapping[
     return Step(flow.name, parents[flow.name], flow.mapped_parameters, exposed)
 
 
-def _in_order(count: int, edges: Sequence[tuple[int, int]]) -> list[int]:
+def _topological_order(count: int, edges: Sequence[tuple[int, int]]) -> list[int]:
     """Parents first, and otherwise the lowest number first."""
     waits = Counter(child for _, child in edges)
     children: dict[int, list[int]] = {}
     for parent, child in edges:
         children.setdefault(parent, []).append(child)
-    free = [place for place in range(count) if not waits[place]]
+    free = [index for index in range(count) if not waits[index]]
     heapify(free)
     order = []
     while free:

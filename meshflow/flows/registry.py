@@ -69,7 +69,7 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
             registering again returns it.
     """
     name = str(description["name"])
-    key = digest_of([description, *(part for flow in flows.values() for part in flow.told())])
+    key = digest_of([description, *(part for flow in flows.values() for part in flow.fingerprint_parts())])
     data = pickler.dumps((description, {flow: shipped.plain() for flow, shipped in flows.items()}))
     while True:
         records = _records(client, name)
@@ -94,7 +94,7 @@ def register(client: Session, description: Mapping[str, Any], flows: Mapping[str
         )
         # Each content has its own key, because MongoDB stores blobs before their record, perhaps for two clients at
         # once.
-        answer = client.ask(CreateRun(record, {_place(key): data}))
+        answer = client.ask(CreateRun(record, {_blob_key(key): data}))
         if isinstance(answer, Refused):
             raise UsageError(f"flow {name!r} cannot be registered: {answer.reason}")
 
@@ -138,12 +138,12 @@ def find_registration(client: Session, name: str, version: int | None = None) ->
         if version in (None, each.version):
             return each
     if present:
-        there = ", ".join(str(each.version) for each in present[-_MAX_LISTED:])
-        raise FlowNotRegistered(f"flow {name!r} has no version {version}; its newest are {there}")
+        versions = ", ".join(str(each.version) for each in present[-_MAX_LISTED:])
+        raise FlowNotRegistered(f"flow {name!r} has no version {version}; its newest are {versions}")
     known = dict.fromkeys(each.name for each in registrations(client))
     close = get_close_matches(name, known, 1)
-    meant = f"did you mean {close[0]!r}?" if close else f"registered are {', '.join(map(repr, known)) or 'none'}"
-    raise FlowNotRegistered(f"no flow {name!r} is registered; {meant}")
+    suggestion = f"did you mean {close[0]!r}?" if close else f"registered are {', '.join(map(repr, known)) or 'none'}"
+    raise FlowNotRegistered(f"no flow {name!r} is registered; {suggestion}")
 
 
 def load_registered(client: Session, registration: Registration) -> tuple[Mapping[str, Any], Mapping[str, ShippedFlow]]:
@@ -153,20 +153,20 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
         RegisteredFlowUnreadable: this program cannot load it.
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
-    again = f"register it again from Python {_PYTHON}"
+    advice = f"register it again from Python {_PYTHON}"
     if registration.python != _PYTHON:
         raise RegisteredFlowUnreadable(
-            f"flow {registration} was registered from Python {registration.python}, and this is {_PYTHON}; {again}"
+            f"flow {registration} was registered from Python {registration.python}, and this is {_PYTHON}; {advice}"
         )
-    data = client.ask(GetBlob(_record_id(registration.name, registration.version), _place(registration.content)))
+    data = client.ask(GetBlob(_record_id(registration.name, registration.version), _blob_key(registration.content)))
     if not isinstance(data, bytes):
-        raise RegisteredFlowUnreadable(f"the content of flow {registration} is gone from the store; {again}")
+        raise RegisteredFlowUnreadable(f"the content of flow {registration} is gone from the store; {advice}")
     try:
         description, flows = pickler.loads(data)
         return description, {name: ShippedFlow.from_plain(name, plain) for name, plain in flows.items()}
     except Exception as exc:  # It may import missing modules.
         raise RegisteredFlowUnreadable(
-            f"flow {registration} cannot be loaded here: {pickler.reason_of(exc)}; install the packages that it imports"
+            f"flow {registration} cannot be loaded here: {pickler.format_error(exc)}; install the packages that it imports"
         ) from exc
 
 
@@ -177,7 +177,7 @@ def _records(client: Session, name: str | None) -> list[RunRecord]:
     return list(found)
 
 
-def _place(content: str) -> str:
+def _blob_key(content: str) -> str:
     return f"value/{content}"
 
 
@@ -186,6 +186,6 @@ def _record_id(name: str, version: int) -> RunId:
 
 
 def _registration(record: RunRecord) -> Registration:
-    told: dict[str, Any] = record.arguments
+    fields: dict[str, Any] = record.arguments
     at = datetime.fromtimestamp(record.created_at, UTC)
-    return Registration(record.name, told["version"], told["content"], told["python"], told["is_composed"], at)
+    return Registration(record.name, fields["version"], fields["content"], fields["python"], fields["is_composed"], at)

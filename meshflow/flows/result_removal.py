@@ -36,12 +36,12 @@ def remove_results(
         raise UsageError("say which results: older_than=timedelta(...), keep=N, or both; keep=0 removes all")
     now = time.time()
     saved_before = None if older_than is None else now - older_than.total_seconds()
-    gone = take_out_results(client.mesh.perform, flow, saved_before, keep, now)
+    removed = remove_result_records(client.mesh.perform, flow, saved_before, keep, now)
     sweep(client.mesh.perform)
-    return [ResultRef(record.name, record.run) for record in gone]
+    return [ResultRef(record.name, record.run) for record in removed]
 
 
-def take_out_results(
+def remove_result_records(
     perform: Callable[[Sequence[Request]], list[Answer]],
     flow: str | None,
     saved_before: float | None,
@@ -58,17 +58,17 @@ def take_out_results(
         if isinstance(found, tuple)
     )
     seen: Counter[str] = Counter()
-    going = []
+    expired = []
     for record in results:
         seen[record.name] += 1
         is_old = saved_before is None or (record.ended_at or 0.0) < saved_before
         if flow in (None, record.name) and is_old and (keep is None or seen[record.name] > keep):
-            going.append(record)
+            expired.append(record)
     if is_dry:
-        return going
-    answers = perform([RemoveRun(record.run, ended_at=record.ended_at) for record in going])
-    gone = [record for record, is_gone in zip(going, answers, strict=True) if is_gone is True]
+        return expired
+    answers = perform([RemoveRun(record.run, ended_at=record.ended_at) for record in expired])
+    removed = [record for record, is_removed in zip(expired, answers, strict=True) if is_removed is True]
     used = {content_of(record) for record in results}
-    lost = [each.run for each in contents if each.run not in used and each.created_at < wall_at - ORPHAN_S]
-    perform([RemoveRun(content) for content in (*map(content_of, gone), *lost)])
-    return gone
+    orphans = [each.run for each in contents if each.run not in used and each.created_at < wall_at - ORPHAN_S]
+    perform([RemoveRun(content) for content in (*map(content_of, removed), *orphans)])
+    return removed

@@ -35,7 +35,7 @@ class FlowRunConfig:
         object.__setattr__(self, "labels", read_labels({"labels": self.labels}, type(self).__name__))
 
 
-def asked(
+def run_arguments(
     parameters: Mapping[str, Any] | None, run_config: FlowRunConfig | None
 ) -> tuple[FlowRunConfig, dict[str, Any]]:
     """The options of a run, and all its given parameters.

@@ -71,10 +71,10 @@ def save_result(
         NoMesh, StoreUnavailable: the mesh or its store did not answer. Saving it again does no harm.
     """
     data = {"inputs": to_plain(inputs, "inputs"), "outputs": to_plain(outputs, "outputs")}
-    told = wire.encode_value(_in_order({"flow": flow, **data}))
-    run = RunId(blake2b(told, digest_size=_ID_BYTES).hexdigest())
+    encoded = wire.encode_value(_canonical({"flow": flow, **data}))
+    run = RunId(blake2b(encoded, digest_size=_ID_BYTES).hexdigest())
     now = time.time()
-    with _reached(client) as mesh:
+    with _session(client) as mesh:
         if mesh.ask(UpdateRun(run, 0, ended_at=now)) is not True:
             content_id = new_run_id(random.SystemRandom())
             content = RunRecord(content_id, flow, flow, "", CONTENTS, State.COMPLETED, created_at=now, ended_at=now)
@@ -97,7 +97,7 @@ def load_result(ref: ResultRef, *, client: Session | None = None) -> Result:
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
     found: object = None
-    with _reached(client) as mesh:
+    with _session(client) as mesh:
         record = mesh.ask(LoadRun(RunId(ref.id)))
         if isinstance(record, RunRecord) and record.parent == RESULTS:
             found = mesh.ask(GetField(content_of(record), "data", ""))
@@ -119,7 +119,7 @@ def saved_results(flow: str | None = None, *, client: Session, limit: int | None
 
 
 @contextmanager
-def _reached(client: Session | None) -> Iterator[Session]:
+def _session(client: Session | None) -> Iterator[Session]:
     if client is not None:
         yield client
         return
@@ -132,11 +132,11 @@ def content_of(record: RunRecord) -> RunId:
     return RunId(str(record.arguments["content"]))
 
 
-def _in_order(value: object) -> object:
+def _canonical(value: object) -> object:
     """The same form for all equal dictionaries, regardless of their order."""
     match value:
         case dict():
-            return {name: _in_order(value[name]) for name in sorted(value)}
+            return {name: _canonical(value[name]) for name in sorted(value)}
         case list():
-            return [_in_order(each) for each in value]
+            return [_canonical(each) for each in value]
     return value

@@ -17,17 +17,19 @@ from meshflow.models.parameters import Option, Parameters
 from meshflow.models.task import BaseTask
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.models.workflow_function import WorkflowFunction
+from meshflow.moved import former_names
 from meshflow.packing.bundles import FOLDER, Bundle, pack_tasks
-from meshflow.packing.relative_paths import with_relative_paths
+from meshflow.packing.relative_paths import relative_path_arguments
 from meshflow.packing.submission import MAX_TASK_BYTES, Recipe, Submission, pack_dag
 from meshflow.pickling.long_lived_objects import Reduced
 from meshflow.protocol import wire
 from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSpec
 from meshflow.sources.script import current_folder
 
-_USUAL_QUEUE = "task"
+_DEFAULT_QUEUE = "task"
 
 
+@former_names(told="fingerprint_parts")
 @dataclass(frozen=True, slots=True)
 class ShippedFlow:
     """Everything that a run of the flow needs, except its arguments."""
@@ -35,7 +37,7 @@ class ShippedFlow:
     name: str
     dags: dict[str, DagDefinition | WorkflowFunction[...]]
     parameters: Parameters
-    queue: str = _USUAL_QUEUE
+    queue: str = _DEFAULT_QUEUE
     """The queue for tasks that name no other."""
     config: FlowConfig = field(default_factory=FlowConfig)
     """The configuration for all tasks of the flow."""
@@ -47,7 +49,7 @@ class ShippedFlow:
         Raises: as `pack_dag`.
         """
         dags = {
-            name: dag if isinstance(dag, WorkflowFunction) else _packed(workflow.name, dag)
+            name: dag if isinstance(dag, WorkflowFunction) else _pack_definition(workflow.name, dag)
             for name, dag in workflow.definitions.items()
         }
         return cls(workflow.name, dags, workflow.parameters)
@@ -57,8 +59,8 @@ class ShippedFlow:
         """The flow with this name whose plain form is `plain`."""
         options, dags = plain
         found = {
-            dag: wire.decode(DagDefinition, made_of) if isinstance(made_of, bytes) else made_of
-            for dag, made_of in dags.items()
+            dag: wire.decode(DagDefinition, stored) if isinstance(stored, bytes) else stored
+            for dag, stored in dags.items()
         }
         functions = [dag for dag in found.values() if isinstance(dag, WorkflowFunction)]
         own = {option.name: option for function in functions for option in function.parameters}  # They know more.
@@ -70,7 +72,7 @@ class ShippedFlow:
         dags = {name: wire.encode(dag) if isinstance(dag, DagDefinition) else dag for name, dag in self.dags.items()}
         return options, dags
 
-    def told(self) -> Iterator[object]:
+    def fingerprint_parts(self) -> Iterator[object]:
         """Everything that affects the results of the flow, for `digest_of`. Packed tasks are unpacked for this,
         because their bytes may differ between processes."""
         yield [(option.name, option.default, option.help, option.type) for option in self.parameters]
@@ -80,7 +82,7 @@ class ShippedFlow:
                 continue
             spec, tasks = dag.spec, tuple(task._replace(payload="") for task in dag.spec.tasks)
             yield Reduced((DagSpec, (spec.name, spec.autostart, spec.queue, tasks, spec.edges, spec.result)))
-            for task in _opened(dag):
+            for task in _unpack_tasks(dag):
                 yield type(task), vars(task)
 
     def outline(self) -> Outline:
@@ -88,7 +90,7 @@ class ShippedFlow:
         called with only its defaults."""
         tasks: dict[str, None] = {}
         queues: dict[str, None] = {}
-        is_whole = True
+        is_complete = True
         for dag in self.dags.values():
             if isinstance(dag, DagDefinition):
                 named: Sequence[TaskSpec | BaseTask] = dag.spec.tasks
@@ -97,11 +99,11 @@ class ShippedFlow:
                 try:
                     named = dag.make_dag({}).tasks
                 except Exception:  # A function of the user may fail here, and work where it runs.
-                    is_whole = False
+                    is_complete = False
                     continue
             tasks |= dict.fromkeys(task.name for task in named)
             queues |= dict.fromkeys(task.queue for task in named)
-        return Outline(tuple(option.name for option in self.parameters), tuple(tasks), tuple(queues), is_whole)
+        return Outline(tuple(option.name for option in self.parameters), tuple(tasks), tuple(queues), is_complete)
 
     def pack(self, arguments: Mapping[str, Any], mapped: Mapping[str, Any] | None = None) -> Submission:
         """Prepare a run for submission. `arguments` are converted to the types of the parameters; `mapped` values,
@@ -114,7 +116,7 @@ class ShippedFlow:
         """
         require_arguments(self.name, self.parameters, {**arguments, **(mapped or {})})
         values = {**self.parameters.consolidate(arguments), **(mapped or {})}
-        folder = current_folder() if with_relative_paths(self.parameters, arguments) else ""
+        folder = current_folder() if relative_path_arguments(self.parameters, arguments) else ""
         dags = {name: self._definition(dag, values, folder) for name, dag in self.dags.items()}
         spec = WorkflowSpec(
             name=self.name,
@@ -134,18 +136,18 @@ class ShippedFlow:
     ) -> DagDefinition:
         if isinstance(dag, WorkflowFunction):
             make: Callable[..., Dag] = dag
-            dag = _packed(self.name, make(**{each.name: values[each.name] for each in dag.parameters}))
+            dag = _pack_definition(self.name, make(**{each.name: values[each.name] for each in dag.parameters}))
         if self.config != FlowConfig() or folder:
-            dag = self._configured(dag, folder)
-        tasks = [task._replace(queue=self.queue) if task.queue == _USUAL_QUEUE else task for task in dag.spec.tasks]
+            dag = self._configure(dag, folder)
+        tasks = [task._replace(queue=self.queue) if task.queue == _DEFAULT_QUEUE else task for task in dag.spec.tasks]
         return replace(dag, spec=replace(dag.spec, tasks=tuple(tasks)))
 
-    def _configured(self, dag: DagDefinition, folder: str) -> DagDefinition:
+    def _configure(self, dag: DagDefinition, folder: str) -> DagDefinition:
         """The dag with this configuration in its tasks, which start in `folder` unless it is empty. They are unpacked
         and packed again for this."""
-        tasks = _opened(dag)
+        tasks = _unpack_tasks(dag)
         for task in tasks:
-            self.config.give_to(task)
+            self.config.apply_to(task)
         digests, payloads = pack_tasks(
             tasks, max_bytes=MAX_TASK_BYTES, environment={FOLDER: folder} if folder else None
         )
@@ -153,11 +155,11 @@ class ShippedFlow:
         return replace(dag, spec=replace(dag.spec, tasks=tuple(specs)), payloads=payloads)
 
 
-def _opened(dag: DagDefinition) -> list[BaseTask]:
+def _unpack_tasks(dag: DagDefinition) -> list[BaseTask]:
     bundles = {digest: Bundle(data) for digest, data in dag.payloads.items()}
     return [bundles[spec.payload].task(spec.name) for spec in dag.spec.tasks]
 
 
-def _packed(workflow_name: str, dag: Dag) -> DagDefinition:
+def _pack_definition(workflow_name: str, dag: Dag) -> DagDefinition:
     dag.workflow_name = workflow_name
     return pack_dag(workflow_name, dag).dags[dag.name]

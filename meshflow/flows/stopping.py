@@ -18,9 +18,9 @@ CANCELLED = "the run of flows was cancelled"
 
 
 @contextmanager
-def ending_with(signal: TaskSignal, client: Session, whole: RunId, run: RunHandle) -> Iterator[None]:
+def propagate_stop(signal: TaskSignal, client: Session, parent_run: RunId, run: RunHandle) -> Iterator[None]:
     """A context in which `run` ends as soon as the task with `signal` is asked to stop. `run` ends in the same way as
-    `whole`, the run that contains it."""
+    `parent_run`, the run that contains it."""
     fileno = signal.stop_fileno()
     if fileno is None:
         yield
@@ -30,7 +30,7 @@ def ending_with(signal: TaskSignal, client: Session, whole: RunId, run: RunHandl
     def watch() -> None:
         ready, _, _ = select.select([fileno, reader], [], [])
         if fileno in ready:
-            if client.load(whole).stop is Stop.CANCEL:
+            if client.load(parent_run).stop is Stop.CANCEL:
                 run.cancel(CANCELLED)
             else:
                 run.stop("the run of flows was stopped")

@@ -18,14 +18,14 @@ from meshflow.flowserv.fields import BadTemplate, mapping, references, resolved,
 from meshflow.flowserv.parameters import NOT_GIVEN, read_parameters
 from meshflow.models.dag import Dag
 from meshflow.models.task_data import MultiTaskData
-from meshflow.models.wiring import current
+from meshflow.models.wiring import current_wiring
 from meshflow.models.workflow import require_arguments
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.tasks.options import StepOptions
 from meshflow.tasks.step import Step
 from meshflow.volumes.keys import ALL, covers
 
-SHOWN_ONLY = ("parameterGroups", "outputs", "results")
+DISPLAY_SECTIONS = ("parameterGroups", "outputs", "results")
 """Sections for the pages of flowserv. They have no effect on a run."""
 
 
@@ -54,14 +54,14 @@ class TemplateWorkflow(WorkflowFunction[...]):
         """
         super().__init__(_template, name)
         self.docstring = None
-        mapping(document, "the template", ("workflow",), ("parameters", *SHOWN_ONLY))
+        mapping(document, "the template", ("workflow",), ("parameters", *DISPLAY_SECTIONS))
         flow = mapping(document["workflow"], "workflow", ("steps",), ("files", "parameters"))
         self.parameters = read_parameters(document.get("parameters"))
         self._pool = pool
         self._values = dict(mapping(flow.get("parameters") or {}, "workflow.parameters"))
         self._entries = _entries(flow)
         self._check_parameters()
-        pool.warn_of_others([entry.name for entry in self._entries], stacklevel=4)
+        pool.warn_of_unknown_tasks([entry.name for entry in self._entries], stacklevel=4)
         if not any(isinstance(entry.action, str) for entry in self._entries):  # A text depends on the run.
             self._steps({option.name: option.name for option in self.parameters})
             self._check_values()
@@ -74,7 +74,7 @@ class TemplateWorkflow(WorkflowFunction[...]):
             UnresolvedName: a step needs a value that does not exist.
             UsageError: a step is wrong.
         """
-        if current() is not None:
+        if current_wiring() is not None:
             raise UsageError(f"template {self.name!r} cannot be called in a workflow function; use a flow of flows")
         if arguments:
             raise UsageError(f"arguments of {self.name!r} are given by name: {self.name}(name=value)")
@@ -105,9 +105,9 @@ class TemplateWorkflow(WorkflowFunction[...]):
                 step.implied_inputs = tuple(resolved(each, arguments, entry.place) for each in entry.implied)
             if spellings:
                 step.spellings = spellings
-                spellings = {name: value for name, value in spellings.items() if name not in step.gives}
+                spellings = {name: value for name, value in spellings.items() if name not in step.result_names}
             step.check(known)
-            known |= dict.fromkeys(step.gives)
+            known |= dict.fromkeys(step.result_names)
             steps.append(step)
         return steps
 
@@ -162,27 +162,27 @@ def _entries(flow: Mapping[str, Any]) -> list[Entry]:
     if not isinstance(given, list) or not given:
         raise BadTemplate(f"workflow.steps is {given!r:.80}, but must be a list of steps")
     given_files, wanted = _files(flow, "workflow")
-    there = given_files
+    available = given_files
     steps = [mapping(each, f"workflow.steps[{at}]", ("name", "action"), ("files",)) for at, each in enumerate(given)]
     own = [_files(step, f"step {step['name']!r}") if "files" in step else None for step in steps]
-    made = [each for files in own if files is not None for each in files[1]]
-    left = [each for each in wanted if not any(covers(key, each) for key in made)]
+    produced = [each for files in own if files is not None for each in files[1]]
+    unassigned = [each for each in wanted if not any(covers(key, each) for key in produced)]
     open_count = own.count(None)
-    if left and not open_count:
+    if unassigned and not open_count:
         raise BadTemplate(
-            f"workflow.files has the outputs {', '.join(map(repr, left))}, but no step has them; add them to the files "
+            f"workflow.files has the outputs {', '.join(map(repr, unassigned))}, but no step has them; add them to the files "
             "of the step that writes them"
         )
-    shared = [ALL] if open_count > 1 and (there or wanted) else []
+    shared = [ALL] if open_count > 1 and (available or wanted) else []
     entries = []
     for step, files in zip(steps, own, strict=True):
         open_count -= files is None
-        inputs, outputs = files or ([*there, *shared], [*shared, *([] if open_count else left)])
+        inputs, outputs = files or ([*available, *shared], [*shared, *([] if open_count else unassigned)])
         if files is not None:
             inputs = [*inputs, *(each for each in given_files if not _is_within(each, inputs, outputs))]
         implied = inputs[0 if files is None else len(files[0]) :]
         entries.append(Entry(step["name"], f"step {step['name']!r}", step["action"], inputs, outputs, implied))
-        there = list(dict.fromkeys([*there, *(each for each in outputs if each != ALL)]))
+        available = list(dict.fromkeys([*available, *(each for each in outputs if each != ALL)]))
     return entries
 
 

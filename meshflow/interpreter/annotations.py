@@ -23,7 +23,7 @@ def signature(function: Callable[..., object]) -> inspect.Signature:
     return inspect.signature(function, **options)
 
 
-def own(value: Any) -> dict[str, Any]:
+def own_annotations(value: Any) -> dict[str, Any]:
     """The annotations of a function, or of a class without those of its bases."""
     options: dict[str, Any] = {"format": _FORWARD_REFERENCES} if ARE_LAZY else {}
     return inspect.get_annotations(value, **options)

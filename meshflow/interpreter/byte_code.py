@@ -17,7 +17,7 @@ from meshflow.interpreter import annotations
 
 _LOADS = frozenset(dis.hasconst)
 _STORE = bytes([dis.opmap["STORE_NAME"]])
-_NOTHING = bytes([dis.opmap["NOP"], 0])
+_NOP = bytes([dis.opmap["NOP"], 0])
 _OPTIONS = 0xFFFF
 """The flags that affect the behaviour of code. The others are only for the compiler, or tell whether there is a
 docstring."""
@@ -40,23 +40,23 @@ def parts(code: CodeType) -> tuple[tuple[object, ...], list[object]]:
     operations, constants = bytearray(code.co_code), []
     argument = 0
     is_class = "__firstlineno__" in code.co_names
-    for place in range(0, len(operations), 2):
-        operation = operations[place]
-        argument = argument << 8 | operations[place + 1]
+    for index in range(0, len(operations), 2):
+        operation = operations[index]
+        argument = argument << 8 | operations[index + 1]
         if operation == dis.EXTENDED_ARG:
             continue
-        if is_class and _stores_line(code, operations[place + 2 : place + 4]):
-            operations[place : place + 2] = _NOTHING
+        if is_class and _stores_line(code, operations[index + 2 : index + 4]):
+            operations[index : index + 2] = _NOP
         elif operation in _LOADS:
             constants.append(code.co_consts[argument])
-            operations[place + 1] = 0
+            operations[index + 1] = 0
         argument = 0
-    told = (
+    fields = (
         *(code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags & _OPTIONS),
         *(bytes(operations), code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars),
         getattr(code, "co_exceptiontable", b""),
     )
-    return told, constants
+    return fields, constants
 
 
 def _stores_line(code: CodeType, instruction: bytearray) -> bool:
@@ -64,31 +64,33 @@ def _stores_line(code: CodeType, instruction: bytearray) -> bool:
     return instruction[:1] == _STORE and code.co_names[instruction[1]] == "__firstlineno__"
 
 
-def reads_texts(code: CodeType) -> bool:
+def reads_documentation(code: CodeType) -> bool:
     """Whether the code may use docstrings and annotations."""
     return mentions(code, _READERS)
 
 
-def texts_of(value: Any) -> object:
+def documentation_of(value: Any) -> object:
     """The docstring and the annotations of a function, class or module."""
-    told: object = None
+    fields: object = None
     with suppress(Exception):  # From Python 3.14 on, they are computed when they are read.
-        told = [(name, str(each)) for name, each in _annotations(value).items()]
-    return getattr(value, "__doc__", None), told
+        fields = [(name, str(each)) for name, each in _annotations(value).items()]
+    return getattr(value, "__doc__", None), fields
 
 
 def _annotations(value: Any) -> Any:
     try:
         return value.__annotations__
     except NameError:
-        return {name: getattr(each, "__forward_arg__", each) for name, each in annotations.own(value).items()}
+        return {
+            name: getattr(each, "__forward_arg__", each) for name, each in annotations.own_annotations(value).items()
+        }
 
 
 @lru_cache(maxsize=1024)
-def names_in_texts(code: CodeType) -> tuple[str, ...]:
+def query_variables(code: CodeType) -> tuple[str, ...]:
     """The variables that texts in the code name for pandas, as in `query("x > @LIMIT")`."""
     texts = (_AT_NAME.findall(each) for each in code.co_consts if isinstance(each, str) and "@" in each)
-    inner = (names_in_texts(each) for each in code.co_consts if isinstance(each, CodeType))
+    inner = (query_variables(each) for each in code.co_consts if isinstance(each, CodeType))
     return tuple(name for names in (*texts, *inner) for name in names)
 
 
@@ -109,11 +111,11 @@ def digest_of_source(source: bytes) -> bytes:
     """A digest of a module without comments, and without docstrings and annotations of functions, unless the code reads
     them."""
     with suppress(SyntaxError, ValueError, RecursionError):
-        source = ast.dump(_bare(source)).encode("utf-8", "backslashreplace")
+        source = ast.dump(_strip_documentation(source)).encode("utf-8", "backslashreplace")
     return blake2b(source, digest_size=16).digest()
 
 
-def _bare(source: bytes) -> ast.Module:
+def _strip_documentation(source: bytes) -> ast.Module:
     tree = ast.parse(source)
     is_read = any(name.encode() in source for name in _READERS)
     for node in () if is_read else ast.walk(tree):

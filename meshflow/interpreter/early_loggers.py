@@ -16,7 +16,7 @@ from meshflow.interpreter.wrapping import wrap
 
 _unclaimed: set[str] = set()
 """The loggers that only `logger` has asked for."""
-_again: dict[str, dict[object, Callable[[], object]]] = {}
+_after_import: dict[str, dict[object, Callable[[], object]]] = {}
 """What is set again after the import of each package."""
 
 
@@ -32,7 +32,7 @@ def logger(name: str) -> logging.Logger:
 
 @cache
 def _watch() -> None:
-    def asked(found: logging.Logger, manager: logging.Manager, name: str) -> None:
+    def on_get_logger(found: logging.Logger, manager: logging.Manager, name: str) -> None:
         kind = manager.loggerClass or logging.getLoggerClass()
         if name in _unclaimed and kind is not type(found):
             state, found.__class__ = vars(found).copy(), kind
@@ -40,27 +40,27 @@ def _watch() -> None:
             vars(found).update(state)
         _unclaimed.discard(name)
 
-    wrap(logging, "Manager.getLogger", after=asked)
+    wrap(logging, "Manager.getLogger", after=on_get_logger)
 
 
 def repeat_after_import(name: str, write: Callable[..., object], value: object) -> None:
     """Call `write(logging, {name: value})` when the installed package of this logger is imported. None: do not."""
     package = name.partition(".")[0]
     if value is None:
-        _again.get(package, {}).pop((name, write), None)
-    elif package not in sys.modules and _is_followed(package):
-        _again.setdefault(package, {})[name, write] = partial(write, logging, {name: value})
+        _after_import.get(package, {}).pop((name, write), None)
+    elif package not in sys.modules and _watch_package(package):
+        _after_import.setdefault(package, {})[name, write] = partial(write, logging, {name: value})
 
 
 @cache
-def _is_followed(package: str) -> bool:
+def _watch_package(package: str) -> bool:
     spec = PathFinder.find_spec(package)
     if spec is None or spec.origin is None or not is_installed(spec.origin):
         return False
-    when_imported(package, _imported)
+    when_imported(package, _on_import)
     return True
 
 
-def _imported(module: ModuleType) -> None:
-    for write in _again.pop(module.__name__, {}).values():
+def _on_import(module: ModuleType) -> None:
+    for write in _after_import.pop(module.__name__, {}).values():
         write()

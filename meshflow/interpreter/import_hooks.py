@@ -7,44 +7,44 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any
 
-_changes: dict[str, list[Callable[[Any], None]]] = {}
+_hooks: dict[str, list[Callable[[Any], None]]] = {}
 
 
-def when_imported(name: str, change: Callable[[Any], None]) -> None:
-    """Call `change` with the module of that name after its import."""
+def when_imported(name: str, hook: Callable[[Any], None]) -> None:
+    """Call `hook` with the module of that name after its import."""
     if _finder not in sys.meta_path:
         sys.meta_path.insert(0, _finder)
-    _changes.setdefault(name, []).append(change)
+    _hooks.setdefault(name, []).append(hook)
 
 
-def once_imported(name: str, change: Callable[[Any], None]) -> None:
+def once_imported(name: str, hook: Callable[[Any], None]) -> None:
     """The same, but at once if the module is there already."""
-    when_imported(name, change)
+    when_imported(name, hook)
     if (module := sys.modules.get(name)) is not None:
-        change(module)
+        hook(module)
 
 
-def has_been_imported(module: ModuleType) -> None:
+def run_import_hooks(module: ModuleType) -> None:
     """Call the functions that wait for this module."""
-    for change in _changes.get(module.__name__, ()):
-        change(module)
+    for hook in _hooks.get(module.__name__, ()):
+        hook(module)
 
 
 class _Finder(MetaPathFinder):
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         """Called by `importlib`. Finds only the modules that functions wait for."""
-        if name not in _changes:
+        if name not in _hooks:
             return None
         spec = PathFinder.find_spec(name, path, target)
         if spec is not None and spec.loader is not None:
-            spec.loader = _Telling(spec.loader)
+            spec.loader = _HookLoader(spec.loader)
         return spec
 
 
 _finder = _Finder()
 
 
-class _Telling(Loader):
+class _HookLoader(Loader):
     def __init__(self, loader: Loader) -> None:
         self._loader = loader
 
@@ -57,4 +57,4 @@ class _Telling(Loader):
         if module.__spec__ is not None:  # Programs that look for its files use its loader.
             module.__loader__ = module.__spec__.loader = self._loader
         self._loader.exec_module(module)
-        has_been_imported(module)
+        run_import_hooks(module)

@@ -27,7 +27,7 @@ class Unsendable(NamedTuple):
     what: str
 
 
-class Row(NamedTuple):
+class SettingGroup(NamedTuple):
     """The settings of one kind."""
 
     name: str
@@ -39,13 +39,13 @@ class Row(NamedTuple):
     defaults: Callable[[Any], Values]
     setters: tuple[str, ...]
     """Functions in the module, one of which is called before any change."""
-    stamp: Callable[[Any], object] | None = None
+    version: Callable[[Any], object] | None = None
     """A value that changes with the settings, if `read` is too slow for each call."""
     watch: Callable[[Any], None] | None = None
     """Prepares the module for `read`."""
-    send: Callable[[Any], object] = lambda value: value
+    serialize: Callable[[Any], object] = lambda value: value
     """A value in the form in which another process gets it."""
-    is_of_host: bool = False
+    is_host_owned: bool = False
     """Whether programs that run the code of others, such as pytest, set these for their own use."""
 
 
@@ -53,18 +53,18 @@ is_import: Callable[[], bool] = process_environment.is_package_importing
 """Whether a change that is made now belongs to the import of a module, which makes it in other processes too."""
 
 
-def _single(
-    name: str, module: str, get: Callable[[Any], object], setter: str, default: object, *, is_of_host: bool = False
-) -> Row:
+def _single_setting(
+    name: str, module: str, get: Callable[[Any], object], setter: str, default: object, *, is_host_owned: bool = False
+) -> SettingGroup:
     """The row of one value, which a function of the module sets."""
-    return Row(
+    return SettingGroup(
         name,
         module,
         lambda module: {"": get(module)},
         lambda module, values: getattr(module, setter)(values[""]),
         lambda _: {"": default},
         (setter,),
-        is_of_host=is_of_host,
+        is_host_owned=is_host_owned,
     )
 
 
@@ -72,9 +72,9 @@ def _single(
 
 _Filter = tuple[Any, ...]
 
-_filters_of_imports: dict[int, _Filter] = {}
+_import_filters: dict[int, _Filter] = {}
 """By `id`, because a task may set an equal filter."""
-_USUAL_FILTERS = {
+_DEFAULT_FILTERS = {
     ("default", "DeprecationWarning", "__main__"),
     *(("ignore", f"{each}Warning", None) for each in ("Deprecation", "PendingDeprecation", "Import", "Resource")),
 }
@@ -88,29 +88,29 @@ class _Category(type):
 
 
 def _watch_filters(module: Any) -> None:
-    def added(*_: object, append: bool) -> None:
+    def on_add(*_: object, append: bool) -> None:
         if is_import():
-            made = module.filters[-1 if append else 0]
-            _filters_of_imports[id(made)] = made
+            created = module.filters[-1 if append else 0]
+            _import_filters[id(created)] = created
 
     for each in module.filters:
-        if is_import() or (each[1] is None and (each[0], each[2].__name__, each[3]) in _USUAL_FILTERS):
-            _filters_of_imports[id(each)] = each
-    _first_filters.extend(_filters_of_imports.values())
-    wrap(module, "_add_filter", after=added)
+        if is_import() or (each[1] is None and (each[0], each[2].__name__, each[3]) in _DEFAULT_FILTERS):
+            _import_filters[id(each)] = each
+    _initial_filters.extend(_import_filters.values())
+    wrap(module, "_add_filter", after=on_add)
 
 
-_first_filters: list[_Filter] = []
+_initial_filters: list[_Filter] = []
 
 
 def _read_filters(module: Any) -> Values:
     own = [
         (action, _text(message), category.__module__, category.__name__, _text(where), line)
         for each in module.filters
-        if id(each) not in _filters_of_imports
+        if id(each) not in _import_filters
         for action, message, category, where, line in [each]
     ]
-    is_reset = bool(_first_filters) and not any(each in module.filters for each in _first_filters)
+    is_reset = bool(_initial_filters) and not any(each in module.filters for each in _initial_filters)
     return {"filters": tuple(own) or None, "reset": is_reset or None}
 
 
@@ -120,14 +120,14 @@ def _text(pattern: Any) -> str:
 
 def _write_filters(module: Any, values: Values) -> None:
     wanted = {**_read_filters(module), **values}
-    others = [each for each in module.filters if id(each) in _filters_of_imports]
-    others += [each for each in _first_filters if each not in others]
+    others = [each for each in module.filters if id(each) in _import_filters]
+    others += [each for each in _initial_filters if each not in others]
     module.resetwarnings()
     module.filters[:] = [] if wanted["reset"] else others
-    for action, message, home, name, where, line in reversed(wanted["filters"] or ()):
-        category = getattr(sys.modules["builtins"], name) if home == "builtins" else _category(home, name)
+    for action, message, module_name, name, where, line in reversed(wanted["filters"] or ()):
+        category = getattr(sys.modules["builtins"], name) if module_name == "builtins" else _category(module_name, name)
         warnings.filterwarnings(action, message, category, where, line)
-        _filters_of_imports.pop(id(module.filters[0]), None)
+        _import_filters.pop(id(module.filters[0]), None)
 
 
 @cache
@@ -137,29 +137,29 @@ def _category(module: str, name: str) -> Any:
 
 # --- logging ---
 
-_levels_of_imports: dict[str, int] = {}
-_handlers_of_imports: "WeakSet[logging.Handler]" = WeakSet()
+_import_levels: dict[str, int] = {}
+_import_handlers: "WeakSet[logging.Handler]" = WeakSet()
 _log_changes = [0]
 
 _STREAMS = ("stderr", "stdout")
 
 
 def _watch_loggers(module: Any) -> None:
-    def leveled(_: object, logger: logging.Logger, *__: object, **___: object) -> None:
+    def on_set_level(_: object, logger: logging.Logger, *__: object, **___: object) -> None:
         _log_changes[0] += 1
         if is_import() and logger is not logging.root:
-            _levels_of_imports[logger.name] = logger.level
+            _import_levels[logger.name] = logger.level
 
-    def added(_: object, logger: logging.Logger, hdlr: logging.Handler) -> None:
+    def on_add(_: object, logger: logging.Logger, hdlr: logging.Handler) -> None:
         _log_changes[0] += 1
         if is_import() and logger is not logging.root:
-            _handlers_of_imports.add(hdlr)
+            _import_handlers.add(hdlr)
 
     for name, logger in _loggers().items():  # Nobody knows who has made these.
         if (package := sys.modules.get(name.partition(".")[0])) is not None and not user_code.is_own(package):
-            _handlers_of_imports.update(logger.handlers)
-    wrap(module, "Logger.setLevel", after=leveled)
-    wrap(module, "Logger.addHandler", after=added)
+            _import_handlers.update(logger.handlers)
+    wrap(module, "Logger.setLevel", after=on_set_level)
+    wrap(module, "Logger.addHandler", after=on_add)
     wrap(module, "Logger.removeHandler", before=lambda: _log_changes.append(_log_changes.pop() + 1))
 
 
@@ -170,12 +170,12 @@ def _loggers() -> dict[str, logging.Logger]:
 
 def _read_levels(_: object) -> Values:
     levels = {name: each.level for name, each in _loggers().items() if not name.startswith("meshflow")}
-    return {name: level for name, level in levels.items() if level != _levels_of_imports.get(name, 0)}
+    return {name: level for name, level in levels.items() if level != _import_levels.get(name, 0)}
 
 
 def _write_levels(_: object, values: Values) -> None:
     for name, level in values.items():
-        early_loggers.logger(name).level = _levels_of_imports.get(name, 0) if level is None else level
+        early_loggers.logger(name).level = _import_levels.get(name, 0) if level is None else level
         early_loggers.repeat_after_import(name, _write_levels, level)
     logging.root.manager._clear_cache()  # type: ignore[attr-defined]
     _log_changes[0] += 1
@@ -184,16 +184,16 @@ def _write_levels(_: object, values: Values) -> None:
 def _read_handlers(_: object) -> Values:
     found: dict[str, object] = {}
     for name, logger in _loggers().items():
-        own = [each for each in logger.handlers if each not in _handlers_of_imports]
+        own = [each for each in logger.handlers if each not in _import_handlers]
         if own := [each for each in own if type(each) is not logging.NullHandler]:
             found[name] = tuple(own), logger.propagate
     return found
 
 
-def _send_handlers(value: tuple[tuple[logging.Handler, ...], bool] | None) -> object:
+def _serialize_handlers(value: tuple[tuple[logging.Handler, ...], bool] | None) -> object:
     if value is None:
         return None
-    told = []
+    serialized = []
     for handler in value[0]:
         formatter = handler.formatter or logging.Formatter()
         if type(handler) is logging.FileHandler:
@@ -205,8 +205,8 @@ def _send_handlers(value: tuple[tuple[logging.Handler, ...], bool] | None) -> ob
         if not target or handler.filters or type(formatter) is not logging.Formatter:
             return Unsendable(f"the log handler {handler!r}")
         style = {logging.StrFormatStyle: "{", logging.StringTemplateStyle: "$"}.get(type(formatter._style), "%")
-        told.append((target, handler.level, formatter._fmt, formatter.datefmt, style))
-    return tuple(told), value[1]
+        serialized.append((target, handler.level, formatter._fmt, formatter.datefmt, style))
+    return tuple(serialized), value[1]
 
 
 def _stream_name(stream: object) -> str:
@@ -244,11 +244,11 @@ _sinks: dict[int, tuple[object, ...]] = {0: ("stderr", ())}
 
 
 def _watch_sinks(module: Any) -> None:
-    def added(number: int, _: object, sink: Any, **options: object) -> None:
+    def on_add(number: int, _: object, sink: Any, **options: object) -> None:
         target = os.path.abspath(sink) if isinstance(sink, str | os.PathLike) else _stream_name(sink) or sink
         _sinks[number] = target, tuple(each for each in options.items() if each[0] != "mode")
 
-    wrap(module, "_logger.Logger.add", after=added)
+    wrap(module, "_logger.Logger.add", after=on_add)
 
 
 def _numbered_sinks(module: Any) -> dict[int, tuple[str, object]]:
@@ -299,13 +299,13 @@ _PRINT_OPTIONS = {
 }
 
 _FILE_BACKENDS = ("agg", "cairo", "pdf", "pgf", "ps", "svg")
-_OF_SCREEN = ("backend", "backend_fallback", "interactive")
+_DISPLAY_SETTINGS = ("backend", "backend_fallback", "interactive")
 
 
-def _of_figures(settings: Any) -> Values:
+def _figure_settings(settings: Any) -> Values:
     # A list may be changed in place.
     found = {name: value.copy() if type(value) is list else value for name, value in dict.items(settings)}
-    return {name: value for name, value in found.items() if name not in _OF_SCREEN}
+    return {name: value for name, value in found.items() if name not in _DISPLAY_SETTINGS}
 
 
 def _read_backend(module: Any) -> Values:
@@ -332,9 +332,9 @@ def _deterministic(torch: Any) -> tuple[bool, bool]:
     return torch.are_deterministic_algorithms_enabled(), torch.is_deterministic_algorithms_warn_only_enabled()
 
 
-def _write_attributes(holder: object, values: Values) -> None:
+def _write_attributes(target: object, values: Values) -> None:
     for name, value in values.items():
-        setattr(holder, name, value)
+        setattr(target, name, value)
 
 
 _CUDNN = {"enabled": True, "benchmark": False, "deterministic": False}
@@ -343,74 +343,80 @@ _JAX = {"jax_enable_x64": False, "jax_debug_nans": False, "jax_default_matmul_pr
 """jax does not keep its defaults. If a program has imported it before MeshFlow looks, only these are compared."""
 
 TABLE = (
-    Row(
+    SettingGroup(
         "warnings",
         "warnings",
         _read_filters,
         _write_filters,
         lambda _: {},
         ("_add_filter", "resetwarnings"),
-        stamp=lambda module: [*module.filters],
+        version=lambda module: [*module.filters],
         watch=_watch_filters,
-        is_of_host=True,
+        is_host_owned=True,
     ),
-    Row(
+    SettingGroup(
         "logging.level",
         "logging",
         _read_levels,
         _write_levels,
         lambda _: {"root": logging.WARNING},
         ("Logger.setLevel",),
-        stamp=lambda _: _log_changes[0],
+        version=lambda _: _log_changes[0],
         watch=_watch_loggers,
-        is_of_host=True,
+        is_host_owned=True,
     ),
-    Row(
+    SettingGroup(
         "logging.handlers",
         "logging",
         _read_handlers,
         _write_handlers,
         lambda _: {},
         ("Handler.__init__", "Logger.addHandler", "Logger.removeHandler"),
-        stamp=lambda _: _log_changes[0],
-        send=_send_handlers,
-        is_of_host=True,
+        version=lambda _: _log_changes[0],
+        serialize=_serialize_handlers,
+        is_host_owned=True,
     ),
-    _single("logging.disable", "logging", lambda module: module.root.manager.disable, "disable", 0, is_of_host=True),
-    Row(
+    _single_setting(
+        "logging.disable", "logging", lambda module: module.root.manager.disable, "disable", 0, is_host_owned=True
+    ),
+    SettingGroup(
         "decimal",
         "decimal",
         _read_context,
         _write_context,
         lambda _: {**_CONTEXT, "traps": ("DivisionByZero", "InvalidOperation", "Overflow")},
         ("getcontext", "setcontext"),
-        stamp=lambda module: repr(module.getcontext()),
+        version=lambda module: repr(module.getcontext()),
     ),
-    Row(
+    SettingGroup(
         "locale",
         "locale",
         _read_locale,
         lambda module, values: [module.setlocale(getattr(module, name), each) for name, each in values.items()],
         lambda module: {**_read_locale(module), **dict.fromkeys(_CATEGORIES, "C")},
         ("setlocale",),
-        stamp=lambda module: module._setlocale(module.LC_ALL),
+        version=lambda module: module._setlocale(module.LC_ALL),
     ),
-    _single("sys.recursionlimit", "sys", lambda _: sys.getrecursionlimit(), "setrecursionlimit", 1000, is_of_host=True),
-    _single("sys.int_max_str_digits", "sys", lambda _: sys.get_int_max_str_digits(), "set_int_max_str_digits", 4300),
-    _single("socket.timeout", "socket", lambda module: module.getdefaulttimeout(), "setdefaulttimeout", None),
-    _single(
+    _single_setting(
+        "sys.recursionlimit", "sys", lambda _: sys.getrecursionlimit(), "setrecursionlimit", 1000, is_host_owned=True
+    ),
+    _single_setting(
+        "sys.int_max_str_digits", "sys", lambda _: sys.get_int_max_str_digits(), "set_int_max_str_digits", 4300
+    ),
+    _single_setting("socket.timeout", "socket", lambda module: module.getdefaulttimeout(), "setdefaulttimeout", None),
+    _single_setting(
         "csv.field_size_limit", "csv", lambda _: sys.modules["_csv"].field_size_limit(), "field_size_limit", 131072
     ),
-    Row(
+    SettingGroup(
         "multiprocessing.start_method",
         "multiprocessing",
         lambda module: {"": getattr(module.context._default_context._actual_context, "_name", None)},
         lambda module, values: module.set_start_method(values[""], force=True),
         lambda _: {},
         ("get_context", "get_start_method", "context.DefaultContext.get_context"),
-        is_of_host=True,
+        is_host_owned=True,
     ),
-    Row(
+    SettingGroup(
         "numpy.seterr",
         "numpy",
         lambda numpy: numpy.geterr(),
@@ -418,7 +424,7 @@ TABLE = (
         lambda _: {"divide": "warn", "over": "warn", "under": "ignore", "invalid": "warn"},
         ("seterr",),
     ),
-    Row(
+    SettingGroup(
         "numpy.printoptions",
         "numpy",
         lambda numpy: numpy.get_printoptions(),
@@ -426,16 +432,16 @@ TABLE = (
         lambda _: _PRINT_OPTIONS,
         ("set_printoptions",),
     ),
-    Row(
+    SettingGroup(
         "matplotlib.rcParams",
         "matplotlib",
-        lambda module: _of_figures(module.rcParams),
+        lambda module: _figure_settings(module.rcParams),
         lambda module, values: dict.update(module.rcParams, values),
-        lambda module: _of_figures(module.rcParamsDefault),  # A file `matplotlibrc` beside the script counts too.
+        lambda module: _figure_settings(module.rcParamsDefault),  # A file `matplotlibrc` beside the script counts too.
         ("RcParams.__setitem__", "RcParams._update_raw"),
-        stamp=lambda module: [*dict.values(module.rcParams)],
+        version=lambda module: [*dict.values(module.rcParams)],
     ),
-    Row(
+    SettingGroup(
         "matplotlib.use",
         "matplotlib",
         _read_backend,
@@ -443,16 +449,16 @@ TABLE = (
         lambda _: {},
         ("use",),
     ),
-    Row(
+    SettingGroup(
         "pandas.options",
         "pandas",
         _read_pandas,
         _write_pandas,
         lambda module: {name: each.defval for name, each in module._config.config._registered_options.items()},
         ("_config.config._get_registered_option",),
-        stamp=lambda module: _leaves(module._config.config._global_config),
+        version=lambda module: _leaves(module._config.config._global_config),
     ),
-    Row(
+    SettingGroup(
         "sklearn.config",
         "sklearn",
         lambda module: module.get_config(),
@@ -460,7 +466,7 @@ TABLE = (
         lambda module: {**module._config._global_config},
         ("set_config", "_config.set_config"),
     ),
-    Row(
+    SettingGroup(
         "mpmath",
         "mpmath",
         lambda module: {"prec": module.mp.prec},
@@ -468,7 +474,7 @@ TABLE = (
         lambda _: {"prec": 53},
         ("ctx_mp_python.PythonMPContext.__setattr__",),
     ),
-    Row(
+    SettingGroup(
         "torch.default_dtype",
         "torch",
         lambda torch: {"": str(torch.get_default_dtype()).removeprefix("torch.")},
@@ -476,17 +482,17 @@ TABLE = (
         lambda _: {"": "float32"},
         ("set_default_dtype",),
     ),
-    _single("torch.grad_enabled", "torch", lambda torch: torch.is_grad_enabled(), "set_grad_enabled", True)._replace(
-        setters=("set_grad_enabled.__init__",)
-    ),
-    _single(
+    _single_setting(
+        "torch.grad_enabled", "torch", lambda torch: torch.is_grad_enabled(), "set_grad_enabled", True
+    )._replace(setters=("set_grad_enabled.__init__",)),
+    _single_setting(
         "torch.float32_matmul_precision",
         "torch",
         lambda torch: torch.get_float32_matmul_precision(),
         "set_float32_matmul_precision",
         "highest",
     ),
-    Row(
+    SettingGroup(
         "torch.deterministic_algorithms",
         "torch",
         lambda torch: {"": _deterministic(torch)},
@@ -494,7 +500,7 @@ TABLE = (
         lambda _: {"": (False, False)},
         ("use_deterministic_algorithms",),
     ),
-    Row(
+    SettingGroup(
         "torch.backends.cudnn",
         "torch",
         lambda torch: {name: getattr(torch.backends.cudnn, name) for name in _CUDNN},
@@ -502,7 +508,7 @@ TABLE = (
         lambda _: _CUDNN,
         ("backends.ContextProp.__set__",),
     ),
-    Row(
+    SettingGroup(
         "torch.printoptions",
         "torch",
         lambda torch: {name: getattr(torch._tensor_str.PRINT_OPTS, name) for name in _TENSOR_PRINT},
@@ -510,7 +516,7 @@ TABLE = (
         lambda _: _TENSOR_PRINT,
         ("set_printoptions",),
     ),
-    Row(
+    SettingGroup(
         "jax.config",
         "jax",
         lambda jax: {**jax.config.values},
@@ -518,14 +524,14 @@ TABLE = (
         lambda jax: {**jax.config.values, **_JAX},
         ("_src.config.Config.update",),
     ),
-    Row(
+    SettingGroup(
         "loguru",
         "loguru",
         lambda module: dict(_numbered_sinks(module).values()),
         _write_sinks,
         lambda _: {"stderr 1": _sinks[0]},
         ("_logger.Logger.add", "_logger.Logger.remove"),
-        stamp=lambda module: [*module.logger._core.handlers],
+        version=lambda module: [*module.logger._core.handlers],
         watch=_watch_sinks,
     ),
 )

@@ -29,12 +29,12 @@ _VARIABLES = vars(ModuleType)["__dict__"].__get__
 def variable(module: object, name: str) -> object:
     """A variable of the module; None: it has none with this name."""
     try:
-        return (_VARIABLES(module) if issubclass(type(module), ModuleType) else _of_object(module)).get(name)
+        return (_VARIABLES(module) if issubclass(type(module), ModuleType) else _instance_dict(module)).get(name)
     except AttributeError:
         return None
 
 
-def _of_object(value: object) -> Any:
+def _instance_dict(value: object) -> Any:
     return object.__getattribute__(value, "__dict__")
 
 
@@ -50,7 +50,7 @@ def spec_of(module: object) -> ModuleSpec | None:
     return spec if isinstance(spec, ModuleSpec) else None
 
 
-def places_of(module: object) -> list[str]:
+def module_paths(module: object) -> list[str]:
     """The file of the module, or the folders of a package without `__init__.py`."""
     if file := file_of(module):
         return [file]

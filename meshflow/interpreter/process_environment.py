@@ -23,35 +23,35 @@ from meshflow.interpreter.wrapping import wrap
 Variables = dict[bytes, bytes | None]
 """Environment variables; None: the variable was removed."""
 
-_OTHERS = (b"MESHFLOW_", b"PYTEST_CURRENT_TEST", b"MPLBACKEND=module:")
+_EXCLUDED_PREFIXES = (b"MESHFLOW_", b"PYTEST_CURRENT_TEST", b"MPLBACKEND=module:")
 """Variables that begin with one of these are not passed to calls: the variables by which task processes recognize each
 other, the one that pytest sets for each test, and the one that lets a notebook draw in its own process."""
 
 REMOVED = "MESHFLOW_REMOVED_VARIABLES"
 """Among the variables for tasks, this has the names of those that they must not have, joined by `=`."""
 
-of_packages: dict[bytes, bytes] = {}
+package_variables: dict[bytes, bytes] = {}
 """The variables that installed packages have set when they were imported, since `watch_packages`."""
 
-_named: list[set[bytes]] = []
+_assignment_stack: list[set[bytes]] = []
 """For each script that is being imported, the variables that it has set, even to the values that they had."""
 _SET = r"""environ(?:\[["'](\w+)["']\] *=(?!=)|\.setdefault\(["'](\w+)["'])"""
 _ENV_FILE = r"""["']([^"'\n]*\.env[\w.]*)["']"""
 
 
-class Circumstances(NamedTuple):
+class ProcessEnvironment(NamedTuple):
     """The circumstances in which a program runs."""
 
     variables: Variables
     arguments: list[str]
 
-    def take_place(self) -> None:
+    def apply(self) -> None:
         """Create the same circumstances in this process."""
         if self.arguments:
             sys.argv[:] = self.arguments
-        now = environment()
+        current = environment()
         for name, text in self.variables.items():
-            if now.get(name) != text:
+            if current.get(name) != text:
                 os.environb.pop(name, None)
                 if text is not None:
                     os.environb[name] = text
@@ -65,16 +65,18 @@ def environment() -> dict[bytes, bytes]:
     return data
 
 
-def changed() -> Variables:
+def changed_variables() -> Variables:
     """The environment variables that this program has changed."""
-    first, now = _first(), environment()
-    named = _named_by_program()
-    found: Variables = {name: text for name, text in now.items() if first.get(name) != text or name in named}
-    found.update((name, None) for name in first.keys() - now.keys())
-    return {name: text for name, text in found.items() if not (name + b"=" + (text or b"")).startswith(_OTHERS)}
+    initial, current = _initial_environment(), environment()
+    assigned = _assigned_by_program()
+    found: Variables = {name: text for name, text in current.items() if initial.get(name) != text or name in assigned}
+    found.update((name, None) for name in initial.keys() - current.keys())
+    return {
+        name: text for name, text in found.items() if not (name + b"=" + (text or b"")).startswith(_EXCLUDED_PREFIXES)
+    }
 
 
-def _named_by_program() -> set[bytes]:
+def _assigned_by_program() -> set[bytes]:
     """The variables that the text of the program sets, and its files for `dotenv`. The shell may have given them the
     same values, but the node has another shell."""
     file = user_code.main_file()
@@ -89,74 +91,74 @@ def _named_by_program() -> set[bytes]:
 
 
 @contextmanager
-def noting() -> Iterator[set[bytes]]:
+def record_assignments() -> Iterator[set[bytes]]:
     """The variables that the user's code sets within the block, or would set if they were missing."""
     watch_packages()
     _watch_defaults()
-    _named.append(named := set[bytes]())
+    _assignment_stack.append(assigned := set[bytes]())
     try:
-        yield named
+        yield assigned
     finally:
-        _named.pop()
+        _assignment_stack.pop()
 
 
-def _note(*names: str | bytes) -> None:
-    if _named and not is_package_importing():
-        _named[-1].update(map(os.fsencode, names))
+def _record_assignment(*names: str | bytes) -> None:
+    if _assignment_stack and not is_package_importing():
+        _assignment_stack[-1].update(map(os.fsencode, names))
 
 
 @cache
 def _watch_defaults() -> None:
     def watch_dotenv(module: Any) -> None:
-        wrap(module, "DotEnv.set_as_environment_variables", after=lambda _, file: _note(*file.dict()))
+        wrap(module, "DotEnv.set_as_environment_variables", after=lambda _, file: _record_assignment(*file.dict()))
 
-    wrap(os, "_Environ.setdefault", after=lambda _, __, key, *___, **____: _note(key))
+    wrap(os, "_Environ.setdefault", after=lambda _, __, key, *___, **____: _record_assignment(key))
     once_imported("dotenv.main", watch_dotenv)
 
 
-def set_by_program() -> dict[str, str]:
+def program_variables() -> dict[str, str]:
     """The variables that the program has set, for example from a file `.env`, and `REMOVED`."""
-    found = sorted(changed().items())
-    kept = {os.fsdecode(name): os.fsdecode(text) for name, text in found if text is not None}
-    return kept | removing(os.fsdecode(name) for name, text in found if text is None)
+    found = sorted(changed_variables().items())
+    defined = {os.fsdecode(name): os.fsdecode(text) for name, text in found if text is not None}
+    return defined | removal_entry(os.fsdecode(name) for name, text in found if text is None)
 
 
-def removing(names: Iterable[str]) -> dict[str, str]:
+def removal_entry(names: Iterable[str]) -> dict[str, str]:
     """The entry among the variables for tasks that removes these."""
     return {REMOVED: text} if (text := "=".join(sorted(names))) else {}
 
 
-def put(variables: Mapping[str, str]) -> None:
+def set_variables(variables: Mapping[str, str]) -> None:
     """Give this process the variables for tasks."""
     for name in filter(None, variables.get(REMOVED, "").split("=")):
         os.environ.pop(name, None)
     os.environ.update((name, text) for name, text in variables.items() if name != REMOVED)
 
 
-def let_dotenv_look_beside(module: Any) -> None:
+def patch_dotenv_search(module: Any) -> None:
     """`dotenv.main` looks for `.env` beside its caller, unless `__main__` has no file, as in a notebook. A task process
     has none either, so there the file of the caller decides."""
 
-    def imported(name: str, *arguments: Any, **keywords: Any) -> object:
+    def import_hook(name: str, *arguments: Any, **keywords: Any) -> object:
         frame = sys._getframe(1)
         while frame.f_globals is vars(module) and frame.f_back is not None:
             frame = frame.f_back
         has_file = name == "__main__" and os.path.exists(frame.f_code.co_filename)
         return module if has_file else builtins.__import__(name, *arguments, **keywords)
 
-    module.__import__ = imported
+    module.__import__ = import_hook
 
 
 @cache
 def watch_packages() -> None:
-    """From now on, fill `of_packages`."""
-    plain = os.putenv
+    """From now on, fill `package_variables`."""
+    original = os.putenv
 
     def putenv(name: str | bytes, text: str | bytes, /) -> None:
-        plain(name, text)
-        _note(name)
+        original(name, text)
+        _record_assignment(name)
         if is_package_importing():
-            of_packages[os.fsencode(name)] = os.fsencode(text)
+            package_variables[os.fsencode(name)] = os.fsencode(text)
 
     os.putenv = putenv  # type: ignore[assignment]
 
@@ -173,7 +175,7 @@ def is_package_importing() -> bool:
 
 
 @cache
-def _first() -> dict[bytes, bytes]:
+def _initial_environment() -> dict[bytes, bytes]:
     """The variables with which the program was started, if the system shows them."""
     try:
         with open("/proc/self/environ", "rb") as file:

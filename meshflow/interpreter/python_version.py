@@ -24,12 +24,12 @@ def refuse_byte_code(pickled: bytes, python: str) -> None:
         raise WorkflowImportError(f"byte code of Python {python} cannot run on Python {PYTHON}")
 
 
-def marked(pickled: bytes) -> bytes:
+def add_version_mark(pickled: bytes) -> bytes:
     """The pickle of a function. If it contains byte code, the version follows its end, where `pickle` ignores it."""
     return pickled + f"mf:python{PYTHON};".encode() if _BYTE_CODE in pickled else pickled
 
 
-def check_mark(pickled: bytes) -> None:
+def check_version_mark(pickled: bytes) -> None:
     """Raises:
     WorkflowImportError: these bytes were marked by another version of Python.
     """

@@ -13,20 +13,20 @@ from meshflow.interpreter.loaded_modules import file_of, is_installed
 script = ""
 """The file of the script that is being imported or packed; empty: the code is that of the running program."""
 
-stored: dict[str, str] = {}
+stored_copies: dict[str, str] = {}
 """The copies that this process runs in place of files, by the paths of these (`sources/stored_script.py`)."""
 
-_sorted: tuple[list[ModuleType], list[ModuleType]] = [], []
+_module_cache: tuple[list[ModuleType], list[ModuleType]] = [], []
 """All modules at the last call of `modules`, and the own ones among them."""
 
 
 def modules() -> list[ModuleType]:
     """The imported modules that are not installed."""
-    global _sorted
-    loaded, (known, own) = [*sys.modules.values()], _sorted
+    global _module_cache
+    loaded, (known, own) = [*sys.modules.values()], _module_cache
     if len(loaded) != len(known) or not all(map(is_, loaded, known)):  # With pandas and SciPy there are thousands.
         own = [*filter(is_own, loaded)]
-        _sorted = loaded, own
+        _module_cache = loaded, own
     return own
 
 
@@ -51,7 +51,7 @@ def matches(pattern: str) -> list[str]:
     return found
 
 
-def asks_for_subclasses() -> bool:
+def uses_subclasses() -> bool:
     """Whether this code may look for the subclasses of a class."""
     return bool(matches("__subclasses__"))
 
@@ -63,7 +63,7 @@ def _matches(pattern: str, file: str, stamp: object) -> list[str]:
 
 def source_of(file: str) -> str:
     """The file with the text that this process runs as `file`."""
-    return stored.get(file, file)
+    return stored_copies.get(file, file)
 
 
 def text_of(file: str) -> str:

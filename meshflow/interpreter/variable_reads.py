@@ -14,7 +14,7 @@ from typing import Any
 
 from meshflow.interpreter.loaded_modules import is_installed
 
-_BETWEEN = ("os", "posixpath", "collections.abc", "_collections_abc", __name__)
+_FORWARDING_MODULES = ("os", "posixpath", "collections.abc", "_collections_abc", __name__)
 """The modules whose functions read variables for their callers, as `os.getenv` and `os.path.expandvars` do."""
 
 _Reads = dict[tuple[str, str], bytes | None]
@@ -22,54 +22,54 @@ _Reads = dict[tuple[str, str], bytes | None]
 
 _lock = threading.Lock()
 _readers: dict[object, tuple[int, _Reads]] = {}
-"""The open blocks of `read_variables`, with their threads."""
-_copying: set[tuple[object, int]] = set()
+"""The open blocks of `record_variable_reads`, with their threads."""
+_iterating_sites: set[tuple[object, int]] = set()
 """The places in the code that go through all variables."""
 
-_KIND: Any = os._Environ
-_plain_get, _plain_iterate = _KIND.__getitem__, _KIND.__iter__
+_ENVIRON_CLASS: Any = os._Environ
+_original_get, _original_iterate = _ENVIRON_CLASS.__getitem__, _ENVIRON_CLASS.__iter__
 
 
 def _get(environ: Any, name: Any) -> Any:
     if environ is os.environ and isinstance(name, str):
         frame = _caller()
-        for thread, reads in [*_readers.values()] if (frame.f_code, frame.f_lineno) not in _copying else ():
+        for thread, reads in [*_readers.values()] if (frame.f_code, frame.f_lineno) not in _iterating_sites else ():
             if thread == threading.get_ident():
                 reads.setdefault((frame.f_code.co_filename, name), os.environb.get(os.fsencode(name)))
-    return _plain_get(environ, name)
+    return _original_get(environ, name)
 
 
 def _iterate(environ: Any) -> Any:
     frame = _caller()
-    _copying.add((frame.f_code, frame.f_lineno))
-    return _plain_iterate(environ)
+    _iterating_sites.add((frame.f_code, frame.f_lineno))
+    return _original_iterate(environ)
 
 
 @contextmanager
-def read_variables() -> Iterator[dict[str, str | None]]:
+def record_variable_reads() -> Iterator[dict[str, str | None]]:
     """The variables that the user's code reads in this thread within the block, each with the value that it
     finds first; None: it was not set. The result is filled when the block ends."""
     found: dict[str, str | None] = {}
     reads: _Reads = {}
     with _lock:
         _readers[key := object()] = threading.get_ident(), reads
-        _KIND.__getitem__, _KIND.__iter__ = _get, _iterate
+        _ENVIRON_CLASS.__getitem__, _ENVIRON_CLASS.__iter__ = _get, _iterate
     try:
         yield found
     finally:
         with _lock:
             del _readers[key]
             if not _readers:
-                _KIND.__getitem__, _KIND.__iter__ = _plain_get, _plain_iterate
-                _copying.clear()
+                _ENVIRON_CLASS.__getitem__, _ENVIRON_CLASS.__iter__ = _original_get, _original_iterate
+                _iterating_sites.clear()
     for (file, name), text in reads.items():
         if not is_installed(file) and not file.startswith("<frozen "):
             found.setdefault(name, None if text is None else os.fsdecode(text))
 
 
 @contextmanager
-def as_read(variables: Mapping[str, str | None]) -> Iterator[None]:
-    """Within the block, these variables have the values from `read_variables`. What the block sets, stays."""
+def replay_variables(variables: Mapping[str, str | None]) -> Iterator[None]:
+    """Within the block, these variables have the values from `record_variable_reads`. What the block sets, stays."""
     before = {name: os.environ.get(name) for name, text in variables.items() if os.environ.get(name) != text}
     _set({name: variables[name] for name in before})
     try:
@@ -88,6 +88,6 @@ def _set(variables: Mapping[str, str | None]) -> None:
 
 def _caller() -> FrameType:
     frame = sys._getframe(1)
-    while frame.f_back is not None and frame.f_globals.get("__name__") in _BETWEEN:
+    while frame.f_back is not None and frame.f_globals.get("__name__") in _FORWARDING_MODULES:
         frame = frame.f_back
     return frame

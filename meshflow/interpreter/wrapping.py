@@ -15,20 +15,20 @@ def wrap(
 ) -> None:
     """Replace the function at a dotted path in a module, if this version has it. `before` is called before each of its
     calls, and `after` afterwards, with its result and its arguments."""
-    *above, name = path.split(".")
+    *parents, name = path.split(".")
     with suppress(AttributeError):
-        holder = reduce(getattr, above, module)
-        plain = getattr(holder, name)
+        owner = reduce(getattr, parents, module)
+        original = getattr(owner, name)
 
-        @wraps(plain)
+        @wraps(original)
         def call(*arguments: Any, **keywords: Any) -> object:
             if before is not None:
                 before()
-            result = plain(*arguments, **keywords)
+            result = original(*arguments, **keywords)
             if after is not None:
                 after(result, *arguments, **keywords)
             return result
 
-        if not isinstance(holder, type):  # So that `pickle` finds it there.
-            call.__module__, call.__qualname__ = getattr(holder, "__name__", ""), name
-        setattr(holder, name, call)
+        if not isinstance(owner, type):  # So that `pickle` finds it there.
+            call.__module__, call.__qualname__ = getattr(owner, "__name__", ""), name
+        setattr(owner, name, call)

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from meshflow.models.task_parameters import TaskParameters
     from meshflow.models.workflow import Workflow
 
-_HOMES = {
+_MODULES = {
     "AbortWorkflow": "meshflow.errors",
     "Action": "meshflow.models.action",
     "BaseTask": "meshflow.models.task",
@@ -41,7 +41,7 @@ _HOMES = {
     "Workflow": "meshflow.models.workflow",
 }
 
-_GONE = ("Client", "Server", "SignalConnection")
+_REMOVED = ("Client", "Server", "SignalConnection")
 
 __all__ = [
     "AbortWorkflow",
@@ -65,7 +65,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    if name in _GONE:
+    if name in _REMOVED:
         # Not AttributeError: `from ... import` would replace its message by a useless one.
         raise ImportError(
             f"meshflow.models has no {name!r}: signals no longer go through a server of their own, nodes talk to each "
@@ -73,12 +73,12 @@ def __getattr__(name: str) -> Any:
         )
     if moved := sys.modules.get(f"{__name__}.{name}"):  # See `stored_as`.
         return moved
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = getattr(importlib.import_module(_HOMES[name]), name)
+    value = getattr(importlib.import_module(_MODULES[name]), name)
     globals()[name] = value
     return value
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES})
+    return sorted({*globals(), *_MODULES})

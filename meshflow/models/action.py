@@ -27,7 +27,7 @@ class Action:
         if not isinstance(data, MultiTaskData):
             raise UsageError(f"an Action needs the MultiTaskData to pass on, not {type(data).__name__} {data!r:.80}")
         self._data = data
-        self._limit = None if limit is None else _listed(limit)
+        self._limit = None if limit is None else _validate_limit(limit)
 
     @classmethod
     def of(cls, value: object, limit: Iterable[str | Named] | None = None) -> Self:
@@ -63,7 +63,7 @@ def name_of(item: str | Named) -> str:
     return item if isinstance(item, str) else item.name
 
 
-def _listed(limit: Iterable[str | Named]) -> list[str | Named]:
+def _validate_limit(limit: Iterable[str | Named]) -> list[str | Named]:
     # A string is iterable too: `limit="fit"` would select the tasks 'f', 'i' and 't'.
     if isinstance(limit, str) or not isinstance(limit, Iterable):
         raise UsageError(f"the limit of an Action must be a list of task names or tasks, not {limit!r:.80}")

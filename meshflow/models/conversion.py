@@ -43,35 +43,35 @@ from meshflow.config.yes_no import truth
 from meshflow.interpreter import annotations
 from meshflow.interpreter.annotations import signature
 
-_MARKS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "_fields", "__required_keys__")
+_FIELD_MARKERS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "_fields", "__required_keys__")
 """The attributes by which classes of dataclasses, attrs, msgspec, NamedTuple and TypedDict are recognized."""
 
 
 def has_fields(kind: Any) -> bool:
     """Whether the type is a class with named fields."""
-    return any(hasattr(kind, mark) for mark in _MARKS)
+    return any(hasattr(kind, mark) for mark in _FIELD_MARKERS)
 
 
-def settle(kind: Any) -> None:
+def resolve_field_types(kind: Any) -> None:
     """Store the types of the fields in such classes themselves, instead of names that are looked up where the class was
     defined. A flow is sent to nodes that do not have its script."""
     for part in get_args(kind):
-        settle(part)
+        resolve_field_types(part)
     for each in getattr(kind, "__mro__", ()) if has_fields(kind) else ():
-        own = annotations.own(each)
+        own = annotations.own_annotations(each)
         if any(isinstance(field, str | ForwardRef) for field in own.values()):
             with suppress(Exception):  # It may name types that only type checkers import.
                 found = get_type_hints(each, include_extras=True)
                 each.__annotations__ = {name: found[name] for name in own}
                 for field in found.values():
-                    settle(field)
+                    resolve_field_types(field)
 
 
-_SEVERAL: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
-_SEVERAL |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
+_COLLECTIONS: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
+_COLLECTIONS |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
 """The types whose items a text may list, and the containers for these items."""
 
-_MOMENTS = {date: "2026-03-31", datetime: "2026-03-31T18:30", time: "18:30"}
+_TIME_TYPES = {date: "2026-03-31", datetime: "2026-03-31T18:30", time: "18:30"}
 """The types that have their own form in ISO 8601, with an example."""
 
 _NUMBER = re.compile(r"-?(0|[1-9]\d*)(\.\d+)?(e[+-]?\d+)?", re.IGNORECASE)
@@ -82,16 +82,16 @@ _LABEL = re.compile(r"0[xb]\w+|\d\d+e\d+", re.IGNORECASE)
 _THOUSANDS = re.compile(r"\s*[-+]?[1-9]\d{0,2}(\.\d{3})+\s*")
 """A whole number that means 1000 in some countries and 1 in others."""
 
-_AS_PYTHON = re.compile(r"^\(([^()]*,[^()]*)\)$")
+_TUPLE_REPR = re.compile(r"^\(([^()]*,[^()]*)\)$")
 """Several values in the form in which Python prints a tuple."""
 
-_PRINTED_QUOTES = re.compile("[\\[{,:]\\s*[“”„]")
+_TYPOGRAPHIC_QUOTES = re.compile("[\\[{,:]\\s*[“”„]")
 """Typographic quotes at the beginning of a text. Mail programs create them from plain ones."""
 
 _CLOCK = re.compile(r"(?:(\d+) days?, )?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)")
 """A duration in the form in which Python prints it."""
 
-_WANTED = {
+_MESSAGES = {
     "Expected `object`": 'expected a text such as {"a": 1}',
     "Expected `array`": "expected a list such as [1, 2]",
     "Invalid ISO8601 duration": f"expected {EXPECTED}",
@@ -103,70 +103,72 @@ _PLAIN = (list, dict, int, float, bool)
 """The types of values in documents, except texts."""
 
 
-def typed(value: object, kind: Any) -> Any:
+def convert_to(value: object, kind: Any) -> Any:
     """`value` as that type.
 
     Raises:
         ValueError: it is a text that cannot be converted; the message names the reason.
     """
     if isinstance(value, str):
-        return _read(value, kind)
+        return _parse(value, kind)
     if type(value) not in _PLAIN or (isinstance(kind, type) and isinstance(value, kind)):
         return value
-    if not _mentions_fields(kind):  # For these, msgspec ignores unknown fields.
+    if not _contains_record(kind):  # For these, msgspec ignores unknown fields.
         with suppress(msgspec.ValidationError, TypeError, ValueError):
-            return msgspec.convert(value, kind, dec_hook=_made, str_keys=True)
+            return msgspec.convert(value, kind, dec_hook=_decode_custom, str_keys=True)
     try:
-        return _built(value, value, kind)
+        return _build(value, value, kind)
     except Exception:  # Classes of users may refuse it in any way.
         return value
 
 
-def plain(value: object) -> object:
-    """The form in which a document contains a result of `typed`."""
-    found = msgspec.to_builtins(value, str_keys=True, builtin_types=(bytes,), enc_hook=_unmade)
+def to_builtins(value: object) -> object:
+    """The form in which a document contains a result of `convert_to`."""
+    found = msgspec.to_builtins(value, str_keys=True, builtin_types=(bytes,), enc_hook=_encode_custom)
     return list(found) if isinstance(found, tuple) else found
 
 
-def _unmade(value: Any) -> object:
+def _encode_custom(value: Any) -> object:
     if hasattr(value, "tolist"):  # As numbers and arrays of numpy have.
         return value.tolist()
     return value.model_dump(mode="json") if hasattr(value, "model_dump") else str(value)  # Those of pydantic have it.
 
 
-def _bare(kind: Any) -> Any:
+def _unwrap_type(kind: Any) -> Any:
     """The type behind a NewType, an alias or an Annotated."""
     while (inside := getattr(kind, "__supertype__", getattr(kind, "__value__", kind))) is not kind:
         kind = inside[parts] if (parts := get_args(kind)) else inside
-    return _bare(get_args(kind)[0]) if get_origin(kind) is Annotated else Any if isinstance(kind, TypeVar) else kind
+    return (
+        _unwrap_type(get_args(kind)[0]) if get_origin(kind) is Annotated else Any if isinstance(kind, TypeVar) else kind
+    )
 
 
-def _read(text: str, kind: Any) -> Any:
-    kind = _bare(kind)
+def _parse(text: str, kind: Any) -> Any:
+    kind = _unwrap_type(kind)
     if kind in (Any, object, str):
         return text
     origin, kinds = get_origin(kind) or kind, get_args(kind)
     if origin in (Union, UnionType):
-        return _read_as_one(text, kinds)
-    if origin in _SEVERAL:
+        return _parse_union(text, kinds)
+    if origin in _COLLECTIONS:
         text = _as_list(text.strip(), origin, kinds)
         if text.startswith("["):
-            return _read_structure(text, kind)
+            return _parse_structure(text, kind)
         items = next(csv.reader([text], skipinitialspace=True), [])
-        return _SEVERAL[origin](map(_read, items, _item_kinds(kinds, len(items), are_typed=True)))
-    if _is_of_numpy(origin, "ndarray"):
-        return _read_structure(text if text.lstrip().startswith("[") else f"[{text}]", kind)
+        return _COLLECTIONS[origin](map(_parse, items, _item_kinds(kinds, len(items), is_comma_separated=True)))
+    if _is_numpy_type(origin, "ndarray"):
+        return _parse_structure(text if text.lstrip().startswith("[") else f"[{text}]", kind)
     is_structure = text.lstrip().startswith(("[", "{"))
     if not (is_structure and _fields(origin)):
         try:
-            return _read_single(text, kind)
+            return _parse_scalar(text, kind)
         except ValueError:
             if not is_structure:
                 raise
-    return _read_structure(text, kind)
+    return _parse_structure(text, kind)
 
 
-def _read_as_one(text: str, kinds: Sequence[Any]) -> Any:
+def _parse_union(text: str, kinds: Sequence[Any]) -> Any:
     """Read a text as one of several types: the type that writes its value in exactly this way, or otherwise the first
     type that accepts the text."""
     found, problems = [], []
@@ -175,7 +177,7 @@ def _read_as_one(text: str, kinds: Sequence[Any]) -> Any:
         if str in kinds and (kind in (str, NoneType) or (isinstance(kind, type) and issubclass(kind, os.PathLike))):
             continue
         try:
-            found.append(_read(text, kind))
+            found.append(_parse(text, kind))
         except (ValueError, TypeError) as problem:
             problems.append(problem)
     if any(each is None for each in found) and all(isinstance(each, os.PathLike | bytes | None) for each in found):
@@ -197,31 +199,31 @@ def _as_list(text: str, origin: Any, kinds: Sequence[Any]) -> str:
             return f"[{text[1:-1]}]"
         if ":" in text and str not in kinds:
             return f"[{text}]"
-    return _AS_PYTHON.sub(r"[\1]", text)
+    return _TUPLE_REPR.sub(r"[\1]", text)
 
 
-def _item_kinds(kinds: Sequence[Any], count: int, *, are_typed: bool = False) -> Sequence[Any]:
-    """The type of each of `count` items. `are_typed`: the items were typed with only commas between them."""
+def _item_kinds(kinds: Sequence[Any], count: int, *, is_comma_separated: bool = False) -> Sequence[Any]:
+    """The type of each of `count` items. `is_comma_separated`: the items were typed with only commas between them."""
     if len(kinds) < 2 or kinds[-1] is ...:
         kinds = [kinds[0] if kinds else Any] * count
     if len(kinds) != count:
         raise ValueError(f"expected {len(kinds)} values with commas between them, not {count}")
-    if are_typed and any(get_origin(kind) in _SEVERAL for kind in kinds):
+    if is_comma_separated and any(get_origin(kind) in _COLLECTIONS for kind in kinds):
         raise ValueError("expected lists in a list, such as [[1, 2], [3, 4]]")
     return kinds
 
 
-def _read_single(text: str, kind: Any) -> Any:
-    if kind is bool or _is_of_numpy(kind, "bool_"):
+def _parse_scalar(text: str, kind: Any) -> Any:
+    if kind is bool or _is_numpy_type(kind, "bool_"):
         return kind(truth(text))
-    if kind in (int, float) or _is_of_numpy(kind, "integer", "floating"):
-        return _read_number(text, kind)
+    if kind in (int, float) or _is_numpy_type(kind, "integer", "floating"):
+        return _parse_number(text, kind)
     if kind is bytes:
         return os.fsencode(text)
     if kind is NoneType and text.strip().lower() in ("", "none", "null"):
         return None
-    if kind in _MOMENTS:
-        return _read_moment(text.strip(), kind)
+    if kind in _TIME_TYPES:
+        return _parse_time(text.strip(), kind)
     if kind is timedelta:
         if (length_s := seconds_of(text)) is not None:
             return timedelta(seconds=length_s)
@@ -233,10 +235,10 @@ def _read_single(text: str, kind: Any) -> Any:
         members = dict(kind.__members__)
         name = text.strip().removeprefix(f"{kind.__name__}.")
         return _choose(name, members | {str(each.value): each for each in kind if str(each.value) not in members})
-    return _converted(text, kind)
+    return _convert(text, kind)
 
 
-def _read_number(text: str, kind: Any) -> Any:
+def _parse_number(text: str, kind: Any) -> Any:
     """Read a number. `1e6` and `5.0` are also whole numbers, and the minus may be the typographic one."""
     is_whole = issubclass(kind, Integral)
     if is_whole and _THOUSANDS.fullmatch(text):
@@ -262,7 +264,7 @@ def _choose(text: str, choices: dict[str, Any]) -> Any:
     return choices[close[0]]
 
 
-def _read_moment(text: str, kind: Any) -> Any:
+def _parse_time(text: str, kind: Any) -> Any:
     """Read a date or a time. Python accepts more forms than msgspec, and does not accept a number as a time. But it
     does not know `9:30`, and it would read 12.30 as a fraction of a second."""
     for spelling in (text, re.sub(r"(?<![\d.])\d(?!\d)", r"0\g<0>", text)):
@@ -271,17 +273,17 @@ def _read_moment(text: str, kind: Any) -> Any:
                 return kind.fromisoformat(spelling)
         except ValueError:
             continue
-    raise ValueError(f"expected one such as {_MOMENTS[kind]}")
+    raise ValueError(f"expected one such as {_TIME_TYPES[kind]}")
 
 
-def _read_structure(text: str, kind: Any) -> Any:
+def _parse_structure(text: str, kind: Any) -> Any:
     """Read a text in YAML, which includes JSON."""
     value = unspelled(_from_yaml(text, "spelled"), pick=lambda one: str(one) if _LABEL.fullmatch(one) else one.value)
-    return _built(value, _from_yaml(text, "texts"), kind)
+    return _build(value, _from_yaml(text, "texts"), kind)
 
 
 def _from_yaml(text: str, form: Form) -> Any:
-    if found := _PRINTED_QUOTES.search(text):
+    if found := _TYPOGRAPHIC_QUOTES.search(text):
         raise ValueError(f"{found[0][-1]} is no quote here; type plain ones")
     try:
         return parse_yaml(text, "the text", form)
@@ -289,50 +291,50 @@ def _from_yaml(text: str, form: Form) -> Any:
         raise ValueError(str(problem)) from None
 
 
-def _built(value: Any, spelled: Any, kind: Any) -> Any:
+def _build(value: Any, spelled: Any, kind: Any) -> Any:
     """A value of a document, converted to that type. `spelled` is the value as it was typed, with texts for numbers and
     dates. If the value comes from a program, both are the same."""
-    kind = _bare(kind)
+    kind = _unwrap_type(kind)
     origin, kinds = get_origin(kind) or kind, get_args(kind)
     if kind in (Any, object) or (value is None and NoneType in (kind, *kinds)):
         return value
     if origin in (Union, UnionType):
-        return _built_as_one(value, spelled, kinds)
-    if isinstance(value, list) and origin in _SEVERAL:
-        return _SEVERAL[origin](map(_built, value, spelled, _item_kinds(kinds, len(value))))
-    if isinstance(value, list) and _is_of_numpy(origin, "ndarray"):
-        return _array(value, kinds)
+        return _build_union(value, spelled, kinds)
+    if isinstance(value, list) and origin in _COLLECTIONS:
+        return _COLLECTIONS[origin](map(_build, value, spelled, _item_kinds(kinds, len(value))))
+    if isinstance(value, list) and _is_numpy_type(origin, "ndarray"):
+        return _build_array(value, kinds)
     if isinstance(value, list | dict) and (fields := _fields(origin)):
-        return _filled(origin, fields, value, spelled)
+        return _build_record(origin, fields, value, spelled)
     if isinstance(value, dict) and isinstance(origin, type) and issubclass(origin, Mapping):
-        return _mapping(value, spelled, origin, kinds or (Any, Any))
-    if isinstance(spelled, str) and origin not in _SEVERAL:
-        return _read(spelled, kind)
-    return kind(value) if isinstance(kind, type) and issubclass(kind, Enum) else _converted(value, kind)
+        return _build_mapping(value, spelled, origin, kinds or (Any, Any))
+    if isinstance(spelled, str) and origin not in _COLLECTIONS:
+        return _parse(spelled, kind)
+    return kind(value) if isinstance(kind, type) and issubclass(kind, Enum) else _convert(value, kind)
 
 
-def _built_as_one(value: Any, spelled: Any, kinds: Sequence[Any]) -> Any:
+def _build_union(value: Any, spelled: Any, kinds: Sequence[Any]) -> Any:
     if isinstance(spelled, str):
-        return value if isinstance(value, str) and str in kinds else _read_as_one(spelled, kinds)
+        return value if isinstance(value, str) and str in kinds else _parse_union(spelled, kinds)
     if type(value) in kinds:
         return value
     problems: list[Exception] = []
     for kind in kinds:
         try:
-            return _built(value, spelled, kind)
+            return _build(value, spelled, kind)
         except (ValueError, TypeError) as problem:
             problems.append(problem)
     raise problems[0]
 
 
-def _mapping(value: dict[Any, Any], spelled: dict[Any, Any], kind: Any, kinds: Sequence[Any]) -> Any:
+def _build_mapping(value: dict[Any, Any], spelled: dict[Any, Any], kind: Any, kinds: Sequence[Any]) -> Any:
     if len(spelled) != len(value):  # Values that are merged by `<<` are written elsewhere.
         spelled = value
-    made = {}
+    result = {}
     for (key, part), (name, part_spelled) in zip(value.items(), spelled.items(), strict=True):
-        made_key = key if _bare(kinds[0]) is Any else _read(str(name), kinds[0])
-        made[made_key] = _part(name, part, part_spelled, kinds[1])
-    return made if isabstract(kind) else kind(made)
+        converted_key = key if _unwrap_type(kinds[0]) is Any else _parse(str(name), kinds[0])
+        result[converted_key] = _build_field(name, part, part_spelled, kinds[1])
+    return result if isabstract(kind) else kind(result)
 
 
 def _fields(kind: Any) -> dict[str, Any]:
@@ -343,12 +345,12 @@ def _fields(kind: Any) -> dict[str, Any]:
     return hints if is_typeddict(kind) else {name: hints.get(name, Any) for name in signature(kind).parameters}
 
 
-def _mentions_fields(kind: Any) -> bool:
+def _contains_record(kind: Any) -> bool:
     """Whether a type contains such a class."""
-    return bool(_fields(get_origin(kind) or kind)) or any(map(_mentions_fields, get_args(kind)))
+    return bool(_fields(get_origin(kind) or kind)) or any(map(_contains_record, get_args(kind)))
 
 
-def _filled(kind: Any, fields: dict[str, Any], value: Any, spelled: Any) -> Any:
+def _build_record(kind: Any, fields: dict[str, Any], value: Any, spelled: Any) -> Any:
     """An object of a class with fields, from a mapping. If the class is a tuple, a list is also possible."""
     if isinstance(value, list):
         if not issubclass(kind, tuple) or len(value) > len(fields):
@@ -361,22 +363,24 @@ def _filled(kind: Any, fields: dict[str, Any], value: Any, spelled: Any) -> Any:
         required = [name for name, each in signature(kind).parameters.items() if each.default is Parameter.empty]
     if missing := [name for name in fields if name in required and name not in value]:
         raise ValueError(f"the field {missing[0]!r} is missing")
-    return kind(**{name: _part(name, part, spelled.get(name, part), fields[name]) for name, part in value.items()})
+    return kind(
+        **{name: _build_field(name, part, spelled.get(name, part), fields[name]) for name, part in value.items()}
+    )
 
 
-def _part(name: object, value: Any, spelled: Any, kind: Any) -> Any:
+def _build_field(name: object, value: Any, spelled: Any, kind: Any) -> Any:
     try:
-        return _built(value, spelled, kind)
+        return _build(value, spelled, kind)
     except (ValueError, TypeError) as problem:
         raise ValueError(f"{name}: {problem}") from None
 
 
-def _is_of_numpy(kind: Any, *names: str) -> bool:
+def _is_numpy_type(kind: Any, *names: str) -> bool:
     numpy = sys.modules.get("numpy")  # Functions with its types have already imported it.
     return numpy is not None and isinstance(kind, type) and issubclass(kind, tuple(getattr(numpy, n) for n in names))
 
 
-def _array(value: list[Any], kinds: Sequence[Any]) -> Any:
+def _build_array(value: list[Any], kinds: Sequence[Any]) -> Any:
     numpy = sys.modules["numpy"]
     found = numpy.asarray(value)
     if found.dtype.kind not in "biufc":
@@ -385,29 +389,29 @@ def _array(value: list[Any], kinds: Sequence[Any]) -> Any:
     return found.astype(wanted[0]) if wanted and wanted[0] in numpy.sctypeDict.values() else found
 
 
-def _converted(value: object, kind: Any) -> Any:
+def _convert(value: object, kind: Any) -> Any:
     if fields := _fields(kind):
         raise ValueError(f"expected a text such as {{{next(iter(fields))}: ...}}, as JSON or YAML")
     try:
-        return msgspec.convert(value, kind, strict=not isinstance(value, str), dec_hook=_made)
+        return msgspec.convert(value, kind, strict=not isinstance(value, str), dec_hook=_decode_custom)
     except (msgspec.ValidationError, TypeError) as problem:
         found = str(problem)
-        wanted = next((wanted for start, wanted in _WANTED.items() if found.startswith(start)), found)
+        wanted = next((wanted for start, wanted in _MESSAGES.items() if found.startswith(start)), found)
         raise ValueError(wanted) from None
 
 
-def _made(kind: Any, value: object) -> Any:
+def _decode_custom(kind: Any, value: object) -> Any:
     """A value of a type that is created from a text, such as a path or a fraction."""
-    made = get_origin(kind) or kind
-    if isinstance(value, made):
+    result = get_origin(kind) or kind
+    if isinstance(value, result):
         return value
-    if _is_of_numpy(made, "generic"):
-        return made(value)
-    if hasattr(made, "model_validate"):  # As those of pydantic have.
-        return made.model_validate(value)
+    if _is_numpy_type(result, "generic"):
+        return result(value)
+    if hasattr(result, "model_validate"):  # As those of pydantic have.
+        return result.model_validate(value)
     if not isinstance(value, str):
-        raise TypeError(f"expected {made.__name__}, not {type(value).__name__}")
-    if issubclass(made, (Mapping, Sequence, Set)) and not issubclass(made, str):
+        raise TypeError(f"expected {result.__name__}, not {type(value).__name__}")
+    if issubclass(result, (Mapping, Sequence, Set)) and not issubclass(result, str):
         raise TypeError("no text can stand for one")  # The result would consist of letters.
     if not value:
         raise TypeError("expected a value, not an empty text")  # An empty path would be the current folder.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.task import BaseTask
-from meshflow.models.task_series import apart, series
+from meshflow.models.task_series import find_series, singleton_series
 from meshflow.protocol.graph import DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
 
 if TYPE_CHECKING:
@@ -76,12 +76,12 @@ class Dag:
         Raises:
             DirectedAcyclicGraphUndefined: `define` was not called.
         """
-        return self._defined().tasks
+        return self._require_graph().tasks
 
     @property
     def edges(self) -> tuple[Edge, ...]:
         """The edges, by the places of their tasks in `tasks`. Raises as `tasks`."""
-        return self._defined().edges
+        return self._require_graph().edges
 
     def define(self, schema: Schema | None, *, validate: bool = True) -> None:
         """Set the graph: `{parent: children}`, where children are
@@ -112,7 +112,7 @@ class Dag:
             DirectedAcyclicGraphUndefined: `define` was not called.
             InvalidGraph: it has a cycle, or two tasks have the same name.
         """
-        graph = self._defined()
+        graph = self._require_graph()
         if not self._is_checked:
             self._check(graph)
             self._is_checked = True
@@ -122,36 +122,36 @@ class Dag:
         payloads: Sequence[str] = (),
         *,
         persist: bool = False,
-        is_whole: bool = False,
+        is_complete: bool = False,
         fingerprints: Fingerprints | None = None,
     ) -> DagSpec:
         """The dag as the mesh sees it; `payloads` are the digests of the tasks' payloads, in the order of `tasks`.
-        `persist`: whether the results of all tasks are kept, also large ones. `is_whole`: equal digests mean equal
+        `persist`: whether the results of all tasks are kept, also large ones. `is_complete`: equal digests mean equal
         code, because the payloads name all files that it uses. `fingerprints` knows the context of the tasks.
 
         Raises:
             DirectedAcyclicGraphUndefined: `define` was not called.
         """
-        graph = self._defined()
+        graph = self._require_graph()
         names = [task.name for task in graph.tasks]
         parents = {edge.parent for edge in graph.edges}
-        is_one_last = len(parents) == len(names) - 1
-        result = self.result_task or (names[min(set(range(len(names))) - parents)] if is_one_last else "")
+        has_one_sink = len(parents) == len(names) - 1
+        result = self.result_task or (names[min(set(range(len(names))) - parents)] if has_one_sink else "")
         rows = _series(graph.tasks, names, payloads)
-        tasks = [graph.tasks[places[0]] for places in rows]
+        tasks = [graph.tasks[indices[0]] for indices in rows]
         fingerprints = fingerprints or Fingerprints()
-        if payloads and is_whole:
-            found = _computed_once(fingerprints, tasks, [(payloads[each[0]], names[each[0]]) for each in rows])
+        if payloads and is_complete:
+            found = _cached_fingerprints(fingerprints, tasks, [(payloads[each[0]], names[each[0]]) for each in rows])
         else:
             found = [fingerprints.of(task) if payloads else ("", {}) for task in tasks]
         shapes: list[TaskSpec] = []
-        for places, task, (fingerprint, _) in zip(rows, tasks, found, strict=True):
-            options, place = task.job_options, places[0]
-            is_result = task.returns_result and (place not in parents or names[place] == result)
+        for indices, task, (fingerprint, _) in zip(rows, tasks, found, strict=True):
+            options, index = task.job_options, indices[0]
+            is_result = task.returns_result and (index not in parents or names[index] == result)
             shape = TaskSpec(
                 name="",
                 queue=task.queue,
-                payload=payloads[place] if payloads else "",
+                payload=payloads[index] if payloads else "",
                 force_run=bool(task.has_to_run),
                 propagate_skip=bool(task.propagate_skip),
                 retries=options.retries,
@@ -168,7 +168,7 @@ class Dag:
                 has_free_name=task.has_free_name,
                 follows=task.follows,
             )
-            shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(places)
+            shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
         return DagSpec(*head, ingredients=dict(each for each in found if each[1]) if payloads else None)
 
@@ -204,7 +204,7 @@ class Dag:
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._name!r})"
 
-    def _defined(self) -> _Graph:
+    def _require_graph(self) -> _Graph:
         if self._graph is None:
             raise DirectedAcyclicGraphUndefined(f"dag {self._name!r} has no schema; call its define()")
         return self._graph
@@ -215,13 +215,13 @@ class Dag:
         indices: dict[BaseTask, int] = {}
         edges: dict[tuple[int, int], Edge] = {}
         for parent, children in schema.items():
-            above = indices.setdefault(parent, len(indices))
+            parent_index = indices.setdefault(parent, len(indices))
             if children is None and isinstance(parent, BaseTask):
                 continue
             for child, slot in _children(parent, children):
-                below = indices.setdefault(child, len(indices))
+                child_index = indices.setdefault(child, len(indices))
                 # Naming a child twice is one edge: its data would arrive twice otherwise.
-                edges.setdefault((above, below), Edge(above, below, slot))
+                edges.setdefault((parent_index, child_index), Edge(parent_index, child_index, slot))
         return _Graph(tuple(indices), tuple(edges.values()))
 
     def _check(self, graph: _Graph) -> None:
@@ -229,22 +229,22 @@ class Dag:
         check_graph(self._name, [task.name for task in graph.tasks], mapped, graph.edges)
 
 
-_MAX_REMEMBERED = 1024
+_MAX_CACHED = 1024
 
-_remembered: dict[tuple[str, str, str], tuple[str, Ingredients]] = {}
+_fingerprint_cache: dict[tuple[str, str, str], tuple[str, Ingredients]] = {}
 """The fingerprints of the tasks that were packed last, by their context, the digest of the payload and the name."""
 
 
-def _computed_once(
+def _cached_fingerprints(
     fingerprints: Fingerprints, tasks: Sequence[BaseTask], names: Sequence[tuple[str, str]]
 ) -> list[tuple[str, Ingredients]]:
     """As `Fingerprints.of`, which is most of the work of packing. A program may submit the same tasks again and
     again."""
-    global _remembered
+    global _fingerprint_cache
     keys = [(fingerprints.salt, *each) for each in names]
-    known = {key: _remembered.get(key) or fingerprints.of(task) for key, task in zip(keys, tasks, strict=True)}
-    if len(known) <= _MAX_REMEMBERED:
-        _remembered = known if len(_remembered) > _MAX_REMEMBERED else _remembered | known
+    known = {key: _fingerprint_cache.get(key) or fingerprints.of(task) for key, task in zip(keys, tasks, strict=True)}
+    if len(known) <= _MAX_CACHED:
+        _fingerprint_cache = known if len(_fingerprint_cache) > _MAX_CACHED else _fingerprint_cache | known
     return [known[key] for key in keys]
 
 
@@ -253,8 +253,8 @@ def _series(tasks: Sequence[BaseTask], names: Sequence[str], payloads: Sequence[
     whether a task has a result of the run depends on its place."""
     samples = dict(zip(map(type, tasks), tasks, strict=True)).values()
     if any(each.returns_result or not type(each).__module__.startswith("meshflow.") for each in samples):
-        return apart(len(tasks))
-    return series(tasks, names, payloads)
+        return singleton_series(len(tasks))
+    return find_series(tasks, names, payloads)
 
 
 def _children(parent: BaseTask, children: object) -> Iterator[tuple[BaseTask, str | None]]:

@@ -74,13 +74,13 @@ class DataStoreDocument:
         Raises:
             DataStoreDecodeUnknownType: the value cannot be loaded here.
         """
-        match self._store(GetField(self._run, _name_of(section), _checked(key))):
+        match self._store(GetField(self._run, _section_name(section), _validate_key(key))):
             case (True, value):
                 return decode(value, key)
             case (False, _):
                 return default
             case answer:
-                raise _refusal(key, answer)
+                raise _key_error(key, answer)
 
     def set(self, key: str, value: Any, *, section: DataStoreDocumentSection = DataStoreDocumentSection.Data) -> bool:
         """Store `value` at `key`, and create the levels above it if necessary. Returns False if there is no document.
@@ -88,8 +88,8 @@ class DataStoreDocument:
         Raises:
             DataStoreValueError: the value, or a part of it, cannot be pickled.
         """
-        answer = self._store(SetFields(self._run, _name_of(section), {_checked(key): encode(value, key)}))
-        return _accepted(key, answer)
+        answer = self._store(SetFields(self._run, _section_name(section), {_validate_key(key): encode(value, key)}))
+        return _check_answer(key, answer)
 
     def push(self, key: str, value: Any, *, section: DataStoreDocumentSection = DataStoreDocumentSection.Data) -> bool:
         """Append `value` to the list at `key`, and create the list if necessary. Returns False if there is no document.
@@ -108,14 +108,16 @@ class DataStoreDocument:
         does nothing and returns False."""
         return isinstance(values, list) and self._append(key, values, section)
 
-    def keep_notebook(self, dag: str, task: str, content: bytes) -> None:
+    def save_notebook(self, dag: str, task: str, content: bytes) -> None:
         """Save what the page shows of the notebook of a task. Unlike the document, it stays as long as the run."""
         self._store(PutBlob(self._run, notebook_key(dag, task), content))
 
     def _append(self, key: str, values: list[Any], section: DataStoreDocumentSection) -> bool:
         encoded = tuple(encode(value, key) for value in values)
         token = urandom(_TOKEN_BYTES).hex()
-        return _accepted(key, self._store(ExtendField(self._run, _name_of(section), _checked(key), encoded, token)))
+        return _check_answer(
+            key, self._store(ExtendField(self._run, _section_name(section), _validate_key(key), encoded, token))
+        )
 
 
 def __getattr__(name: str) -> Any:
@@ -165,8 +167,8 @@ def decode(value: object, key: str) -> Any:
             )
 
 
-def _encode(value: object, key: str, around: tuple[int, ...]) -> object:
-    """`around` contains the identities of the containers around `value`. A container that contains itself is
+def _encode(value: object, key: str, ancestors: tuple[int, ...]) -> object:
+    """`ancestors` contains the identities of the containers around `value`. A container that contains itself is
     pickled."""
     if value is None or type(value) is bool:
         return value
@@ -181,8 +183,8 @@ def _encode(value: object, key: str, around: tuple[int, ...]) -> object:
     if type(value) is datetime:
         aware = value.replace(tzinfo=UTC) if value.tzinfo is None else value.astimezone(UTC)
         return aware.replace(tzinfo=None, microsecond=aware.microsecond // 1000 * 1000)
-    if id(value) not in around and len(around) < _MAX_NATIVE_DEPTH:
-        inside = (*around, id(value))
+    if id(value) not in ancestors and len(ancestors) < _MAX_NATIVE_DEPTH:
+        inside = (*ancestors, id(value))
         if type(value) is list:
             return [_encode(item, key, inside) for item in value]
         if type(value) is dict and all(map(is_field_name, value)):
@@ -222,23 +224,23 @@ def _unpickle(data: bytes, key: str) -> Any:
         ) from exc
 
 
-def _name_of(section: str) -> str:
+def _section_name(section: str) -> str:
     # Lightflow's sections were plain texts, so texts are accepted, too.
     return DataStoreDocumentSection(section).value
 
 
-def _checked(key: str) -> str:
+def _validate_key(key: str) -> str:
     if not isinstance(key, str) or not all(map(is_field_name, key.split("."))):
         raise DataStoreKeyError(f"{key!r} is no key; a key is one or more names joined by dots, such as 'sample.name'")
     return key
 
 
-def _accepted(key: str, answer: Answer) -> bool:
+def _check_answer(key: str, answer: Answer) -> bool:
     if isinstance(answer, bool):
         return answer
-    raise _refusal(key, answer)
+    raise _key_error(key, answer)
 
 
-def _refusal(key: str, answer: Answer) -> DataStoreKeyError:
+def _key_error(key: str, answer: Answer) -> DataStoreKeyError:
     assert isinstance(answer, Refused), answer
     return DataStoreKeyError(f"the store refused the key {key!r}: {answer.reason}")

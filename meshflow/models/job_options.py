@@ -27,7 +27,7 @@ class JobOptions:
     persist: bool = False
 
 
-def checked_options(task_name: str, *given: Any) -> JobOptions:
+def validate_options(task_name: str, *given: Any) -> JobOptions:
     """The `JobOptions` with these values. They are refused if a value is out of its range, or if they contradict each
     other.
 

@@ -109,20 +109,22 @@ class Option:
                 try:
                     converted = kind(value)
                     # A program may pass 2.5 for an int. Its values are not rounded.
-                    is_cut = self._is_annotated and kind is int and not isinstance(value, str) and converted != value
-                    return value if is_cut else converted
+                    is_truncated = (
+                        self._is_annotated and kind is int and not isinstance(value, str) and converted != value
+                    )
+                    return value if is_truncated else converted
                 except ValueError:
                     if not isinstance(value, str):
                         raise
             elif not self._is_annotated or kind is Any or value is default or _is_same_text(value, default):
                 return value
-            from meshflow.models.conversion import typed  # With msgspec, which few workflows need.
+            from meshflow.models.conversion import convert_to  # With msgspec, which few workflows need.
 
-            return typed(value, kind)
+            return convert_to(value, kind)
         except Exception as exc:  # The value's own __str__ or __int__ may raise anything.
             if self._is_annotated and (value is default or _is_same_text(value, default)):
                 return value
-            raise self._wrong(value, f"{inspect.formatannotation(kind)}: {exc}") from exc
+            raise self._type_error(value, f"{inspect.formatannotation(kind)}: {exc}") from exc
 
     def from_json(self, given: JsonText) -> Any:
         """The value, if it needs no conversion; otherwise its text."""
@@ -149,12 +151,12 @@ class Option:
         if not self._is_annotated or type(converted) in (str, int, float, bool):
             return converted
         if not isinstance(value, str):
-            return converted if _is_kept(converted) else _Whole(converted)
-        from meshflow.models.conversion import plain
+            return converted if _is_lossless(converted) else _PickledValue(converted)
+        from meshflow.models.conversion import to_builtins
 
-        return plain(converted)
+        return to_builtins(converted)
 
-    def is_shown_default(self, given: object) -> bool:
+    def is_redacted_default(self, given: object) -> bool:
         """Whether this is the default as lists and forms show it, with `***` for its secrets.
 
         Raises:
@@ -162,16 +164,16 @@ class Option:
         """
         if not isinstance(given, str) or HIDDEN not in given or HIDDEN in repr(self._default):
             return False
-        shown = without_secrets(self._default, self._name)
-        if HIDDEN not in repr(shown):
+        redacted = without_secrets(self._default, self._name)
+        if HIDDEN not in repr(redacted):
             return False
-        if given == (shown if isinstance(shown, str) else json.dumps(shown, ensure_ascii=False, default=str)):
+        if given == (redacted if isinstance(redacted, str) else json.dumps(redacted, ensure_ascii=False, default=str)):
             return True
         if re.search(r':\*{3}@|=\*{3}(?![^\s&;"])|"\*{3}"', given):
             raise WorkflowArgumentError(f"argument {self._name!r} has {HIDDEN} in the place of a password; type it too")
         return False
 
-    def _wrong(self, value: Any, expected: str) -> WorkflowArgumentError:
+    def _type_error(self, value: Any, expected: str) -> WorkflowArgumentError:
         value = without_secrets(value) if isinstance(value, str) else value  # Before it is cut.
         return WorkflowArgumentError(f"argument {self._name!r} is {value!r:.200}, which is not of type {expected}")
 
@@ -191,7 +193,7 @@ class Parameters(list[Option]):
         Raises:
             WorkflowArgumentError: a value, or a default, cannot be converted.
         """
-        return self._filled(args, lambda option, value: option.convert(value))
+        return self._with_defaults(args, lambda option, value: option.convert(value))
 
     def document(self, args: Mapping[str, Any]) -> dict[str, Any]:
         """The result of `consolidate` in the form of a document, in which `sample.name` is a field of `sample`.
@@ -200,21 +202,21 @@ class Parameters(list[Option]):
             WorkflowArgumentError: as `consolidate`, or `sample` is a value and not a document.
         """
         document: dict[str, Any] = {}
-        for name, value in self._filled(args, lambda option, value: option.document_form(value)).items():
-            place = document
-            *around, last = name.split(".")
-            for each in around:
-                inside = place.get(each, {})
+        for name, value in self._with_defaults(args, lambda option, value: option.document_form(value)).items():
+            section = document
+            *parents, last = name.split(".")
+            for each in parents:
+                inside = section.get(each, {})
                 if not isinstance(inside, dict):
                     raise WorkflowArgumentError(f"there cannot be both arguments, {each!r} and {name!r}")
-                place[each] = place = dict(inside)
-            place[last] = value
+                section[each] = section = dict(inside)
+            section[last] = value
         return document
 
-    def _filled(self, args: Mapping[str, Any], convert: Callable[[Option, Any], Any]) -> dict[str, Any]:
+    def _with_defaults(self, args: Mapping[str, Any], convert: Callable[[Option, Any], Any]) -> dict[str, Any]:
         result = {name: value.value if isinstance(value, JsonText) else value for name, value in args.items()}
         for option in self:
-            if option.name in args and not option.is_shown_default(args[option.name]):
+            if option.name in args and not option.is_redacted_default(args[option.name]):
                 given = args[option.name]
                 result[option.name] = convert(option, option.from_json(given) if isinstance(given, JsonText) else given)
             elif not option.is_required:
@@ -232,9 +234,9 @@ class Parameters(list[Option]):
             if name not in known:
                 close = [each for each in known if each.lower() == name.lower()]
                 close = close or difflib.get_close_matches(name, known, 1)
-                meant = f"did you mean {close[0]!r}? " if close else ""
+                suggestion = f"did you mean {close[0]!r}? " if close else ""
                 has = f"it has {', '.join(known) or 'none'}"
-                raise WorkflowArgumentError(f"{what} has no parameter {name!r}; {meant}{has}")
+                raise WorkflowArgumentError(f"{what} has no parameter {name!r}; {suggestion}{has}")
 
 
 def _type_of(default: object) -> Any:
@@ -245,7 +247,7 @@ def _type_of(default: object) -> Any:
     return tuple[items, ...] if isinstance(default, tuple) else type(default)[items]  # type: ignore
 
 
-class _Whole:
+class _PickledValue:
     """A value that is pickled, because a document would lose a part of it."""
 
     def __init__(self, value: object) -> None:
@@ -255,7 +257,7 @@ class _Whole:
         return copy, (self._value,)
 
 
-def _is_kept(value: object, depth: int = 0) -> bool:
+def _is_lossless(value: object, depth: int = 0) -> bool:
     """Whether a document keeps the complete value. It would lose the time zone and the microseconds of a time. Very
     deep values, such as a list that contains itself, are pickled in any case."""
     if isinstance(value, datetime):
@@ -263,7 +265,7 @@ def _is_kept(value: object, depth: int = 0) -> bool:
     parts = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
     if depth > _MAX_DEPTH or _NOT_PLAIN.isdisjoint(map(type, parts)):
         return True
-    return all(_is_kept(part, depth + 1) for part in parts)
+    return all(_is_lossless(part, depth + 1) for part in parts)
 
 
 def _is_same_text(value: object, default: object) -> bool:

@@ -70,7 +70,7 @@ class TaskSignal:
             DagNameUnknown: the workflow has no dag with this name.
         """
         given = data if isinstance(data, MultiTaskData) else None
-        name: str | None = self._ask("start_dag", name=name_of(dag), data=given)["dag_name"]
+        name: str | None = self._request("start_dag", name=name_of(dag), data=given)["dag_name"]
         return name
 
     def join_dags(self, names: str | Iterable[str | None] | None = None) -> bool:
@@ -83,34 +83,34 @@ class TaskSignal:
         listed: list[str] | None = None
         if names is not None:
             listed = [name for name in ([names] if isinstance(names, str) else names) if name is not None]
-        self._ask("join_dags", names=listed)
+        self._request("join_dags", names=listed)
         return True
 
     def is_completed(self, name: str) -> bool:
         """Whether the dag run `name` (as returned by `start_dag`) has ended in any way. True for unknown names."""
-        return bool(self._ask("is_dag_completed", name=name)["is_completed"])
+        return bool(self._request("is_dag_completed", name=name)["is_completed"])
 
     def stop_dag(self, name: str | None = None) -> bool:
         """Ask the dag run `name` (None: the task's own) to start no new tasks. Returns True, also for unknown names. If
         a task stops its own dag run, none of its successors starts."""
-        self._ask("stop_dag", name=self._dag_name if name is None else name)
+        self._request("stop_dag", name=self._dag_name if name is None else name)
         return True
 
     def stop_workflow(self) -> bool:
         """Ask the workflow and all its dag runs to start no new tasks. Returns True. After that, no successor of the
         task starts."""
-        self._ask("stop_workflow")
+        self._request("stop_workflow")
         return True
 
     @property
     def is_stopped(self) -> bool:
         """Whether the task's own dag run was asked to stop. A long task should check this regularly, and return."""
-        return bool(self._ask("is_dag_stopped", dag_name=self._dag_name)["is_stopped"])
+        return bool(self._request("is_dag_stopped", dag_name=self._dag_name)["is_stopped"])
 
     @property
     def is_aborted(self) -> bool:
         """Whether a task has aborted the run, which is more urgent than a stop."""
-        return bool(self._ask("is_aborted")["is_aborted"])
+        return bool(self._request("is_aborted")["is_aborted"])
 
     @property
     def redis(self) -> "Redis":
@@ -129,7 +129,7 @@ class TaskSignal:
         fileno = getattr(self._client, "stop_fileno", None)
         return None if fileno is None else fileno()
 
-    def _ask(self, action: str, **payload: Any) -> dict[str, Any]:
+    def _request(self, action: str, **payload: Any) -> dict[str, Any]:
         return _send(self._client, Request(action, payload=payload))
 
 

@@ -13,10 +13,10 @@ from typing import Any, Protocol
 from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnActionInvalid, UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.job_options import JobOption, JobOptions, checked_options
+from meshflow.models.job_options import JobOption, JobOptions, validate_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData, compose, taken_apart
+from meshflow.models.task_data import MultiTaskData, compose, to_parts
 
 
 class TaskState(IntEnum):
@@ -46,15 +46,15 @@ InitCallback = Callable[[MultiTaskData, DataStoreDocument, TaskSignal, TaskConte
 FinallyCallback = Callable[[TaskStatus, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
 
 
-_Given = tuple[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext]
+_CallbackArguments = tuple[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext]
 """The arguments of every callback of a task."""
 
 
-_USUAL = astuple(JobOptions())
+_DEFAULT_OPTIONS = astuple(JobOptions())
 """The job options of most tasks. Options that are equal to them, such as 0 for False, need no further check."""
 
 
-_NOT_MADE_OF = frozenset(
+_NOT_FINGERPRINTED = frozenset(
     ("_name", "_queue", "_job_options", "_force_run", "_propagate_skip", "workflow_name", "dag_name")
 )
 
@@ -154,24 +154,24 @@ class BaseTask:
         """
         # In a row and not in loops: there may be a hundred thousand tasks.
         if not isinstance(name, str) or not name:
-            raise _refusal(name, "name", name, "a text that is not empty")
+            raise _option_error(name, "name", name, "a text that is not empty")
         if not isinstance(queue, str) or not queue:
-            raise _refusal(name, "queue", queue, "a text that is not empty")
+            raise _option_error(name, "queue", queue, "a text that is not empty")
         if callback_init is not None:
             if not callable(callback_init):
-                raise _refusal(name, "callback_init", callback_init, "callable")
+                raise _option_error(name, "callback_init", callback_init, "callable")
             self._callback_init = callback_init
         if callback_finally is not None:
             if not callable(callback_finally):
-                raise _refusal(name, "callback_finally", callback_finally, "callable")
+                raise _option_error(name, "callback_finally", callback_finally, "callable")
             self._callback_finally = callback_finally
         if force_run:
             self._force_run = True
         if not propagate_skip:
             self._propagate_skip = False
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
-        if job_options != _USUAL:
-            self._job_options = checked_options(name, *job_options)
+        if job_options != _DEFAULT_OPTIONS:
+            self._job_options = validate_options(name, *job_options)
         self._name = name
         self._queue = queue
 
@@ -292,21 +292,25 @@ class BaseTask:
         """The state of the job, `NOT_QUEUED` before there is one."""
         return "NOT_QUEUED" if self._job_result is None else self._job_result.state
 
-    def made_of(self) -> dict[str, object]:
+    def fingerprint_parts(self) -> dict[str, object]:
         """Everything that affects the result, except the name, the options and the inputs. While it stays the same, a
         retry keeps the result of the task."""
-        return {name: value for name, value in vars(self).items() if name not in _NOT_MADE_OF}
+        return {name: value for name, value in vars(self).items() if name not in _NOT_FINGERPRINTED}
 
-    def share(self, parents: Sequence[str]) -> None:
+    def made_of(self) -> dict[str, object]:
+        """The name of `fingerprint_parts` in version 0.1.0. Fingerprints call this one, so a subclass may override either."""
+        return self.fingerprint_parts()
+
+    def mark_shared(self, parents: Sequence[str]) -> None:
         """Other tasks get the results of these parents too."""
 
-    def named(self, content: Mapping[str, object]) -> dict[str, object]:
-        """The parts of `made_of`, by names for users."""
+    def label_parts(self, content: Mapping[str, object]) -> dict[str, object]:
+        """The parts of `fingerprint_parts`, by names for users."""
         return {f"its {name.lstrip('_').replace('_', ' ')}": value for name, value in content.items()}
 
-    def inputs_of(self, data: MultiTaskData, store: DataStoreDocument) -> object:
+    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """All that the task gets from its run. With the fingerprint, this is the key of its result in the cache."""
-        return self._name, taken_apart(data)
+        return self._name, to_parts(data)
 
     @property
     def _has_callbacks(self) -> bool:
@@ -357,10 +361,10 @@ class BaseTask:
         At the end exactly one of the callbacks is called: `success_callback()`, `stop_callback(exc=StopTask)` or
         `abort_callback(exc=AbortWorkflow)`; none if the task failed. `data` None is one empty dataset.
 
-        Raises the exceptions of `_carry_out`.
+        Raises the exceptions of `_run_with_callbacks`.
         """
-        given = compose([], task_name=self._name) if data is None else data
-        action, raised = self._carry_out(given, store, signal, context)
+        arguments = compose([], task_name=self._name) if data is None else data
+        action, raised = self._run_with_callbacks(arguments, store, signal, context)
         if raised is None:
             if success_callback is not None:
                 success_callback()
@@ -368,7 +372,7 @@ class BaseTask:
             callback(exc=raised)
         return action
 
-    def _carry_out(self, *given: *_Given) -> tuple[Action, StopTask | AbortWorkflow | None]:
+    def _run_with_callbacks(self, *arguments: *_CallbackArguments) -> tuple[Action, StopTask | AbortWorkflow | None]:
         """Run the task with its callbacks. Returns its result, one dataset with the task in its history, and the
         exception that stopped it, if there is one. The owner of the run decides how the run continues, so this sends no
         signal.
@@ -377,30 +381,30 @@ class BaseTask:
             TaskReturnActionInvalid: the task returned neither None nor an Action.
             DataMergeConflict: the datasets cannot be merged into one.
         """
-        context = given[3]  # Programs that run tasks without a mesh may have none.
+        context = arguments[3]  # Programs that run tasks without a mesh may have none.
         self.workflow_name = getattr(context, "workflow_name", self.workflow_name)
         self.dag_name = getattr(context, "dag_name", self.dag_name)
-        action, raised = self._attempt(given)
+        action, raised = self._attempt(arguments)
         if self._callback_finally is not None:
-            raised = self._finish(raised, *given)
+            raised = self._finish(raised, *arguments)
         if raised is None:
-            return self._handed_on(action or Action(given[0])), None
+            return self._finalize_result(action or Action(arguments[0])), None
         if isinstance(raised, StopTask):
-            return self._handed_on(Action(given[0], limit=[] if raised.skip_successors else None)), raised
+            return self._finalize_result(Action(arguments[0], limit=[] if raised.skip_successors else None)), raised
         if isinstance(raised, AbortWorkflow):
-            return self._handed_on(Action(given[0])), raised
-        raise _to_the_point(raised)
+            return self._finalize_result(Action(arguments[0])), raised
+        raise _trim_traceback(raised)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._name!r})"
 
-    def _attempt(self, given: _Given) -> tuple[Action | None, BaseException | None]:
+    def _attempt(self, arguments: _CallbackArguments) -> tuple[Action | None, BaseException | None]:
         try:
             if self.flow_env:
                 os.environ.update(self.flow_env)  # The process takes them back after the task.
             if self._callback_init is not None:
-                self._callback_init(*given)
-            action = self.run(*given)
+                self._callback_init(*arguments)
+            action = self.run(*arguments)
             if action is not None and not isinstance(action, Action):
                 raise TaskReturnActionInvalid(
                     f"task {self._name!r} returned {type(action).__name__} {action!r:.80}; "
@@ -411,27 +415,27 @@ class BaseTask:
             return None, exc
         return action, None
 
-    def _finish(self, raised: BaseException | None, *given: *_Given) -> BaseException | None:
+    def _finish(self, raised: BaseException | None, *arguments: *_CallbackArguments) -> BaseException | None:
         """Call `callback_finally` once, and return the final exception of the task. The callback may stop, abort or
         fail a task, but it cannot undo a failure."""
         assert self._callback_finally is not None
         status = _status(raised)
         try:
-            self._callback_finally(status, *given)
+            self._callback_finally(status, *arguments)
         except BaseException as exc:
             if raised is None or status is not TaskStatus.Error:
                 return exc
             raised.add_note(f"callback_finally of task {self._name!r} raised too: {exc!r}")
         return raised
 
-    def _handed_on(self, action: Action) -> Action:
+    def _finalize_result(self, action: Action) -> Action:
         data = action.data
         data.flatten()
         data.add_task_history(self._name)
         return action
 
 
-def _to_the_point(raised: BaseException) -> BaseException:
+def _trim_traceback(raised: BaseException) -> BaseException:
     """The error. If it is an error of MeshFlow, and no code of a user is in its traceback, the traceback is removed,
     because the message is sufficient."""
     trace = raised.__traceback__
@@ -452,5 +456,5 @@ def _status(raised: BaseException | None) -> TaskStatus:
             return TaskStatus.Error
 
 
-def _refusal(task: object, option: str, value: object, expected: str) -> UsageError:
+def _option_error(task: object, option: str, value: object, expected: str) -> UsageError:
     return UsageError(f"task {task!r}: {option} is {value!r:.80}, but must be {expected}")

@@ -137,7 +137,7 @@ class MultiTaskData:
         Raises:
             DataInvalidIndex: there is no such dataset.
         """
-        self._aliases[alias] = self._checked(index)
+        self._aliases[alias] = self._normalize_index(index)
 
     def get_by_index(self, index: int) -> TaskData:
         """The dataset at `index`; negative ones count from the end.
@@ -145,7 +145,7 @@ class MultiTaskData:
         Raises:
             DataInvalidIndex: there is no such dataset.
         """
-        return self._datasets[self._checked(index)]
+        return self._datasets[self._normalize_index(index)]
 
     def get_by_alias(self, alias: str) -> TaskData:
         """The dataset known as `alias`: the name of the task it came from, or of the slot it was put into.
@@ -165,7 +165,7 @@ class MultiTaskData:
         Raises:
             DataInvalidIndex: there is no such dataset.
         """
-        self._default_index = self._checked(index)
+        self._default_index = self._normalize_index(index)
 
     def set_default_by_alias(self, alias: str) -> None:
         """Use the dataset with the alias `alias` for `data[key]` from now on.
@@ -205,7 +205,7 @@ class MultiTaskData:
         self._default_index = 0
         return None
 
-    def _checked(self, index: int) -> int:
+    def _normalize_index(self, index: int) -> int:
         """`index`, counted from the start."""
         count = len(self._datasets)
         if not -count <= index < count:
@@ -244,7 +244,7 @@ Parts = tuple[list[tuple[dict[Any, Any], list[str]]], dict[str, int], int]
 """Datasets with their histories, aliases, and the default index."""
 
 
-def taken_apart(data: MultiTaskData) -> Parts | MultiTaskData:
+def to_parts(data: MultiTaskData) -> Parts | MultiTaskData:
     """The data in built-in containers, which are pickled ten times as fast. Data of user-defined classes is returned
     unchanged."""
     if type(data) is not MultiTaskData:
@@ -257,7 +257,7 @@ def taken_apart(data: MultiTaskData) -> Parts | MultiTaskData:
     return datasets, data._aliases, data._default_index
 
 
-def put_together(parts: Parts | MultiTaskData) -> MultiTaskData:
+def from_parts(parts: Parts | MultiTaskData) -> MultiTaskData:
     """The data that was taken apart."""
     if isinstance(parts, MultiTaskData):
         return parts
@@ -282,13 +282,13 @@ def compose(inputs: Sequence[tuple[str, str | None, MultiTaskData]], *, task_nam
     return data
 
 
-def no_items() -> MultiTaskData:
+def empty_map_result() -> MultiTaskData:
     """The initial result of a mapped task: a list to which the results of its instances are added."""
     return MultiTaskData(dataset=TaskData({RETURNED: ([],)}))
 
 
-def add_item(items: MultiTaskData, result: MultiTaskData) -> None:
-    """Append the result of the next instance, or None if it was stopped, to a list that `no_items` has made."""
+def append_instance_result(items: MultiTaskData, result: MultiTaskData) -> None:
+    """Append the result of the next instance, or None if it was stopped, to a list that `empty_map_result` has made."""
     items.default_dataset[RETURNED][0].append(returned_by(result))
 
 
@@ -308,11 +308,11 @@ def _merge(source: Mapping[Any, Any], target: dict[Any, Any], path: str) -> None
         if not isinstance(value, dict):
             target[key] = value
             continue
-        here = f"{path}[{key!r}]"
-        below = target.setdefault(key, {})
-        if not isinstance(below, dict):
+        key_path = f"{path}[{key!r}]"
+        nested = target.setdefault(key, {})
+        if not isinstance(nested, dict):
             raise DataMergeConflict(
-                f"datasets cannot be merged: {here} is a dictionary in one and {type(below).__name__} in another; "
+                f"datasets cannot be merged: {key_path} is a dictionary in one and {type(nested).__name__} in another; "
                 "use different keys, or delete one of the two"
             )
-        _merge(value, below, here)
+        _merge(value, nested, key_path)

@@ -13,22 +13,22 @@ from meshflow.protocol.graph import changes
 NAME = "_name"
 """The attribute that contains the name of a task."""
 
-_FEW = 8
+_MIN_TASKS = 8
 """Among fewer tasks, the search takes longer than it saves."""
 
 _MAX_ATTRIBUTES = 40
 """With more different attributes in a dag, the same is true."""
 
 
-def series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]) -> list[range]:
+def find_series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]) -> list[range]:
     """The places of `tasks`, which have these `names`, in series. The tasks of a series have one class, and their
     attributes are the same objects, except for `NAME`. Each of `more` has a value for each task, which is equal in a
     series, too."""
-    contents = list(map(vars, tasks)) if len(tasks) >= _FEW else []
+    contents = list(map(vars, tasks)) if len(tasks) >= _MIN_TASKS else []
     attributes = set[str]().union(*contents) - {NAME}
     is_named = set(map(type, names)) == {str} and all(map(is_, names, map(dict.get, contents, repeat(NAME))))
     if not contents or not is_named or len(attributes) > _MAX_ATTRIBUTES:
-        return apart(len(tasks))
+        return singleton_series(len(tasks))
     starts = {0, len(tasks), *changes([*map(type, tasks)], is_not)}
     for name in attributes:
         starts.update(changes([*map(dict.get, contents, repeat(name), repeat(contents))], is_not))
@@ -37,6 +37,6 @@ def series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]
     return [range(start, end) for start, end in pairwise(sorted(starts))]
 
 
-def apart(size: int) -> list[range]:
+def singleton_series(size: int) -> list[range]:
     """A series for each of so many tasks."""
     return list(map(range, range(size), range(1, size + 1)))

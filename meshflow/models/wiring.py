@@ -20,7 +20,7 @@ from meshflow.sources.state.changed_globals import UsedGlobals
 
 T_co = TypeVar("T_co", covariant=True)
 
-_CHOOSE = "pass it to a task that does this and chooses its successors by Action.of(value, limit=[...])"
+_BRANCH_HINT = "pass it to a task that does this and chooses its successors by Action.of(value, limit=[...])"
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,10 +55,10 @@ class Handle(Generic[T_co]):
 
     # Without these methods, the operations would return True or False, or fail without a reason.
     def __bool__(self) -> bool:
-        self._refuse("asked whether it is true", _CHOOSE)
+        self._refuse("asked whether it is true", _BRANCH_HINT)
 
     def __eq__(self, other: object) -> bool:
-        return self is other or self._refuse("compared", _CHOOSE)
+        return self is other or self._refuse("compared", _BRANCH_HINT)
 
     __hash__ = object.__hash__
 
@@ -79,7 +79,7 @@ class Handle(Generic[T_co]):
             self._refuse(f"asked for its {name!r}")
 
         def _compare(self, other: object) -> NoReturn:
-            self._refuse("compared", _CHOOSE)
+            self._refuse("compared", _BRANCH_HINT)
 
         def _calculate(self, other: object) -> NoReturn:
             self._refuse("calculated with")
@@ -108,16 +108,16 @@ class Wiring:
         self._tasks: dict[str, BaseTask] = {}
         self._children: dict[str, list[BaseTask]] = {}
         self._counts: dict[str, int] = {}
-        self._places: dict[str, int] = {}
+        self._indices: dict[str, int] = {}
         self._globals: dict[FunctionType, UsedGlobals] = {}
 
-    def note_call(self, name: str, function: FunctionType) -> None:
+    def record_call(self, name: str, function: FunctionType) -> None:
         """The task with this function is called."""
         if function not in self._globals:
             self._globals[function] = UsedGlobals(name, function)
-        self._globals[function].note_call()
+        self._globals[function].record_call()
 
-    def free_name(self, name: str) -> str:
+    def unique_name(self, name: str) -> str:
         """`name`, or if a task already has it, `name` with the next number."""
         free = name
         while free in self._tasks:
@@ -127,7 +127,7 @@ class Wiring:
 
     def ordered(self, names: Iterable[str]) -> list[str]:
         """These tasks in the order in which they were called."""
-        return sorted(names, key=self._places.__getitem__)
+        return sorted(names, key=self._indices.__getitem__)
 
     def value_of(self, handle: Handle[Any], user: str) -> ValueOf:
         """The placeholder for the value of `handle` in the arguments of the task `user`.
@@ -144,7 +144,7 @@ class Wiring:
 
     def add(self, task: BaseTask, parents: Iterable[str]) -> Handle[Any]:
         """Record a task that is given the values of `parents`."""
-        self._places[task.name] = len(self._tasks)
+        self._indices[task.name] = len(self._tasks)
         self._tasks[task.name] = task
         self._children[task.name] = []
         for parent in parents:
@@ -161,7 +161,7 @@ class Wiring:
             for child in children if len(children) > 1 else ():
                 shared.setdefault(child.name, []).append(parent)
         for name, parents in shared.items():
-            self._tasks[name].share(parents)
+            self._tasks[name].mark_shared(parents)
         dag = Dag(self._name, queue=queue)
         if isinstance(returned, Handle):
             dag.result_task = self.value_of(returned, "return").task
@@ -179,13 +179,13 @@ class Wiring:
 _current: ContextVar[Wiring | None] = ContextVar("meshflow_wiring", default=None)
 
 
-def current() -> Wiring | None:
+def current_wiring() -> Wiring | None:
     """The wiring of the workflow function that is running; None if there is none."""
     return _current.get()
 
 
 @contextmanager
-def recording(name: str) -> Iterator[Wiring]:
+def record_wiring(name: str) -> Iterator[Wiring]:
     """A wiring for the dag `name` that is the current one within the block."""
     wiring = Wiring(name)
     token = _current.set(wiring)
@@ -195,12 +195,12 @@ def recording(name: str) -> Iterator[Wiring]:
         _current.reset(token)
 
 
-def replaced(value: Any, replace: Callable[[Any], Any]) -> Any:
+def map_leaves(value: Any, replace: Callable[[Any], Any]) -> Any:
     """A copy of `value` in which `replace` was applied to everything except lists, tuples and dictionaries, at any
     depth. The keys of dictionaries stay the same. Named tuples and similar objects are replaced as a whole."""
     kind = type(value)
     if kind is list or kind is tuple:
-        return kind([replaced(each, replace) for each in value])
+        return kind([map_leaves(each, replace) for each in value])
     if kind is dict:
-        return {key: replaced(each, replace) for key, each in value.items()}
+        return {key: map_leaves(each, replace) for key, each in value.items()}
     return replace(value)

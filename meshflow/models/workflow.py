@@ -18,7 +18,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.parameters import Parameters
 from meshflow.models.workflow_function import WorkflowFunction, without_parts
 from meshflow.protocol.graph import Submitted
-from meshflow.sources.script import Script, dotted_name, find_script, place_of
+from meshflow.sources.script import Script, describe_error, dotted_name, find_script
 
 
 class Workflow:
@@ -112,9 +112,9 @@ class Workflow:
             script = Script(path, dotted, libraries)
         except InvalidGraph as exc:
             raise WorkflowDefinitionError(path.stem, exc.graph_name, exc.reason) from exc
-        self.take(script, arguments, validate_arguments=validate_arguments, strict_dag=strict_dag, path=path)
+        self.load_script(script, arguments, validate_arguments=validate_arguments, strict_dag=strict_dag, path=path)
 
-    def take(
+    def load_script(
         self,
         script: Script,
         arguments: Mapping[str, Any] | None = None,
@@ -185,15 +185,17 @@ class Workflow:
             WorkflowArgumentError: an argument cannot be converted.
             WorkflowError: a decorated function has failed; the message names file and line.
         """
-        return {name: dag if isinstance(dag, Dag) else self._made(dag, arguments) for name, dag in self._dags.items()}
+        return {
+            name: dag if isinstance(dag, Dag) else self._build_dag(dag, arguments) for name, dag in self._dags.items()
+        }
 
-    def _made(self, function: WorkflowFunction[...], arguments: Mapping[str, Any]) -> Dag:
+    def _build_dag(self, function: WorkflowFunction[...], arguments: Mapping[str, Any]) -> Dag:
         try:
             dag = function.make_dag(arguments)
         except MeshflowError:
             raise
         except Exception as exc:  # The function is the user's.
-            where = place_of(exc, Path(function.function.__code__.co_filename))
+            where = describe_error(exc, Path(function.function.__code__.co_filename))
             raise WorkflowError(f"workflow {function.name!r} cannot be built: {where}") from exc
         dag.workflow_name = self._name
         return dag

@@ -21,15 +21,15 @@ from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations
-from meshflow.models.conversion import settle
+from meshflow.models.conversion import resolve_field_types
 from meshflow.models.dag import Dag
 from meshflow.models.parameters import Option, Parameters
-from meshflow.models.wiring import current, recording
+from meshflow.models.wiring import current_wiring, record_wiring
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-_NAMED = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
+_KEYWORD_KINDS = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
 
 class WorkflowFunction(Generic[P]):
@@ -75,9 +75,9 @@ class WorkflowFunction(Generic[P]):
             annotations.signature(self.function).bind(*arguments, **keywords)
         except TypeError as exc:
             raise UsageError(f"workflow {self.name!r} cannot be called like this: {exc}") from None
-        if current() is not None:
+        if current_wiring() is not None:
             return self.function(*arguments, **keywords)
-        with recording(self.name) as wiring:
+        with record_wiring(self.name) as wiring:
             returned = self.function(*arguments, **keywords)
         return wiring.dag(self.queue, returned)
 
@@ -85,20 +85,20 @@ class WorkflowFunction(Generic[P]):
         """The other workflow functions that it names, itself or in functions of its module. This is known before it is
         called, because their parameters are not those of the workflow."""
         found, seen = [], {id(self)}
-        named = [*_named_by(self.function)]
-        for each in named:
+        referenced = [*_referenced_values(self.function)]
+        for each in referenced:
             if id(each) in seen:
                 continue
             seen.add(id(each))
             if isinstance(each, WorkflowFunction):
                 found.append(each)
-                named += _named_by(each.function)
+                referenced += _referenced_values(each.function)
             elif isinstance(each, FunctionType) and each.__globals__ is self.function.__globals__:
-                named += _named_by(each)
+                referenced += _referenced_values(each)
             elif isinstance(each, partial):
-                named.append(each.func)
+                referenced.append(each.func)
             elif type(each) in (list, tuple, dict):
-                named += filter(callable, each.values() if isinstance(each, dict) else each)
+                referenced += filter(callable, each.values() if isinstance(each, dict) else each)
         return found
 
     def check_known(self, arguments: Mapping[str, Any]) -> None:
@@ -120,7 +120,7 @@ class WorkflowFunction(Generic[P]):
         converted = self.parameters.consolidate(arguments)
         make: Callable[..., Dag] = self
         known = {option.name: converted[option.name] for option in self.parameters if option.name in converted}
-        return Context().run(make, **known) if current() is not None else make(**known)
+        return Context().run(make, **known) if current_wiring() is not None else make(**known)
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.name!r})"
@@ -148,7 +148,7 @@ def workflow(function: Any = None, /, *, name: str | None = None, queue: str = "
     return lambda decorated: WorkflowFunction(decorated, name, queue, warm)
 
 
-def _named_by(function: Any) -> Iterator[Any]:
+def _referenced_values(function: Any) -> Iterator[Any]:
     """The global and enclosed values that a function uses, except for their `name`."""
     codes = [function.__code__]
     for code in codes:
@@ -166,23 +166,23 @@ def without_parts(found: Sequence[T]) -> list[T]:
     """The dags and workflow functions of a script, except the functions that are only parts of others."""
     functions = [each for each in found if isinstance(each, WorkflowFunction)]
     parts: dict[object, Sequence[object]] = {each: each.parts() for each in functions} if len(functions) > 1 else {}
-    inner = [part for whole, of in parts.items() for part in of if whole not in parts.get(part, ())]
+    inner = [part for outer, of in parts.items() for part in of if outer not in parts.get(part, ())]
     return [each for each in found if each not in inner]
 
 
 def _option(workflow_name: str, parameter: inspect.Parameter, docstring: str, names: dict[str, Any]) -> Option:
-    if parameter.kind not in _NAMED:
+    if parameter.kind not in _KEYWORD_KINDS:
         where = f"parameter {parameter.name!r} of workflow {workflow_name!r}"
         raise UsageError(f"{where} cannot be given by its name; use plain parameters only, without *, ** and /")
     is_required = parameter.default is inspect.Parameter.empty
     line = re.search(rf"^\s*{parameter.name}: +(.+)$", docstring, re.MULTILINE)
     default = None if is_required else parameter.default
-    kind = _kind(parameter.annotation, names)
-    settle(kind)
+    kind = _annotation_type(parameter.annotation, names)
+    resolve_field_types(kind)
     return Option.of_function(parameter.name, default, line and line[1], kind, is_required=is_required)
 
 
-def _kind(annotation: Any, names: dict[str, Any]) -> Any:
+def _annotation_type(annotation: Any, names: dict[str, Any]) -> Any:
     """The type of an option; Any if there is no annotation, or if it cannot be understood."""
     if annotation is inspect.Parameter.empty:
         return Any

@@ -1,6 +1,6 @@
 """The part of an executed notebook that is kept in the store, for the page and the report.
 
-Invariant: it has at most `MOST_BYTES`, however large the notebook is. It says what is left out, and the cell that has
+Invariant: it has at most `MAX_BYTES`, however large the notebook is. It says what is left out, and the cell that has
 failed is left out last.
 """
 
@@ -8,38 +8,38 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-MOST_BYTES = 2 * 1024 * 1024
+MAX_BYTES = 2 * 1024 * 1024
 
-_MOST_CHARS = 16_000
+_MAX_CHARS = 16_000
 """Below the length at which the page cuts off the end of a text."""
 _NOTE_BYTES = 100
 """Room for the note about cells that are left out."""
-_PICTURES = ("image/png", "image/jpeg", "image/svg+xml")
-_LEFT_OUT = {"text": "(this output is left out, because the notebook is too large)"}
+_IMAGE_TYPES = ("image/png", "image/jpeg", "image/svg+xml")
+_OMITTED = {"text": "(this output is left out, because the notebook is too large)"}
 
 _Json = dict[str, Any]
 
 
-def excerpt(notebook: Mapping[str, Any], name: str, most_bytes: int = MOST_BYTES) -> bytes:
+def excerpt(notebook: Mapping[str, Any], name: str, max_bytes: int = MAX_BYTES) -> bytes:
     """The cells with their texts and pictures, as JSON in the structure of a notebook, with `name` in its metadata."""
     cells = [_cell(cell) for cell in notebook["cells"]]
-    kept = {"metadata": {"name": name}, "cells": cells}
-    surplus = _length(kept) - most_bytes
+    content = {"metadata": {"name": name}, "cells": cells}
+    surplus = _length(content) - max_bytes
     outputs = [output for cell in cells for output in cell["outputs"] if "traceback" not in output]
     for output in sorted(outputs, key=_length, reverse=True) if surplus > 0 else ():
-        if surplus <= 0 or (saved := _length(output) - _length(_LEFT_OUT)) <= 0:
+        if surplus <= 0 or (saved := _length(output) - _length(_OMITTED)) <= 0:
             break
         surplus -= saved
         output.clear()
-        output.update(_LEFT_OUT)
+        output.update(_OMITTED)
     if surplus > 0:
-        kept["cells"] = _fewer(cells, surplus + _NOTE_BYTES)
-    return json.dumps(kept).encode()
+        content["cells"] = _drop_cells(cells, surplus + _NOTE_BYTES)
+    return json.dumps(content).encode()
 
 
-def _fewer(cells: list[_Json], surplus: int) -> list[_Json]:
+def _drop_cells(cells: list[_Json], surplus: int) -> list[_Json]:
     """Without as many cells as have `surplus` bytes: first those after the last error, then those at the beginning."""
-    failed = [place for place, cell in enumerate(cells) if any("traceback" in each for each in cell["outputs"])]
+    failed = [index for index, cell in enumerate(cells) if any("traceback" in each for each in cell["outputs"])]
     start, end = 0, len(cells)
     while surplus > 0 and start < end:
         if end - 1 > (failed[-1] if failed else start):
@@ -54,21 +54,21 @@ def _fewer(cells: list[_Json], surplus: int) -> list[_Json]:
 
 def _cell(cell: Mapping[str, Any]) -> _Json:
     outputs = [_output(each) for each in cell.get("outputs", ())]
-    return {"cell_type": cell["cell_type"], "source": _cut("".join(cell["source"])), "outputs": outputs}
+    return {"cell_type": cell["cell_type"], "source": _truncate("".join(cell["source"])), "outputs": outputs}
 
 
 def _output(output: Mapping[str, Any]) -> _Json:
     if "traceback" in output:
         text = "\n".join(output["traceback"])
-        return {"traceback": output["traceback"] if len(text) <= _MOST_CHARS else [_cut(text)]}
+        return {"traceback": output["traceback"] if len(text) <= _MAX_CHARS else [_truncate(text)]}
     data = output.get("data", {})
-    if kind := next((kind for kind in _PICTURES if kind in data), None):
+    if kind := next((kind for kind in _IMAGE_TYPES if kind in data), None):
         return {"data": {kind: "".join(data[kind])}}
-    return {"text": _cut("".join(output.get("text") or data.get("text/plain", "")))}
+    return {"text": _truncate("".join(output.get("text") or data.get("text/plain", "")))}
 
 
-def _cut(text: str) -> str:
-    half, more = _MOST_CHARS // 2, len(text) - _MOST_CHARS
+def _truncate(text: str) -> str:
+    half, more = _MAX_CHARS // 2, len(text) - _MAX_CHARS
     return text if more <= 0 else f"{text[:half]}\n... ({more} characters are left out) ...\n{text[-half:]}"
 
 

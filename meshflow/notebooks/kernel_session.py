@@ -31,7 +31,7 @@ CANNOT_RUN = 2
 _MAX_PATH_BYTES = 107 - len("/meshflow-kernel-12345678/kernel-12345")
 """The limit for the folder above the folder of a session, because the path of a socket can have at most 107 bytes."""
 
-_MOST_ERROR_CHARS = 1000
+_MAX_ERROR_CHARS = 1000
 
 _COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 
@@ -77,7 +77,7 @@ def main(notebook: str, output: str, folder: str, values: str, kernel: str, *nam
 
     class Client(NotebookClient):  # type: ignore[misc]  # nbclient is not there when types are checked.
         def output(self, outs: Any, msg: Any, display_id: Any, cell_index: int) -> Any:
-            show(msg["msg_type"], msg["content"])
+            print_output(msg["msg_type"], msg["content"])
             return super().output(outs, msg, display_id, cell_index)
 
     options = {"kernel_name": kernel} if kernel else {}
@@ -90,15 +90,15 @@ def main(notebook: str, output: str, folder: str, values: str, kernel: str, *nam
         manager.ip = f"{sockets}/kernel"
         known = manager.kernel_spec_manager.find_kernel_specs()
         if manager.kernel_name not in known:
-            there = ", ".join(map(repr, known)) or "none"
-            print(f"this node has no kernel {manager.kernel_name!r}; choose by kernel=: {there}", file=sys.stderr)
+            available = ", ".join(map(repr, known)) or "none"
+            print(f"this node has no kernel {manager.kernel_name!r}; choose by kernel=: {available}", file=sys.stderr)
             return CANNOT_RUN
         try:
             client.execute()
         except CellExecutionError as exc:
             is_ours = bool(names) and book.cells[-1].outputs
             place = "reading its results" if is_ours else f"cell {client.code_cells_executed}"
-            error = ": ".join(filter(None, (exc.ename, exc.evalue)))[:_MOST_ERROR_CHARS]
+            error = ": ".join(filter(None, (exc.ename, exc.evalue)))[:_MAX_ERROR_CHARS]
             Path(values).with_name("error").write_text(f"{place} raised {error}", encoding="utf-8", errors="replace")
             return CELL_FAILED
         except DeadKernelError:
@@ -117,12 +117,12 @@ def main(notebook: str, output: str, folder: str, values: str, kernel: str, *nam
 def folder_for_sockets() -> str:
     """The folder for temporary files; another one if the path of a socket in it would be too long."""
     own = tempfile.gettempdir()
-    places = (own, os.environ.get("XDG_RUNTIME_DIR", ""), "/tmp", "/dev/shm")
-    short = [each for each in places if each and len(os.fsencode(each)) <= _MAX_PATH_BYTES]
+    candidates = (own, os.environ.get("XDG_RUNTIME_DIR", ""), "/tmp", "/dev/shm")
+    short = [each for each in candidates if each and len(os.fsencode(each)) <= _MAX_PATH_BYTES]
     return next((each for each in short if os.access(each, os.W_OK | os.X_OK)), own)
 
 
-def show(kind: str, content: Mapping[str, Any]) -> None:
+def print_output(kind: str, content: Mapping[str, Any]) -> None:
     """Print the output of a cell, or the traceback of its error."""
     if kind == "stream":
         print(content["text"], end="", file=sys.stderr if content["name"] == "stderr" else sys.stdout, flush=True)

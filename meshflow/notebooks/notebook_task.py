@@ -105,7 +105,7 @@ class NotebookTask(Step):
         return self.KINDS[:1] if self._image is None else self.KINDS[1:]
 
     @property
-    def gives(self) -> tuple[str, ...]:
+    def result_names(self) -> tuple[str, ...]:
         """The variables of the notebook that the task passes on."""
         return self._results
 
@@ -115,15 +115,17 @@ class NotebookTask(Step):
         params = () if isinstance(self._params, dict) else (self._varnames.get(name, name) for name in self._params)
         return (*params, *self._output.placeholders, *self._names_in_files)
 
-    def inputs_of(self, data: MultiTaskData, store: DataStoreDocument) -> object:
+    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """As for other steps, with the notebook on this node, unless it is one of the inputs."""
         is_input = self.has_files and not os.path.isabs(self._notebook)
-        notebook = None if is_input else _code_of(Path(self._workspace or "").absolute() / self._notebook)
-        return super().inputs_of(data, store), notebook
+        notebook = None if is_input else _code_cells(Path(self._workspace or "").absolute() / self._notebook)
+        return super().cache_inputs(data, store), notebook
 
-    def made_of(self) -> dict[str, object]:
+    def fingerprint_parts(self) -> dict[str, object]:
         """As for all tasks, with the code of the notebook, if the file exists on the host of the submission."""
-        return super().made_of() | {"notebook": _code_of(Path(self._workspace or "").absolute() / self._notebook)}
+        return super().fingerprint_parts() | {
+            "notebook": _code_cells(Path(self._workspace or "").absolute() / self._notebook)
+        }
 
     def check(self, names: Collection[str]) -> None:
         """As `Step.check`, including the placeholders of the output."""
@@ -148,30 +150,30 @@ class NotebookTask(Step):
         And the exceptions of `Step._staged`.
         """
         variables = Variables(unspelled(self._vars), data, store)
-        output = self._output.filled(self.name, variables)
-        with self._staged(data, store, kept=output) as staged:
+        output = self._output.render(self.name, variables)
+        with self._staged(data, store, report=output) as staged:
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
                 session = Session(Path(folder), workspace / output, workspace, self._kernel, self._results, self._env)
                 self._prepare(workspace / self._notebook, session, self._values(variables))
-                observer.note_notebook(_code_of(workspace / self._notebook) or (), str(workspace))
+                observer.record_notebook(_code_cells(workspace / self._notebook) or (), str(workspace))
                 try:
-                    for name, value in self._executed(session, abort_watch(signal)).items():
+                    for name, value in self._execute(session, abort_watch(signal)).items():
                         data[name] = value
                 finally:
-                    _keep(session.notebook, output, store, context)
+                    _save_excerpt(session.notebook, output, store, context)
         return Action(data)
 
-    def _executed(self, session: Session, stop: StopSignal | None) -> dict[str, Any]:
+    def _execute(self, session: Session, stop: StopSignal | None) -> dict[str, Any]:
         """The results of the notebook."""
         stdout, stderr = RecordedOutput(1), RecordedOutput(2)
         if self._image is None:
-            code = session.run_here(stdout, stderr, stop)
+            code = session.run_on_node(stdout, stderr, stop)
         else:
-            code = session.run_in(self._image, self._runtime, stdout, stderr, stop)
+            code = session.run_in_container(self._image, self._runtime, stdout, stderr, stop)
         if code:
             raise StepFailed(self.name, StepResult(code, (stdout.text,), (stderr.text,)), session.error())
-        return self._loaded(session.values)
+        return self._load_results(session.values)
 
     def _values(self, variables: Variables) -> dict[str, object]:
         if isinstance(self._params, dict):
@@ -200,7 +202,7 @@ class NotebookTask(Step):
         except OSError as exc:
             raise WorkflowError(f"the notebook of task {self.name!r} cannot be read or written: {exc}") from exc
 
-    def _loaded(self, values: Path) -> dict[str, Any]:
+    def _load_results(self, values: Path) -> dict[str, Any]:
         if not self._results:
             return {}
         try:
@@ -210,15 +212,15 @@ class NotebookTask(Step):
         return loaded
 
 
-def _keep(notebook: Path, name: str, store: DataStoreDocument, context: TaskContext) -> None:
+def _save_excerpt(notebook: Path, name: str, store: DataStoreDocument, context: TaskContext) -> None:
     """Save the executed notebook for the page. A problem with this does not change how the task ends."""
     try:
-        store.keep_notebook(context.dag_name, context.task_name, excerpt(json.loads(notebook.read_bytes()), name))
+        store.save_notebook(context.dag_name, context.task_name, excerpt(json.loads(notebook.read_bytes()), name))
     except (OSError, MeshflowError, ValueError, LookupError, TypeError, AttributeError) as problem:
         print(f"the page cannot show the executed notebook: {problem}", file=sys.stderr)
 
 
-def _code_of(notebook: Path) -> list[tuple[str, object]] | None:
+def _code_cells(notebook: Path) -> list[tuple[str, object]] | None:
     """The code cells of the notebook, without output but with their tags; None if the notebook cannot be read."""
     try:
         cells = json.loads(read_text(notebook))["cells"]

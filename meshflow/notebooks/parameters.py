@@ -33,7 +33,9 @@ def with_parameters(notebook: Mapping[str, Any], values: Mapping[str, object]) -
     cells = [cell for cell in changed["cells"] if INJECTED_TAG not in _tags(cell)]
     if values:
         place = next((index for index, cell in enumerate(cells, start=1) if DEFAULTS_TAG in _tags(cell)), 0)
-        cells.insert(place, _cell("\n".join(f"{_checked(name)} = {literal(name, values[name])}" for name in values)))
+        cells.insert(
+            place, _cell("\n".join(f"{_validate_name(name)} = {literal(name, values[name])}" for name in values))
+        )
         if changed.get("nbformat_minor", 0) >= _MINOR_WITH_IDS:
             cells[place]["id"] = INJECTED_TAG
     changed["cells"] = cells
@@ -70,7 +72,7 @@ def literal(name: str, value: object) -> str:
     )
 
 
-def _checked(name: str) -> str:
+def _validate_name(name: str) -> str:
     if not name.isidentifier() or iskeyword(name):
         raise WorkflowError(f"parameter {name!r} is no name of a variable")
     return name

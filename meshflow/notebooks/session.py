@@ -53,34 +53,36 @@ class Session:
         except OSError:
             return ""
 
-    def run_here(self, stdout: Sink, stderr: Sink, stop: StopSignal | None) -> int:
+    def run_on_node(self, stdout: Sink, stderr: Sink, stop: StopSignal | None) -> int:
         """Run it in the environment of this node. Returns the exit code of `kernel_session`; raises as
         `ProcessGroup.wait`."""
         # -P: Python must not import modules from the folder of the program.
         program = (sys.executable, "-P", str(_PROGRAM), *self._arguments(str))
-        beside = {} if importer.entered is None else {"PYTHONPATH": importer.entered.path_of_programs}
-        env = {**os.environ, **beside, **self.env}
+        python_path = {} if importer.active is None else {"PYTHONPATH": importer.active.python_path}
+        env = {**os.environ, **python_path, **self.env}
         with running(program, stdout=stdout, stderr=stderr, cwd=self.workspace, env=env) as group:
             return group.wait(stop)
 
-    def run_in(self, image: str, runtime: str | None, stdout: Sink, stderr: Sink, stop: StopSignal | None) -> int:
+    def run_in_container(
+        self, image: str, runtime: str | None, stdout: Sink, stderr: Sink, stop: StopSignal | None
+    ) -> int:
         """Run the notebook in a container, which can access only `folder` and the workspace. `output` must be in the
-        workspace. Raises the exceptions of `run_order`."""
-        from meshflow.containers.order import WORKSPACE, Mount, Order  # Few notebooks need it.
-        from meshflow.containers.running import ready_runtime, run_order
+        workspace. Raises the exceptions of `run_container`."""
+        from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount  # Few notebooks need it.
+        from meshflow.containers.running import find_runtime, run_container
 
-        def seen(path: Path) -> str:
+        def map_path(path: Path) -> str:
             is_own = path.is_relative_to(self.folder)
             return f"{_FOLDER}/{path.name}" if is_own else os.path.relpath(path, self.workspace)
 
-        program = ("python", seen(Path(shutil.copy(_PROGRAM, self.folder))), *self._arguments(seen))
+        program = ("python", map_path(Path(shutil.copy(_PROGRAM, self.folder))), *self._arguments(map_path))
         mounts = (
             Mount(str(self.workspace), WORKSPACE, is_writable=True),
             Mount(str(self.folder), _FOLDER, is_writable=True),
         )
-        order = Order(image, program, mounts, self.env, os.geteuid(), os.getegid())
-        return run_order(ready_runtime(runtime), order, stdout, stderr, stop=stop)
+        spec = ContainerSpec(image, program, mounts, self.env, os.geteuid(), os.getegid())
+        return run_container(find_runtime(runtime), spec, stdout, stderr, stop=stop)
 
-    def _arguments(self, seen: Callable[[Path], str]) -> tuple[str, ...]:
+    def _arguments(self, map_path: Callable[[Path], str]) -> tuple[str, ...]:
         paths = (self.notebook, self.output, self.workspace, self.values)
-        return (*map(seen, paths), self.kernel, *self.results)
+        return (*map(map_path, paths), self.kernel, *self.results)

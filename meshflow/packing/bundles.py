@@ -27,8 +27,8 @@ from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import process_environment
 from meshflow.interpreter.python_version import PYTHON, refuse_byte_code
 from meshflow.models.action import Named
-from meshflow.models.task_series import NAME, series
-from meshflow.packing.copies import is_simple, moulded, remaker
+from meshflow.models.task_series import NAME, find_series
+from meshflow.packing.copies import code_factory, is_simple, task_factory
 from meshflow.pickling import class_states, random_streams
 from meshflow.pickling.pickler import (
     MAX_PAYLOAD_BYTES,
@@ -36,12 +36,12 @@ from meshflow.pickling.pickler import (
     TaskUnpickler,
     check_size,
     dump_simple,
+    explain_unpicklable,
+    format_error,
     loads,
-    reason_of,
-    refusal_of,
 )
 from meshflow.sources import importer, module_state
-from meshflow.sources.importer import Entered, Origin, enter
+from meshflow.sources.importer import ActiveSnapshot, Origin, activate
 from meshflow.sources.profiling import References
 from meshflow.sources.state import settings
 
@@ -63,7 +63,7 @@ _DIGEST_BYTES = 16
 _REFERENCE_BYTES = 8
 """The size of a reference to a pickle that the bundle already contains."""
 
-_STEP = 64
+_CHUNK_STEP = 64
 """The number of similar tasks that are added to a bundle at once."""
 
 _BUNDLE_BYTES = 64 * 1024
@@ -77,13 +77,13 @@ def pack_tasks(
     max_bytes: int = MAX_PAYLOAD_BYTES,
     origin: Origin | None = None,
     environment: Mapping[str, str] | None = None,
-    sent: settings.Sent | None = None,
+    library_settings: settings.PickledSettings | None = None,
     references: References | None = None,
     fingerprints: Mapping[str, str] | None = None,
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code,
-    and `sent` settings of libraries. What the code refers to is added to `references`. `fingerprints` are those of
+    and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` are those of
     the tasks with `cache`, by name.
 
     The names of the tasks must be unique.
@@ -95,27 +95,27 @@ def pack_tasks(
     bundles: dict[str, bytes] = {}
     names = [task.name for task in tasks]
     instances: dict[str, bytes] = {}
-    for code, first, group in _by_code(tasks, names, instances):
+    for code, first, group in _group_by_code(tasks, names, instances):
         shared = _dump_code(code, first, references or References())
         for members in _chunks(group, names, len(shared), max_bytes):
             content: dict[Any, object] = {}
-            for places, packed in members:
-                content.update(zip(names[places.start : places.stop], repeat(packed)))
+            for indices, packed in members:
+                content.update(zip(names[indices.start : indices.stop], repeat(packed)))
             if own := fingerprints and {name: fingerprints[name] for name in content if name in fingerprints}:
                 content[_FINGERPRINTS] = own
-            if lean := instances and {name: instances[name] for name in content if name in instances}:
-                content[_INSTANCES] = lean
+            if slim := instances and {name: instances[name] for name in content if name in instances}:
+                content[_INSTANCES] = slim
             if origin is not None:
                 content[None] = tuple(origin)
             if environment:
                 content[""] = dict(environment)
-            if sent:
-                content[_SETTINGS] = dict(sent)
+            if library_settings:
+                content[_SETTINGS] = dict(library_settings)
             bundle = dump_simple((PYTHON, shared, content))
             digest = blake2b(bundle, digest_size=_DIGEST_BYTES).hexdigest()
             bundles[digest] = bundle
-            for places, _ in members:
-                digests[places.start : places.stop] = [digest] * len(places)
+            for indices, _ in members:
+                digests[indices.start : indices.stop] = [digest] * len(indices)
     return digests, bundles
 
 
@@ -142,12 +142,12 @@ class Bundle:
         self._settings: Any = self._tasks.pop(_SETTINGS, {})
         self._folder = self._environment.pop(FOLDER, "")
         self._origin = None if origin is None else Origin(*origin)
-        self._entered: Entered | None = None
+        self._active: ActiveSnapshot | None = None
         """The snapshot that was entered when the code was created; None: there was none."""
         self._make_code: Callable[[], list[object]] | None = None
         """None before the first task is created."""
         self._patches: module_state.Patches | None = None
-        self._moulds: dict[bytes, Callable[[Sequence[object]], object] | None] = {}
+        self._factories: dict[bytes, Callable[[Sequence[object]], object] | None] = {}
         """For each pickle that tasks share, the function that creates these tasks; None: it must be unpickled each
         time."""
 
@@ -162,31 +162,31 @@ class Bundle:
             if self._python != PYTHON:
                 refuse_byte_code(self._code, self._python)
             if (self._environment or self._folder) and importer.provider is not None:
-                process_environment.put(self._environment)  # The process takes both back after the task.
+                process_environment.set_variables(self._environment)  # The process takes both back after the task.
                 if "TZ" in self._environment or process_environment.REMOVED in self._environment:
                     time.tzset()
                 self._enter_folder()
-            entered = enter(self._origin)
+            active = activate(self._origin)
             if importer.provider is not None:
                 settings.apply(self._settings)
-            if entered is not self._entered:
-                self._make_code, self._entered = None, entered
-                self._moulds.clear()
+            if active is not self._active:
+                self._make_code, self._active = None, active
+                self._factories.clear()
             is_first = self._make_code is None
             if self._make_code is None:
-                self._make_code = remaker(loads(self._code)) or partial(loads, self._code)
+                self._make_code = code_factory(loads(self._code)) or partial(loads, self._code)
             packed, code = (is_instance and self._instances.get(name)) or self._tasks[name], self._make_code()
             if is_first:
-                self._patches = module_state.patches_by(code, (self._code, entered))
+                self._patches = module_state.find_patches(code, (self._code, active))
             module_state.current, self._last_code = self._patches, code
-            if entered is not None:
-                entered.code = code
+            if active is not None:
+                active.code = code
             if isinstance(packed, bytes):
                 return TaskUnpickler(packed, code).load()
-            return self._alike(*packed, name, code)
+            return self._clone(*packed, name, code)
         except Exception as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
             raise WorkflowImportError(
-                f"task {name!r} cannot be loaded on this node: {reason_of(exc)}; {self._hint()}"
+                f"task {name!r} cannot be loaded on this node: {format_error(exc)}; {self._hint()}"
             ) from exc
         finally:
             class_states.is_loading_task = False
@@ -198,11 +198,11 @@ class Bundle:
             if self._folder and self._make_code is None:
                 print(f"relative paths start at the folder of this node: {problem}", file=sys.stderr)
 
-    def set_for_tasks(self) -> tuple[dict[str, str], dict[str, bytes]]:
+    def environment_and_settings(self) -> tuple[dict[str, str], dict[str, bytes]]:
         """The environment variables and the pickled settings of libraries for its tasks."""
         return dict(self._environment), dict(self._settings)
 
-    def take_code(self) -> Sequence[object]:
+    def pop_code(self) -> Sequence[object]:
         """The functions and classes of the last task, to which the bundle then no longer refers."""
         code, self._last_code = self._last_code, ()
         return code
@@ -211,11 +211,11 @@ class Bundle:
         """The fingerprint of a task with `cache`. Bundles of earlier builds have none; there it is their `digest`."""
         return str(self._fingerprints.get(name, f"{digest}/{name}"))
 
-    def _alike(self, pickled: bytes, attribute: str, name: str, code: list[object]) -> Any:
+    def _clone(self, pickled: bytes, attribute: str, name: str, code: list[object]) -> Any:
         """A task that differs only in its name from the pickled one."""
-        if pickled not in self._moulds:
-            self._moulds[pickled] = moulded(TaskUnpickler(pickled, code).load(), code)
-        make = self._moulds[pickled]
+        if pickled not in self._factories:
+            self._factories[pickled] = task_factory(TaskUnpickler(pickled, code).load(), code)
+        make = self._factories[pickled]
         task = TaskUnpickler(pickled, code).load() if make is None else make(code)
         vars(task)[attribute] = name
         return task
@@ -236,7 +236,7 @@ _Members = list[tuple[range, _Packed]]
 """Places of tasks, and the form of each of these in a bundle."""
 
 
-def _by_code(
+def _group_by_code(
     tasks: Sequence[Named], names: Sequence[str], instances: dict[str, bytes], shared: Collection[int] = ()
 ) -> list[tuple[list[object], Named, _Members]]:
     """The pickled tasks, in groups that use the same functions and classes. Each group has this code, its first task,
@@ -247,47 +247,47 @@ def _by_code(
     pickler = TaskPickler()
     users = Counter[int]()
     groups: dict[tuple[int, ...], tuple[list[object], Named, _Members]] = {}
-    for places in series(tasks, names):
-        is_one = len(places) > 1 and is_simple(type(tasks[places[0]]))
-        for place in places[:1] if is_one else places:
-            task = tasks[place]
+    for indices in find_series(tasks, names):
+        is_series = len(indices) > 1 and is_simple(type(tasks[indices[0]]))
+        for index in indices[:1] if is_series else indices:
+            task = tasks[index]
             pickler.shared = shared
             try:
                 data = pickler.dump_task(task)
             except Exception as exc:  # A user's __reduce__ may raise anything.
-                raise _blame(task, exc) from exc
+                raise _pickle_error(task, exc) from exc
             if pickler.generators:
-                users.update([*map(id, pickler.generators)] * (2 if is_one else 1))
-                users.update(map(id, _for_all_instances(task)))
+                users.update([*map(id, pickler.generators)] * (2 if is_series else 1))
+                users.update(map(id, _shared_generators(task)))
                 pickler.generators.clear()
             if len(data) > _LARGE_MAP_BYTES and hasattr(task, "for_instances"):
-                if 2 * len(lean := pickler.dump_variant(task.for_instances())) < len(data):
-                    instances[names[place]] = lean
+                if 2 * len(slim := pickler.dump_variant(task.for_instances())) < len(data):
+                    instances[names[index]] = slim
                 pickler.generators.clear()
             # The ids stay unique because the groups keep the code alive.
             members = groups.setdefault(tuple(map(id, pickler.code)), (pickler.code, task, []))[2]
-            members.append((range(place, place + 1), data))
-            if is_one:
-                members.append((places[1:], (data, NAME)))
+            members.append((range(index, index + 1), data))
+            if is_series:
+                members.append((indices[1:], (data, NAME)))
             if len(data) > _BUNDLE_BYTES:
                 pickler = TaskPickler()  # The memo of the old one has grown, and clearing it would take long.
     if not shared and (found := {each for each, count in users.items() if count > 1}):
-        return _by_code(tasks, names, instances, found)
+        return _group_by_code(tasks, names, instances, found)
     return list(groups.values())
 
 
-def _for_all_instances(task: Named) -> list[object]:
+def _shared_generators(task: Named) -> list[object]:
     """The random generators among the arguments that all instances of a mapped task get."""
     parts = vars(task)
     arguments = [*parts["_arguments"], *parts["_keywords"].values()] if "_lists" in parts else []
-    return [each for value in arguments for each in random_streams.within(value)]
+    return [each for value in arguments for each in random_streams.generators_in(value)]
 
 
 def _dump_code(code: list[object], user: Named, references: References) -> bytes:
     try:
         return references.dump(code)
     except Exception as exc:  # The code mentions values of the user, with whatever they do when pickled.
-        raise _blame(user, exc) from exc
+        raise _pickle_error(user, exc) from exc
 
 
 def _chunks(group: _Members, names: Sequence[str], code_bytes: int, max_bytes: int) -> Iterator[_Members]:
@@ -295,24 +295,24 @@ def _chunks(group: _Members, names: Sequence[str], code_bytes: int, max_bytes: i
     code."""
     chunk: _Members = []
     size, full = 0, max(_BUNDLE_BYTES, code_bytes)
-    for places, packed in group:
+    for indices, packed in group:
         if isinstance(packed, bytes):
-            check_size(f"task {names[places[0]]!r}", code_bytes + len(packed), max_bytes)
+            check_size(f"task {names[indices[0]]!r}", code_bytes + len(packed), max_bytes)
         each_bytes = len(packed) if isinstance(packed, bytes) else _REFERENCE_BYTES
-        for start in range(0, len(places), _STEP):
+        for start in range(0, len(indices), _CHUNK_STEP):
             if size >= full:
                 yield chunk
                 chunk, size = [], 0
-            part = places[start : start + _STEP]
+            part = indices[start : start + _CHUNK_STEP]
             chunk.append((part, packed))
             size += sum(map(len, names[part.start : part.stop])) + each_bytes * len(part)
     yield chunk
 
 
-def _blame(task: Named, error: Exception) -> PickleFailed:
+def _pickle_error(task: Named, error: Exception) -> PickleFailed:
     """The error for a task that cannot be pickled. It names the attribute that causes it, if there is a single one."""
     for attribute, value in vars(task).items():
-        if reason := refusal_of(value):
+        if reason := explain_unpicklable(value):
             hint = "; make it in the task, or in a module beside the script" if " uses '" in reason else ""
             return PickleFailed(f"task {task.name!r}", f"its {attribute.lstrip('_')}: {reason}{hint}")
-    return PickleFailed(f"task {task.name!r}", reason_of(error))
+    return PickleFailed(f"task {task.name!r}", format_error(error))

@@ -25,11 +25,11 @@ from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.moved import stored_as
 from meshflow.packing.placeholders import has_futures
 from meshflow.pickling import buffers, pickler, random_streams
-from meshflow.pickling.buffers import Moving, Returned
+from meshflow.pickling.buffers import BorrowedValue, MovingFile
 from meshflow.pickling.pickler import ValueRefused
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.sources import importer, notebook
-from meshflow.sources.program import Brought, brought_by
+from meshflow.sources.program import ProgramContext, load_context
 from meshflow.sources.state import call_settings, module_values, settings
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, MAX_RESULTS, RESULT_ENDS, STARTED, Progress
@@ -40,13 +40,13 @@ _ANY_BYTES = "latin-1"
 """An encoding that can decode any bytes."""
 _Error = list[bytes | str]
 """A pickled error, its message, and its traceback."""
-Result = bytes | MemoryFile | Returned | _Error
+Result = bytes | MemoryFile | BorrowedValue | _Error
 """The pickled result of a call, or its error."""
-Data = bytes | MemoryFile | Returned
+Data = bytes | MemoryFile | BorrowedValue
 """The arguments of a call, pickled."""
-_RETURNED = (bytes, MemoryFile, Returned, buffers.Apart)
+_VALUE_TYPES = (bytes, MemoryFile, BorrowedValue, buffers.OutOfBandPickle)
 """The types of a result that is not an error."""
-_RAISED = (Exception, SystemExit, KeyboardInterrupt)
+_USER_ERRORS = (Exception, SystemExit, KeyboardInterrupt)
 """The exceptions of the user's code that are ignored if there is nobody to tell. Exceptions that end the process are
 not among them."""
 MAX_S = 0.02
@@ -75,7 +75,7 @@ class RemoteTraceback(Exception):
         return f'\n"""\n{self.args[0]}"""'
 
 
-class ArgumentsAwaited(ValueRefused):
+class PendingArguments(ValueRefused):
     """An argument is a future, or contains one. The call can start when the futures have results."""
 
 
@@ -119,11 +119,13 @@ def _dump_code(
     try:
         pickled, found = pickler.dump_function(function)
     except ValueRefused as refused:
-        named = getattr(function, "__qualname__", type(function).__name__)
-        raise ValueRefused(f"function {named!r}", pickler.refusal_of(function) or refused.reason) from None
+        function_name = getattr(function, "__qualname__", type(function).__name__)
+        raise ValueRefused(
+            f"function {function_name!r}", pickler.explain_unpicklable(function) or refused.reason
+        ) from None
     if generators is not None:
         generators += found
-    code = python_version.marked(pickled) + trailer
+    code = python_version.add_version_mark(pickled) + trailer
     return digest_of(code), code
 
 
@@ -132,17 +134,17 @@ def digest_of(code: bytes) -> str:
     return blake2b(code, digest_size=_DIGEST_BYTES).hexdigest()
 
 
-def here(digest: str) -> str:
+def with_current_folder(digest: str) -> str:
     """The name of a function whose calls should run in the current folder of this program. This only affects processes
     on this host."""
     try:
-        return digest + _place(os.getcwdb())
+        return digest + _folder_suffix(os.getcwdb())
     except FileNotFoundError:  # It has been removed.
         return digest
 
 
 @lru_cache
-def _place(folder: bytes) -> str:
+def _folder_suffix(folder: bytes) -> str:
     return f"@{_HOST}:{folder.decode(_ANY_BYTES)}"
 
 
@@ -173,9 +175,9 @@ def dump_arguments(
         return buffers.dump_shared((arguments, dict(keywords) if keywords else None), uses)
     except ValueRefused:
         if has_futures((arguments, dict(keywords or {}))):
-            raise ArgumentsAwaited("a future among the arguments", "give its result()") from None
+            raise PendingArguments("a future among the arguments", "give its result()") from None
         for name, value in [*enumerate(arguments, 1), *(keywords or {}).items()]:
-            if reason := pickler.refusal_of(value):
+            if reason := pickler.explain_unpicklable(value):
                 raise ValueRefused(f"argument {name!r} ({type(value).__name__})", reason) from None
         raise
 
@@ -198,7 +200,7 @@ def load_results(results: Iterable[Any]) -> Iterator[tuple[bool, Any]]:
         Exception: one of them is not a result.
     """
     for result in results:
-        if isinstance(result, _RETURNED):
+        if isinstance(result, _VALUE_TYPES):
             try:
                 returned = buffers.load(result, is_own=True)
             except BaseException as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
@@ -222,25 +224,25 @@ class Callee:
         self._folder = folder
         self._function: Callable[..., object] | None = None
         self._problem: _Error = []
-        self._brought: Brought | None = None
-        self._settings: settings.Sent = {}
+        self._program: ProgramContext | None = None
+        self._settings: settings.PickledSettings = {}
         random_streams.begin("")
         try:
-            python_version.check_mark(code)
-            self._brought = brought_by(code)
+            python_version.check_version_mark(code)
+            self._program = load_context(code)
             self._settings = call_settings.settings_in(code)
-            self._take_place()
+            self._prepare_process()
             self._function = pickler.loads(code)
-            module_values.settle()
+            module_values.apply_pending()
         except Terminated:
             raise
-        except BaseException as exc:  # Also SystemExit, as in `_result`.
+        except BaseException as exc:  # Also SystemExit, as in `_call`.
             self._function, self._problem = None, _dump_error(exc)
-        self._streams = [*random_streams.of_code]
+        self._streams = [*random_streams.code_streams]
 
-    def _take_place(self) -> None:
-        if self._brought is not None:
-            self._brought.take_place()
+    def _prepare_process(self) -> None:
+        if self._program is not None:
+            self._program.apply()
         if importer.provider is not None:
             settings.apply(self._settings)
 
@@ -249,12 +251,12 @@ class Callee:
         calls: Sequence[Data],
         packet: int = 1,
         cells: "list[int] | memoryview[int] | None" = None,
-        notes: memoryview | None = None,
+        buffer: memoryview | None = None,
     ) -> list[Result]:
         """Perform the calls one after the other, and return their results for `load_results`. This ends early, with at
         least one result, if the results are large, if the calls take long, or if the node requests it through `cells`,
-        which also show the progress (`session/calls/progress.py`). If there are `notes`, each result is written there
-        before the next call begins, for `shown_results`."""
+        which also show the progress (`session/calls/progress.py`). If there are `buffer`, each result is written there
+        before the next call begins, for `buffered_results`."""
         if self._folder:
             with suppress(OSError):
                 os.chdir(self._folder)
@@ -262,43 +264,43 @@ class Callee:
         if function is None:
             return [self._problem] * len(calls)
         try:
-            self._take_place()
+            self._prepare_process()
         except Exception as exc:  # Unpickling may raise anything.
             return [_dump_error(exc)] * len(calls)
-        random_streams.of_code[:] = self._streams
-        if self._brought is not None and self._brought.entered is not None:
-            self._brought.entered.code = (function,)
+        random_streams.code_streams[:] = self._streams
+        if self._program is not None and self._program.snapshot is not None:
+            self._program.snapshot.code = (function,)
         results: list[Result] = []
-        room_bytes = MAX_RESULT_BYTES
+        remaining_bytes = MAX_RESULT_BYTES
         now = time.perf_counter()
         until = now + MAX_S
         cells = [0, 0] if cells is None else cells
-        end, notes = 0, notes if len(calls) > 1 else None
+        end, buffer = 0, buffer if len(calls) > 1 else None
         before_first = (packet << BITS) + 1 - RESULT_ENDS
-        for cell, data in enumerate(calls if notes is None else calls[:MAX_RESULTS], RESULT_ENDS):
+        for cell, data in enumerate(calls if buffer is None else calls[:MAX_RESULTS], RESULT_ENDS):
             cells[STARTED] = before_first + cell
             if results and cells[HALT] == packet:  # After it was written: see `session/calls/progress.py`.
                 break
-            result = _result(function, data)
+            result = _call(function, data)
             results.append(result)
-            room_bytes -= sum(map(len, result)) if type(result) is list else len(result)
+            remaining_bytes -= sum(map(len, result)) if type(result) is list else len(result)
             before, now = now, time.perf_counter()
-            if room_bytes <= 0 or now >= until:
+            if remaining_bytes <= 0 or now >= until:
                 break
             if now - before > FORK_S and os.getpid() != self._pid:  # A process that the call forked must stop.
                 break
-            if notes is not None:
-                shown = result if type(result) is bytes else buffers.pack(values=(result,))[0]
-                start, end = end, end + len(shown)
+            if buffer is not None:
+                encoded = result if type(result) is bytes else buffers.pack(values=(result,))[0]
+                start, end = end, end + len(encoded)
                 try:
-                    notes[start:end] = shown
+                    buffer[start:end] = encoded
                 except ValueError:  # There is no room for it.
                     break
                 cells[cell] = end
         return results
 
 
-def shown_results(progress: Progress, count: int) -> list[Any]:
+def buffered_results(progress: Progress, count: int) -> list[Any]:
     """The results of the first `count` calls of the running packet, each for `load_results`. There are fewer if the
     process has a version that does not show them."""
     results: list[Any] = []
@@ -306,8 +308,8 @@ def shown_results(progress: Progress, count: int) -> list[Any]:
     for end in progress.cells[RESULT_ENDS : RESULT_ENDS + count]:
         if not end:
             break
-        shown = bytes(progress.buffer[start:end])
-        results.append(buffers.unpack(shown)[1][0] if shown[:1] == _PACKED else shown)
+        encoded = bytes(progress.buffer[start:end])
+        results.append(buffers.unpack(encoded)[1][0] if encoded[:1] == _PACKED else encoded)
         start = end
     return results
 
@@ -317,17 +319,17 @@ def flat_results(function: Callable[..., object], packed: bytes) -> bytes | list
     they are too large for one blob. Raises Terminated, or OSError if there is no memory for them."""
     *first, last = unpack_flat(packed)
     # No further call can change the last result, so it need not be copied here.
-    results: list[Any] = [*(_result(function, data) for data in first), _result(function, last, _dump_last)]
+    results: list[Any] = [*(_call(function, data) for data in first), _call(function, last, _dump_last)]
     if sum(map(len, results)) <= MAX_WHOLE_BYTES:
         return pack_flat(results)
-    return [buffers.Apart.of(each) if isinstance(each, MemoryFile) else each for each in results]
+    return [buffers.OutOfBandPickle.of(each) if isinstance(each, MemoryFile) else each for each in results]
 
 
 def _dump_last(value: object, data: Data, may_move: bool) -> Any:
-    return buffers.dump_apart(value, MAX_WHOLE_BYTES)
+    return buffers.dump_out_of_band(value, MAX_WHOLE_BYTES)
 
 
-def _result(
+def _call(
     function: Callable[..., object], data: Data, dump: Callable[[object, Data, bool], Result] = buffers.dump_result
 ) -> Result:
     try:
@@ -338,7 +340,7 @@ def _result(
         except ValueRefused as refused:
             what = f"the result of the function ({type(returned).__name__})"
             raise ValueRefused(what, refused.reason) from None
-        if type(result) is Moving:
+        if type(result) is MovingFile:
             del returned, arguments, keywords
             result.copy.finish()
         return result
@@ -354,16 +356,20 @@ def _dump_error(exc: BaseException) -> _Error:
     trace = exc.__traceback__
     while trace is not None and trace.tb_frame.f_globals.get("__name__", "").startswith(_OWN_MODULES):
         trace = trace.tb_next
-    told: _Error = [_pickled(exc), _sendable(_summary(exc)), _sendable(_text(exc, trace))]
+    error: _Error = [
+        _pickle_error(exc),
+        _escape_surrogates(_summary(exc)),
+        _escape_surrogates(_format_traceback(exc, trace)),
+    ]
     traceback.clear_frames(trace)  # Their variables may be open files.
-    return told
+    return error
 
 
-def _pickled(exc: BaseException) -> bytes:
+def _pickle_error(exc: BaseException) -> bytes:
     try:
         data = pickler.dumps(exc)
         pickler.loads(data)  # Errors that need more arguments than they store fail only here.
-    except _RAISED:  # By the user's __reduce__ and __init__.
+    except _USER_ERRORS:  # By the user's __reduce__ and __init__.
         return b""
     return data
 
@@ -371,18 +377,18 @@ def _pickled(exc: BaseException) -> bytes:
 def _summary(exc: BaseException) -> str:
     try:
         return f"{type(exc).__name__}: {exc}"
-    except _RAISED as broken:  # By the user's __str__.
+    except _USER_ERRORS as broken:  # By the user's __str__.
         return f"{type(exc).__name__} (its text cannot be shown: {type(broken).__name__})"
 
 
-def _text(exc: BaseException, trace: TracebackType | None) -> str:
+def _format_traceback(exc: BaseException, trace: TracebackType | None) -> str:
     try:
         return "".join(traceback.format_exception(type(exc), exc, trace))
-    except _RAISED:  # By attributes of the user's class.
+    except _USER_ERRORS:  # By attributes of the user's class.
         return f"{_summary(exc)}\n"
 
 
-def _sendable(text: str) -> str:
+def _escape_surrogates(text: str) -> str:
     """The text without characters that UTF-8 cannot encode, such as half of a character in the name of a file."""
     return text.encode("utf-8", "backslashreplace").decode()
 
@@ -391,18 +397,18 @@ def _load_error(data: bytes, message: str, text: str) -> BaseException:
     error: BaseException = RemoteError(message)
     if data:
         try:
-            made = pickler.loads(data)
+            loaded = pickler.loads(data)
         except BaseException:  # An object that it needs is missing here, or raises any exception.
-            made = None
-        if isinstance(made, BaseException):
-            error = made
-    cause = RemoteTraceback(notebook.named(_FRAME_WITHOUT_CODE.sub(_with_code, text)))
+            loaded = None
+        if isinstance(loaded, BaseException):
+            error = loaded
+    cause = RemoteTraceback(notebook.with_cell_names(_FRAME_WITHOUT_CODE.sub(_add_source_line, text)))
     BaseException.__setattr__(error, "__cause__", cause)  # The error may be a frozen dataclass.
     BaseException.__setattr__(error, "__traceback__", notebook.frames_of(text))
     return error
 
 
-def _with_code(frame: re.Match[str]) -> str:
+def _add_source_line(frame: re.Match[str]) -> str:
     """The frame with its line of code, if this program knows the line, for example from a notebook."""
     # Code of any `exec` is called <string>, and since Python 3.13 so is that of `python -c`, whose lines are known.
     line = "" if frame[2] == "<string>" else linecache.getline(frame[2], int(frame[3])).strip()

@@ -6,7 +6,7 @@ anyway, a copy with new globals is equivalent.
 
 Invariants:
 1. The original is never given to a task, so no task can have changed it.
-2. In case of doubt `remaker` refuses, and the caller unpickles.
+2. In case of doubt `code_factory` refuses, and the caller unpickles.
 """
 
 import copyreg
@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, cast
 
-_PICKLED_OTHERWISE = (
+_CUSTOM_PICKLING = (
     *("__reduce_ex__", "__reduce__", "__getstate__", "__setstate__", "__getnewargs__", "__getnewargs_ex__"),
     *("__new__", "__slots__", "reduce_in_payload"),
 )
@@ -28,48 +28,48 @@ _ATTRIBUTES = ("__qualname__", "__module__", "__doc__", "__kwdefaults__", "__ann
 _CONSTANTS = (bool, int, float, complex, str, bytes, type(None))
 
 
-def remaker(objects: Sequence[object]) -> Callable[[], list[object]] | None:
+def code_factory(objects: Sequence[object]) -> Callable[[], list[object]] | None:
     """A function that creates new copies of the functions among these freshly unpickled objects, and reuses the others.
     None if unpickling would also create other objects anew."""
     if not all(_is_shared(each) or _is_plain(each) for each in objects):
         return None
 
-    def remake() -> list[object]:
+    def copy_code() -> list[object]:
         namespaces: dict[int, dict[str, object]] = {}
-        made = shared.copy()
-        for place, copy in copiers:
-            made[place] = copy(namespaces)
-        return made
+        instance = shared.copy()
+        for index, copy in copiers:
+            instance[index] = copy(namespaces)
+        return instance
 
     shared = list(objects)
-    copiers = [(place, _copier(cast(FunctionType, each))) for place, each in enumerate(objects) if not _is_shared(each)]
-    return remake
+    copiers = [(index, _copier(cast(FunctionType, each))) for index, each in enumerate(objects) if not _is_shared(each)]
+    return copy_code
 
 
 @functools.cache
 def is_simple(cls: type) -> bool:
     """Whether an object of this class is pickled as the class and the content of its `__dict__`, and nothing else."""
     own = [vars(each) for each in cls.__mro__ if each is not object]
-    return not any(name in each for name in _PICKLED_OTHERWISE for each in own) and cls not in copyreg.dispatch_table
+    return not any(name in each for name in _CUSTOM_PICKLING for each in own) and cls not in copyreg.dispatch_table
 
 
-def moulded(made: object, code: Sequence[object]) -> Callable[[Sequence[Any]], object] | None:
-    """A function that creates further objects like `made`, which was just unpickled with the functions and classes in
+def task_factory(instance: object, code: Sequence[object]) -> Callable[[Sequence[Any]], object] | None:
+    """A function that creates further objects like `instance`, which was just unpickled with the functions and classes in
     `code`. It gets other functions and classes to use in their place. None if unpickling would also create other
     objects anew."""
-    cls: type = type(made)
-    places = {id(each): place for place, each in enumerate(code)}
-    used = [(name, places[id(value)]) for name, value in vars(made).items() if id(value) in places]
-    constants = {name: value for name, value in vars(made).items() if id(value) not in places}
+    cls: type = type(instance)
+    indices = {id(each): index for index, each in enumerate(code)}
+    used = [(name, indices[id(value)]) for name, value in vars(instance).items() if id(value) in indices]
+    constants = {name: value for name, value in vars(instance).items() if id(value) not in indices}
     if not is_simple(cls) or not all(type(value) in _CONSTANTS for value in constants.values()):
         return None
-    place_of_class = places.get(id(cls))
+    class_index = indices.get(id(cls))
 
     def make(code: Sequence[Any]) -> object:
-        new: object = object.__new__(cls if place_of_class is None else code[place_of_class])
+        new: object = object.__new__(cls if class_index is None else code[class_index])
         content = new.__dict__ = constants.copy()
-        for name, place in used:
-            content[name] = code[place]
+        for name, index in used:
+            content[name] = code[index]
         return new
 
     return make
@@ -105,12 +105,12 @@ def _copier(function: FunctionType) -> Callable[[dict[int, dict[str, object]]], 
         namespace = namespaces.get(place)
         if namespace is None:
             namespace = namespaces[place] = shared.copy()
-        made = FunctionType(code, namespace, name, defaults)
+        instance = FunctionType(code, namespace, name, defaults)
         for attribute, value in others:
-            setattr(made, attribute, value.copy() if isinstance(value, dict) else value)
-        return made
+            setattr(instance, attribute, value.copy() if isinstance(value, dict) else value)
+        return instance
 
     others: list[tuple[str, object]] = []
-    bare = copy({})
-    others += [(each, value) for each in _ATTRIBUTES if (value := getattr(function, each)) != getattr(bare, each)]
+    baseline = copy({})
+    others += [(each, value) for each in _ATTRIBUTES if (value := getattr(function, each)) != getattr(baseline, each)]
     return copy

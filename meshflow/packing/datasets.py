@@ -3,12 +3,19 @@
 import sys
 
 from meshflow.errors import PickleFailed
-from meshflow.models.task_data import RETURNED, MultiTaskData, put_together, taken_apart
-from meshflow.pickling.buffers import LARGE_BYTES, load, packed, pooled_file
-from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, Large, check_size, dump_simple, parts_of, refusal_of
+from meshflow.models.task_data import RETURNED, MultiTaskData, from_parts, to_parts
+from meshflow.pickling.buffers import LARGE_BYTES, load, pooled_file, to_bytes_or_file
+from meshflow.pickling.pickler import (
+    MAX_PAYLOAD_BYTES,
+    Large,
+    check_size,
+    dump_parts_as,
+    dump_simple,
+    explain_unpicklable,
+)
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 
-_HANDED_ON = "the result of the task"
+_RESULT_LABEL = "the result of the task"
 
 _SIMPLE = frozenset((str, int, float, bool, type(None)))
 
@@ -28,47 +35,51 @@ def _dump_parts(
     """The result of a task in parts and separate buffers, as from `dump_parts`. Raises the exceptions of
     `dump_inline`."""
     try:
-        parts, buffers = parts_of(taken_apart(data), data, large_bytes)
+        parts, buffers = dump_parts_as(to_parts(data), data, large_bytes)
     except PickleFailed:
         for dataset in data:
             for key, value in dataset.data.items():
-                if reason := refusal_of(value):
+                if reason := explain_unpicklable(value):
                     what = f"the value under {key!r} ({type(value).__name__})"
                     if key == RETURNED:
                         what = f"the result of the task ({type(value[0]).__name__})"
                     raise PickleFailed(what, reason) from None
         raise
     if len(parts) > 1 or buffers or len(parts[0]) > max_bytes:
-        check_size(_HANDED_ON, sum(map(len, parts)) + sum(map(len, buffers)), max_bytes)
+        check_size(_RESULT_LABEL, sum(map(len, parts)) + sum(map(len, buffers)), max_bytes)
     return parts, buffers
 
 
 def _dump_simple(data: MultiTaskData) -> bytes | None:
     """The result of a task as bytes, if it only contains numbers and texts, which every pickler writes in the same way;
     otherwise None. This is faster than `dump_inline`."""
-    taken = taken_apart(data)
-    if type(taken) is not tuple:
+    flat = to_parts(data)
+    if type(flat) is not tuple:
         return None
-    datasets, aliases, _ = taken
+    datasets, aliases, _ = flat
     for content, history in datasets:
         for each in (*content, *content.values(), *history, *aliases):
             if type(each) not in _SIMPLE:
                 return None
-    return dump_simple(taken)
+    return dump_simple(flat)
 
 
 def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | MemoryFile:
-    """The result of a task as bytes, or as a parcel if it is large. `may_move`: the parcel may be `Moving`.
+    """The result of a task as bytes, or as a parcel if it is large. `may_move`: the parcel may be a `MovingFile`.
 
     Raises:
         PickleFailed: as `dump_inline`.
     """
     simple = _dump_simple(data)
     if simple is None:
-        return packed(*_dump_parts(data, LARGE_BYTES), pooled_file, data if may_move else None)
-    return simple if len(simple) <= LARGE_BYTES else packed([simple], [], write_memory_file, data if may_move else None)
+        return to_bytes_or_file(*_dump_parts(data, LARGE_BYTES), pooled_file, data if may_move else None)
+    return (
+        simple
+        if len(simple) <= LARGE_BYTES
+        else to_bytes_or_file([simple], [], write_memory_file, data if may_move else None)
+    )
 
 
 def load_data(data: bytes | MemoryFile) -> MultiTaskData:
     """The data that was passed to `dump_data`. Raises all exceptions of unpickling."""
-    return put_together(load(data))
+    return from_parts(load(data))

@@ -6,8 +6,8 @@ from typing import Any
 from meshflow.moved import stored_as
 
 
-@stored_as("meshflow.models.awaited")
-class Blank:
+@stored_as("meshflow.models.awaited", "Blank")
+class FuturePlaceholder:
     """Stands for the result of a future."""
 
     __slots__ = ("number",)
@@ -25,13 +25,13 @@ def has_futures(value: object) -> bool:
     """Whether a value contains a future."""
     found: list[object] = []
     try:
-        replaced(value, lambda each: found.append(each) if is_future(each) else None)
+        map_leaves(value, lambda each: found.append(each) if is_future(each) else None)
     except RecursionError:  # The value contains itself.
         return False
     return bool(found)
 
 
-def taken_apart(
+def extract_futures(
     value: Any, is_part: Callable[[object], bool] = is_future
 ) -> tuple[list[Any], Callable[[list[Any]], Any]]:
     """The futures of an iterable, of a dict, or of lists within these, or a single future; and a function that puts
@@ -41,22 +41,22 @@ def taken_apart(
         if all(map(is_part, {type(each): each for each in value}.values())):  # The usual case; there may be a million.
             return value, lambda results: results
     found: list[Any] = []
-    replaced(value, lambda part: found.append(part) if is_part(part) else None)
+    map_leaves(value, lambda part: found.append(part) if is_part(part) else None)
 
-    def put_together(results: list[Any]) -> Any:
-        left = iter(results)
-        return replaced(value, lambda part: next(left) if is_part(part) else part)
+    def fill_results(results: list[Any]) -> Any:
+        remaining = iter(results)
+        return map_leaves(value, lambda part: next(remaining) if is_part(part) else part)
 
-    return found, put_together
+    return found, fill_results
 
 
-def replaced(value: Any, new: Callable[[Any], Any]) -> Any:
+def map_leaves(value: Any, new: Callable[[Any], Any]) -> Any:
     """A copy of the value in which `new(part)` replaces each part that is not a list, a tuple or a dict."""
     kind = type(value)
     if kind is list or kind is tuple:
-        return kind([replaced(part, new) for part in value])
+        return kind([map_leaves(part, new) for part in value])
     if kind is dict:
-        return {key: replaced(part, new) for key, part in value.items()}
+        return {key: map_leaves(part, new) for key, part in value.items()}
     if isinstance(value, tuple) and hasattr(kind, "_make"):
-        return kind._make([replaced(part, new) for part in value])
+        return kind._make([map_leaves(part, new) for part in value])
     return new(value)

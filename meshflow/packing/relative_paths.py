@@ -22,67 +22,67 @@ _SIMPLE = frozenset((str, bytes, int, float, bool, NoneType))
 _log = logging.getLogger(__name__)
 
 
-def with_relative_paths(parameters: Parameters, arguments: Mapping[str, Any]) -> dict[str, Any]:
+def relative_path_arguments(parameters: Parameters, arguments: Mapping[str, Any]) -> dict[str, Any]:
     """The converted arguments and defaults that are or contain relative paths.
 
     Raises:
         WorkflowArgumentError: an argument cannot be converted.
     """
-    of_paths = [option.name for option in parameters if _takes_path(option.type)]
+    path_names = [option.name for option in parameters if _takes_path(option.type)]
     return {
         name: value
         for name, value in parameters.consolidate(arguments).items()
-        if any(_relative(Path(value) if name in of_paths and isinstance(value, str) else value, set()))
+        if any(_relative_paths(Path(value) if name in path_names and isinstance(value, str) else value, set()))
     }
 
 
-def retyped(
+def rebase_for_retry(
     parameters: Parameters, arguments: Mapping[str, Any], new: Collection[str], folder: str
 ) -> tuple[Mapping[str, Any], str]:
     """The arguments of a retry, and the folder for their relative paths; empty: the current one. Those named in `new`
     were typed here, and the others in `folder`.
 
-    Raises: as `with_relative_paths`.
+    Raises: as `relative_path_arguments`.
     """
-    here, found = current_folder(), with_relative_paths(parameters, arguments)
-    if folder in ("", here) or all(name in new for name in found):
+    cwd, found = current_folder(), relative_path_arguments(parameters, arguments)
+    if folder in ("", cwd) or all(name in new for name in found):
         return arguments, ""
-    return {**arguments, **{name: _mapped(found[name], Path(here).joinpath) for name in found if name in new}}, folder
+    return {**arguments, **{name: _map_paths(found[name], Path(cwd).joinpath) for name in found if name in new}}, folder
 
 
-def from_elsewhere(
-    parameters: Parameters, arguments: Mapping[str, Any], typed_in: str, folder: str
+def rebase_arguments(
+    parameters: Parameters, arguments: Mapping[str, Any], base_folder: str, folder: str
 ) -> Mapping[str, Any]:
     """The arguments for a script that has changed to `folder`. Paths that exist where they were typed are absolute. The
     others start at `folder`, as in `python script.py`.
 
-    Raises: as `with_relative_paths`.
+    Raises: as `relative_path_arguments`.
     """
 
-    def placed(path: Path) -> Path:
-        return typed_in / path if os.path.exists(typed_in / path) else path
+    def rebase(path: Path) -> Path:
+        return base_folder / path if os.path.exists(base_folder / path) else path
 
     changed = dict(arguments)
-    for name, value in with_relative_paths(parameters, arguments).items():
+    for name, value in relative_path_arguments(parameters, arguments).items():
         if name not in arguments:  # The author of a default knows the folder of the script.
             continue
-        paths = [Path(value)] if isinstance(value, str) else list(_relative(value, set()))
+        paths = [Path(value)] if isinstance(value, str) else list(_relative_paths(value, set()))
         for path in paths:
-            if not os.path.exists(folder / placed(path)):
+            if not os.path.exists(folder / rebase(path)):
                 _log.warning("the relative path %r starts at %s, to which the script has changed", str(path), folder)
-        if any(placed(path) != path for path in paths):
-            changed[name] = _mapped(value, placed)
+        if any(rebase(path) != path for path in paths):
+            changed[name] = _map_paths(value, rebase)
     return changed
 
 
 @contextmanager
 def working_in(folder: str) -> Iterator[None]:
     """Within the block, this is the current folder, if it exists on this host. Empty: nothing changes."""
-    with ExitStack() as back:
-        if folder and folder != (here := current_folder()):
+    with ExitStack() as stack:
+        if folder and folder != (cwd := current_folder()):
             with suppress(OSError):
                 os.chdir(folder)
-                back.callback(os.chdir, here)
+                stack.callback(os.chdir, cwd)
         yield
 
 
@@ -92,7 +92,7 @@ def _takes_path(kind: Any) -> bool:
     return any((get_origin(each) or each) in (Path, type(Path()), os.PathLike) for each in kinds)
 
 
-def _relative(value: Any, seen: set[int]) -> Iterator[Path]:
+def _relative_paths(value: Any, seen: set[int]) -> Iterator[Path]:
     """The relative paths in a value, its items and its fields."""
     if isinstance(value, Path):
         if not value.is_absolute():
@@ -101,7 +101,7 @@ def _relative(value: Any, seen: set[int]) -> Iterator[Path]:
         seen.add(id(value))
         parts = _parts(value)
         for part in () if _SIMPLE.issuperset(map(type, parts)) else parts:
-            yield from _relative(part, seen)
+            yield from _relative_paths(part, seen)
 
 
 def _parts(value: Any) -> Collection[Any]:
@@ -117,8 +117,8 @@ def _parts(value: Any) -> Collection[Any]:
     return [getattr(value, name, None) for name in names if not name.startswith("__")]
 
 
-def _mapped(value: Any, change: Callable[[Path], Path]) -> Any:
-    """A copy of a value from `with_relative_paths`, in which these paths are changed."""
+def _map_paths(value: Any, change: Callable[[Path], Path]) -> Any:
+    """A copy of a value from `relative_path_arguments`, in which these paths are changed."""
     if isinstance(value, str):
         return value if (path := change(Path(value))) == Path(value) else str(path)
-    return deepcopy(value, {id(path): change(path) for path in _relative(value, set())})
+    return deepcopy(value, {id(path): change(path) for path in _relative_paths(value, set())})

@@ -39,42 +39,47 @@ def dump_rows(
         OSError: there is no memory or descriptor for the file.
     """
     largest = sorted(sources.items(), key=lambda item: -len(item[0]))[:_MAX_SOURCES]
-    file, room_bytes = write_memory_file([]), _INLINE_BYTES
-    made: list[Value | tuple[int, int]] = []
+    file, remaining_bytes = write_memory_file([]), _INLINE_BYTES
+    entries: list[Value | tuple[int, int]] = []
     for row in rows:
         parts, large = pickler.dump_parts(row, buffers.LARGE_BYTES)
-        found = _within(largest, parts, large) if large else None
-        if found is not None and len(found.inline) <= min(room_bytes, buffers.LARGE_BYTES):
-            room_bytes -= len(found.inline)
-            made.append(found)
+        found = _row_in_sources(largest, parts, large) if large else None
+        if found is not None and len(found.inline) <= min(remaining_bytes, buffers.LARGE_BYTES):
+            remaining_bytes -= len(found.inline)
+            entries.append(found)
             continue
         if large:  # Only whole pages can be mapped.
             file.resize(len(file) + -len(file) % mmap.PAGESIZE)
         start = len(file)
         file.append(*(buffers.pieces_of(parts, large) if large else parts))
-        made.append((start, len(file) - start))
+        entries.append((start, len(file) - start))
     values = [
-        each if isinstance(each, Value) else Value(b"", part_key(Part(key, len(file), *each)), each[1]) for each in made
+        each if isinstance(each, Value) else Value(b"", part_key(Part(key, len(file), *each)), each[1])
+        for each in entries
     ]
     return tuple(values), file if len(file) else None
 
 
-def _within(
+def _row_in_sources(
     sources: Sequence[tuple[MemoryFile, Value]], parts: Sequence[bytes], large: Sequence[Large]
 ) -> Value | None:
     """The row with this pickle and these objects as a part of a result; None: they are not close together in one."""
-    for parcel, value in sources:
-        if spans := buffers.places_in(parcel, large):
+    for memory_file, value in sources:
+        if spans := buffers.locate_in(memory_file, large):
             start = min(span.offset for span in spans) // mmap.PAGESIZE * mmap.PAGESIZE
             size_bytes = max(span.offset + span.size for span in spans) - start
             if size_bytes <= 2 * sum(span.size for span in spans):
-                rest = buffers.rest_of(b"".join(parts), [span._replace(offset=span.offset - start) for span in spans])
-                return Value(rest, part_key(Part(value.blob, len(parcel), start, size_bytes)), size_bytes, value.holder)
+                rest = buffers.pack_remainder(
+                    b"".join(parts), [span._replace(offset=span.offset - start) for span in spans]
+                )
+                return Value(
+                    rest, part_key(Part(value.blob, len(memory_file), start, size_bytes)), size_bytes, value.holder
+                )
     return None
 
 
-def row_of(value: Value, files: Mapping[str, MemoryFile]) -> bytes | MemoryFile | buffers.Returned:
+def row_data(value: Value, files: Mapping[str, MemoryFile]) -> bytes | MemoryFile | buffers.BorrowedValue:
     """A row in the form for `parcels.load`. `files` contains its blob."""
     if not value.blob:
         return value.inline
-    return buffers.beside(files[value.blob], value.inline) if value.inline else files[value.blob]
+    return buffers.from_remainder(files[value.blob], value.inline) if value.inline else files[value.blob]

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
 from meshflow.fingerprints import class_ids
-from meshflow.fingerprints.fingerprint import Fingerprints, effects_of, of_variables
+from meshflow.fingerprints.fingerprint import Fingerprints, side_effects_context, variables_context
 from meshflow.interpreter import process_environment, user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
@@ -22,7 +22,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.packing.bundles import FOLDER, pack_tasks
-from meshflow.packing.relative_paths import from_elsewhere, with_relative_paths, working_in
+from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
 from meshflow.pickling import pickler
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.structs import replace
@@ -59,11 +59,11 @@ class Submission:
     """What a schedule needs to pack it again; None: the result would always be the same."""
     origin: Origin | None = None
     """How task processes import from the snapshot."""
-    at_home: Callable[[], AbstractContextManager[object]] = field(default=nullcontext, compare=False, repr=False)
+    import_context: Callable[[], AbstractContextManager[object]] = field(default=nullcontext, compare=False, repr=False)
     """Within its block, this process can import the modules of the script."""
 
 
-class Code(NamedTuple):
+class CodeSource(NamedTuple):
     """Where the code of tasks comes from."""
 
     snapshot: Snapshot | None
@@ -83,8 +83,8 @@ class Recipe(NamedTuple):
     workflow: Any
     """A `Workflow`, or a `ShippedFlow`."""
     arguments: Mapping[str, Any]
-    typed_in: str = ""
-    code: Code | None = None
+    base_folder: str = ""
+    code: CodeSource | None = None
 
 
 @rarely_collected
@@ -94,15 +94,15 @@ def pack(
     *,
     max_bytes: int = MAX_TASK_BYTES,
     warm: bool = False,
-    typed_in: str = "",
-    of_program: Code | None = None,
-    code: Code | None = None,
+    base_folder: str = "",
+    program_code: CodeSource | None = None,
+    code: CodeSource | None = None,
 ) -> Submission:
     """Prepare `workflow` for a run with `arguments` (None: the arguments with which it was loaded).
 
     `max_bytes` limits the payload of each task. `warm`: the run is warm even if the workflow does not say so.
-    The variables and settings in `of_program` hold unless the script makes others.
-    `typed_in` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from the
+    The variables and settings in `program_code` hold unless the script makes others.
+    `base_folder` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from the
     `Recipe` of a function that another process has packed; None: it is a function or script of this process.
 
     Raises:
@@ -113,7 +113,7 @@ def pack(
         WorkflowError: a decorated workflow function has failed.
         DataStoreValueError: an argument cannot be pickled.
     """
-    class_ids.begin()
+    class_ids.reset()
     given = workflow.provided_arguments if arguments is None else arguments
     if workflow.dag_names and not workflow.dags:  # Other dags may look for any argument in the data store.
         workflow.parameters.check_known(given, f"workflow {workflow.name!r}")
@@ -122,23 +122,30 @@ def pack(
         if not all(map(is_field_name, name.split("."))):
             raise WorkflowArgumentError(f"{name!r} is no name for an argument: it becomes a field of the data store")
     script = workflow.script
-    typed_in = (typed_in or current_folder()) if with_relative_paths(workflow.parameters, given) else ""
-    if typed_in and script is not None and script.working_folder:
-        given = from_elsewhere(workflow.parameters, given, typed_in, script.working_folder)
+    base_folder = (base_folder or current_folder()) if relative_path_arguments(workflow.parameters, given) else ""
+    if base_folder and script is not None and script.working_folder:
+        given = rebase_arguments(workflow.parameters, given, base_folder, script.working_folder)
     native = {name: encode(value, name) for name, value in workflow.parameters.document(given).items()}
     persist = not workflow.clear_data_store
-    with working_in(typed_in), nullcontext() if script is None else script.at_home():
-        made = workflow.make_dags(given)
+    with working_in(base_folder), nullcontext() if script is None else script.import_context():
+        built = workflow.make_dags(given)
         code = code or _code_of(workflow, warm)
-        if of_program is not None:
-            environment, own = {**of_program.environment, **code.environment}, {**of_program.settings, **code.settings}
+        if program_code is not None:
+            environment, own = (
+                {**program_code.environment, **code.environment},
+                {**program_code.settings, **code.settings},
+            )
             code = code._replace(environment=environment, settings=own)
-        dags = {name: _definition(workflow.name, dag, max_bytes, persist, code, typed_in) for name, dag in made.items()}
-    _check_files(workflow.name, [*made.values()], workflow.parameters.document(given))
+        dags = {
+            name: _definition(workflow.name, dag, max_bytes, persist, code, base_folder) for name, dag in built.items()
+        }
+    _check_files(workflow.name, [*built.values()], workflow.parameters.document(given))
     submitted = workflow.submitted_as(given)
     if submitted is not None:
         installed = () if code.snapshot is None else code.snapshot.installed
-        submitted = submitted._replace(python=PYTHON, installed=installed, folder=typed_in, loaded_in=current_folder())
+        submitted = submitted._replace(
+            python=PYTHON, installed=installed, folder=base_folder, loaded_in=current_folder()
+        )
     spec = WorkflowSpec(
         name=workflow.name,
         queue=workflow.queue,
@@ -147,23 +154,23 @@ def pack(
         dag_queues=tuple(dag.spec.queue for dag in dags.values()),
         clear_data_store=workflow.clear_data_store,
         submitted=submitted,
-        imported=_imported(code),
+        imported=_imported_paths(code),
     )
-    recipe = Recipe(workflow, given, typed_in, code)
-    at_home = nullcontext if workflow.script is None else workflow.script.at_home
-    return Submission(spec, dags, native, False, (), code.snapshot, code.script, recipe, code.origin, at_home)
+    recipe = Recipe(workflow, given, base_folder, code)
+    import_context = nullcontext if workflow.script is None else workflow.script.import_context
+    return Submission(spec, dags, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context)
 
 
-def _code_of(workflow: Workflow, warm: bool) -> Code:
+def _code_of(workflow: Workflow, warm: bool) -> CodeSource:
     script = workflow.script
     functions = [] if script is not None else workflow.functions
-    environment = process_environment.set_by_program() if script is None else script.environment
+    environment = process_environment.program_variables() if script is None else script.environment
     if script is not None and script.working_folder:
         environment = {**environment, FOLDER: script.working_folder}
     snapshot, origin = program.snapshot(functions) if script is None else script.snapshot()
     source = "" if script is None else str(script.path)
     own = program.library_settings() if script is None else script.settings.values()
-    return Code(snapshot, origin, environment, source, warm or workflow.is_warm, own)
+    return CodeSource(snapshot, origin, environment, source, warm or workflow.is_warm, own)
 
 
 @rarely_collected
@@ -175,7 +182,7 @@ def pack_dag(
     max_bytes: int = MAX_TASK_BYTES,
     function: Callable[..., object] | None = None,
     folder: str = "",
-    code: Code | None = None,
+    code: CodeSource | None = None,
 ) -> Submission:
     """A workflow with the name `name`, ready to be sent. It contains only this dag, and keeps its data after its end.
     `function` is the function of the program that is called in it; None: there is none. Its tasks start in `folder`;
@@ -184,17 +191,19 @@ def pack_dag(
     Raises: as `pack`.
     """
     if function is not None:
-        snapshot, origin = program.snapshot([function], pickler.named)
-        code = Code(snapshot, origin, process_environment.set_by_program(), settings=program.library_settings())
-    code = code or Code(None, None, {})
+        snapshot, origin = program.snapshot([function], pickler.referenced_modules)
+        code = CodeSource(
+            snapshot, origin, process_environment.program_variables(), settings=program.library_settings()
+        )
+    code = code or CodeSource(None, None, {})
     definition = _definition(name, dag, max_bytes, True, code, folder)
     _check_files(name, [dag], {})
-    imported = _imported(code)
+    imported = _imported_paths(code)
     spec = WorkflowSpec(name, queue, (dag.name,), (dag.name,), (dag.queue,), clear_data_store=False, imported=imported)
     return Submission(spec, {dag.name: definition}, {}, snapshot=code.snapshot)
 
 
-def _imported(code: Code) -> tuple[str, ...] | None:
+def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:
     return getattr(code.snapshot, "imported", None)  # The pickled snapshot of an earlier schedule lacks it.
 
 
@@ -204,7 +213,9 @@ def _check_files(workflow_name: str, dags: list[Dag], arguments: Mapping[str, An
         reader.check_order(workflow_name, dags, arguments)
 
 
-def _definition(workflow_name: str, dag: Dag, max_bytes: int, persist: bool, code: Code, folder: str) -> DagDefinition:
+def _definition(
+    workflow_name: str, dag: Dag, max_bytes: int, persist: bool, code: CodeSource, folder: str
+) -> DagDefinition:
     """The tasks start in `folder`, unless the script has changed to another one."""
     imported_in = os.fsencode(code.environment.get(FOLDER, ""))
     if folder and not imported_in:
@@ -219,41 +230,41 @@ def _definition(workflow_name: str, dag: Dag, max_bytes: int, persist: bool, cod
         max_bytes=max_bytes,
         origin=code.origin,
         environment=code.environment,
-        sent=settings.dumped(code.settings),
+        library_settings=settings.dump(code.settings),
         references=references,
         fingerprints={each.name: fingerprints.for_cache(each) for each in dag.tasks if each.job_options.cache},
     )
-    is_whole = code.snapshot is not None and not code.snapshot.left_out
-    spec = dag.spec(digests, persist=persist, is_whole=is_whole, fingerprints=fingerprints)
+    is_complete = code.snapshot is not None and not code.snapshot.left_out
+    spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints)
     return DagDefinition(replace(spec, profile=_profile(workflow_name, references, code, imported_in)), payloads)
 
 
-def _context(code: Code) -> dict[str, object]:
+def _context(code: CodeSource) -> dict[str, object]:
     """What the script or program has set for all its tasks."""
     variables = dict(code.environment)
     context = {"the current folder": folder} if (folder := variables.pop(FOLDER, "")) else {}
     # pytest seeds and imports for its own ends. Its parallel workers have no file.
     is_launched = not code.script and (program.is_launched() or "xdist" in sys.modules)
-    made = {name: value for name, value in code.settings.items() if not (is_launched and settings.is_seed(name))}
+    built = {name: value for name, value in code.settings.items() if not (is_launched and settings.is_seed(name))}
     files = {} if code.snapshot is None or is_launched else dict.fromkeys(code.snapshot.paths.values())
     files.pop(code.script or program.name(), None)
     modules = [each for each in user_code.modules() if file_of(each) in files] if files else []
-    return {**context, **of_variables(variables), **made, **effects_of(modules)}
+    return {**context, **variables_context(variables), **built, **side_effects_context(modules)}
 
 
-def _profile(workflow_name: str, references: profiling.References, code: Code, imported_in: bytes) -> bytes:
+def _profile(workflow_name: str, references: profiling.References, code: CodeSource, imported_in: bytes) -> bytes:
     variables = {os.fsencode(name): os.fsencode(text) for name, text in code.environment.items()}
     folder = variables.pop(FOLDER.encode(), b"")
     removed = dict.fromkeys(filter(None, variables.pop(process_environment.REMOVED.encode(), b"").split(b"=")))
     # A package sets its variables only at its first import, which the next submission of this program does not see.
     own = removed | {
-        name: text for name, text in variables.items() if process_environment.of_packages.get(name) != text
+        name: text for name, text in variables.items() if process_environment.package_variables.get(name) != text
     }
     name = f"{code.script or program.name()} {workflow_name}"
     found = profiling.profile(references, name, own, snapshot=code.snapshot, script=code.script)
     warm = ""
     if code.is_warm:
         has_file = code.origin is not None and code.origin.file
-        sent = settings.dumped(code.settings)
+        sent = settings.dump(code.settings)
         warm = profiling.digest(code.origin, own, folder, sent, () if has_file else references.pickles)
     return replace(found, folder=imported_in, warm=warm).encoded()

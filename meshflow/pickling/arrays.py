@@ -13,7 +13,7 @@ _MIN_BYTES = 1024 * 1024
 """Smaller arrays are pickled as their libraries like."""
 
 
-class Reduced:
+class DeferredCall:
     """The result of a function, in a pickle."""
 
     def __init__(self, function: Any, *arguments: object) -> None:
@@ -23,7 +23,7 @@ class Reduced:
         return self._reduced
 
 
-def reduced(obj: Any) -> tuple[Any, ...] | None:
+def reduce_array(obj: Any) -> tuple[Any, ...] | None:
     """The pickled form of such an array, with its data as a buffer; None for all other objects."""
     kind = type(obj)
     if kind.__name__ == "Tensor" and kind is getattr(sys.modules.get("torch"), "Tensor", None):
@@ -50,6 +50,6 @@ def _tensor(torch: Any, tensor: Any) -> tuple[Any, ...] | None:
     count = 1 + sum((size - 1) * stride for size, stride in zip(shape, strides, strict=True))
     data: Any = (ctypes.c_char * (count * tensor.element_size())).from_address(tensor.data_ptr())
     data.storage = tensor.untyped_storage()  # The memory must exist as long as the buffer.
-    flat = Reduced(functools.partial(torch.frombuffer, dtype=tensor.dtype), PickleBuffer(data))
-    shaped = Reduced(methodcaller("detach"), Reduced(methodcaller("as_strided", shape, strides), flat))
+    flat = DeferredCall(functools.partial(torch.frombuffer, dtype=tensor.dtype), PickleBuffer(data))
+    shaped = DeferredCall(methodcaller("detach"), DeferredCall(methodcaller("as_strided", shape, strides), flat))
     return methodcaller("requires_grad_", tensor.requires_grad), (shaped,)

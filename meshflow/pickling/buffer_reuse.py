@@ -29,17 +29,19 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary, WeakValueDictionary, ref
 
 from meshflow.pickling import pickler
-from meshflow.pickling.arrays import Reduced
+from meshflow.pickling.arrays import DeferredCall
 from meshflow.pickling.pickler import Large
 from meshflow.system.buffers import start_of
 from meshflow.system.memory_file import MemoryFile
 
 _ENTRY_BYTES = 8
-_PRESENT, _SWAPPED, _OF_FILE = 0x80, 0x40, 0x20
+_PRESENT, _SWAPPED, _FILE_BACKED = 0x80, 0x40, 0x20
 """Bits in the last byte of the entry of a page."""
 
 _UNWRITTEN = bytes(
-    bits for bits in range(256) if not bits & (_PRESENT | _SWAPPED) or bits & (_PRESENT | _SWAPPED | _OF_FILE) == 0xA0
+    bits
+    for bits in range(256)
+    if not bits & (_PRESENT | _SWAPPED) or bits & (_PRESENT | _SWAPPED | _FILE_BACKED) == 0xA0
 )
 """The value of this byte for a page that was never used, and for a page that was only read."""
 
@@ -81,22 +83,22 @@ class Span(NamedTuple):
     """Whether it is an object of type `bytes`; otherwise a buffer."""
 
 
-class Arrived:
+class ReceivedFile:
     """A file that was mapped privately (None: it was copied), and the objects that were created from it."""
 
-    def __init__(self, size_bytes: int, mapped: mmap.mmap | None, made: Iterable[tuple[Large, Span]]) -> None:
+    def __init__(self, size_bytes: int, mapped: mmap.mmap | None, objects: Iterable[tuple[Large, Span]]) -> None:
         self._size_bytes = size_bytes
         self._mapped = None if mapped is None else ref(mapped)
-        self._made = {id(each): (each, span) for each, span in made if span.is_bytes}
+        self._objects = {id(each): (each, span) for each, span in objects if span.is_bytes}
 
     def spans(self, large: Sequence[Large]) -> list[Span] | None:
         """The places of all these objects in the file. None in three cases: an object is not in the file or was
         changed; two objects share a part of it, because a receiver may change one of them; or the objects are a small
         part of the file, because the whole file would have to be kept for them."""
-        found = self.places(large)
+        found = self.locate(large)
         return None if found is None or 2 * sum(span.size for span in found) < self._size_bytes else found
 
-    def places(self, large: Sequence[Large]) -> list[Span] | None:
+    def locate(self, large: Sequence[Large]) -> list[Span] | None:
         """The same, however small a part of the file the objects are."""
         found = [span for each in large if (span := self._find(each)) is not None]
         if len(found) < len(large):
@@ -107,7 +109,7 @@ class Arrived:
 
     def _find(self, large: Large) -> Span | None:
         if isinstance(large, bytes):
-            return self._made[id(large)][1] if id(large) in self._made else None
+            return self._objects[id(large)][1] if id(large) in self._objects else None
         mapped = None if self._mapped is None else self._mapped()
         start, at = None if mapped is None else address_of(mapped), address_of(large)
         if mapped is None or start is None or at is None or not start <= at <= start + len(mapped) - len(large):
@@ -129,7 +131,7 @@ class SentFiles:
         self._files: WeakValueDictionary[_Key, MemoryFile] = WeakValueDictionary()
         self._offsets: WeakKeyDictionary[MemoryFile, dict[_Key, int]] = WeakKeyDictionary()
         self._mapped: WeakKeyDictionary[MemoryFile, mmap.mmap] = WeakKeyDictionary()
-        self._alone: WeakKeyDictionary[MemoryFile, dict[_Key, None]] = WeakKeyDictionary()
+        self._sent_once: WeakKeyDictionary[MemoryFile, dict[_Key, None]] = WeakKeyDictionary()
         """For each file, the objects that were sent with only one call, in addition to the shared objects in the
         file."""
         self._results: WeakKeyDictionary[mmap.mmap, MemoryFile] = WeakKeyDictionary()
@@ -165,52 +167,54 @@ class SentFiles:
         """For a pickle in parts and its separate buffers: a file that contains most of the large ones, a new pickle,
         and the places in the file of the buffers that the new pickle needs. None: the original form is better."""
         pieces = [piece for piece in (*parts, *large) if len(piece) >= self._min_bytes]
-        held: dict[MemoryFile, dict[int, int]] = {}
+        offsets_by_file: dict[MemoryFile, dict[int, int]] = {}
         with suppress(OSError, RuntimeError):  # It cannot be mapped, or another thread sends something at this moment.
             for piece in pieces:
-                for file, offset in self._places(piece):
-                    held.setdefault(file, {})[id(piece)] = offset
-        if not held:
+                for file, offset in self._locate(piece):
+                    offsets_by_file.setdefault(file, {})[id(piece)] = offset
+        if not offsets_by_file:
             return None
         sizes = {id(piece): len(piece) for piece in pieces}
-        file = max(held, key=lambda each: sum(sizes[piece] for piece in held[each]))
-        alone = {_key(piece): None for piece in pieces if id(piece) not in held[file]}
-        before = self._alone.setdefault(file, {})
+        file = max(offsets_by_file, key=lambda each: sum(sizes[piece] for piece in offsets_by_file[each]))
+        unshared = {_key(piece): None for piece in pieces if id(piece) not in offsets_by_file[file]}
+        before = self._sent_once.setdefault(file, {})
         # An object that is sent a second time is worth a new file, together with the others.
-        if sum(key[0] for key in alone) > sum(sizes[piece] for piece in held[file]) or not before.keys().isdisjoint(
-            alone
-        ):
+        if sum(key[0] for key in unshared) > sum(
+            sizes[piece] for piece in offsets_by_file[file]
+        ) or not before.keys().isdisjoint(unshared):
             return None
-        before |= alone
-        return file, *_without(parts, large, held[file])
+        before |= unshared
+        return file, *_pickle_without(parts, large, offsets_by_file[file])
 
-    def _places(self, piece: Large) -> Iterator[tuple[MemoryFile, int]]:
+    def _locate(self, piece: Large) -> Iterator[tuple[MemoryFile, int]]:
         """The places of a piece: in the file from which it was mapped, and in the one with which it was last sent."""
-        near = None
+        mapped_file = None
         at = None if isinstance(piece, bytes) else address_of(piece)
         for file, mapped in list(self._mapped.items()) if at is not None else ():
             start = address_of(mapped)
             if start is not None and at is not None and start <= at < start + len(mapped):
                 yield file, at - start
-                near = file
+                mapped_file = file
         for mapped, file in list(self._results.items()):
             offset = start_of(piece) - start_of(memoryview(mapped))
             if 0 <= offset <= len(mapped) - len(piece) and is_unwritten(start_of(piece), len(piece)):
                 yield file, offset
         key = _key(piece)
         last = self._files.get(key)
-        if last is not None and last is not near:
+        if last is not None and last is not mapped_file:
             offset = self._offsets[last][key]
             if self.map(last).find(piece, offset, offset + len(piece)) == offset:
                 yield last, offset
 
 
-def _without(parts: Sequence[bytes], large: Sequence[Large], offsets: dict[int, int]) -> tuple[bytes, list[Span]]:
+def _pickle_without(
+    parts: Sequence[bytes], large: Sequence[Large], offsets: dict[int, int]
+) -> tuple[bytes, list[Span]]:
     """A pickle of the same value without the pieces that have an offset, by their `id`; and the places of these
     pieces."""
     spans: list[Span] = []
 
-    def left(piece: Large, *, is_bytes: bool) -> object:
+    def substitute(piece: Large, *, is_bytes: bool) -> object:
         if id(piece) in offsets:
             spans.append(Span(offsets[id(piece)], len(piece), is_bytes))
             return PickleBuffer(piece)
@@ -218,10 +222,10 @@ def _without(parts: Sequence[bytes], large: Sequence[Large], offsets: dict[int, 
 
     if all(id(piece) in offsets for piece in large) and not any(id(part) in offsets for part in parts):
         return b"".join(parts), [Span(offsets[id(each)], len(each), isinstance(each, bytes)) for each in large]
-    joined = Reduced(b"".join, [left(part, is_bytes=False) for part in parts])
-    whole = Reduced(pickler.loads, joined, [left(each, is_bytes=isinstance(each, bytes)) for each in large])
+    joined = DeferredCall(b"".join, [substitute(part, is_bytes=False) for part in parts])
+    value = DeferredCall(pickler.loads, joined, [substitute(each, is_bytes=isinstance(each, bytes)) for each in large])
     file = io.BytesIO()
-    Pickler(file, pickler.PROTOCOL, buffer_callback=lambda _: None).dump(whole)
+    Pickler(file, pickler.PROTOCOL, buffer_callback=lambda _: None).dump(value)
     return file.getvalue(), spans
 
 

@@ -5,10 +5,10 @@ A value is pickled with protocol 5, which keeps large data (arrays, `bytes`) out
 the host gets the file descriptor and maps the file, and its arrays are in this mapping. So there is only one copy. A
 parcel contains its own structure, so it has the same bytes in a store and on another host.
 
-A value that a call returns unchanged is `Returned`: a separate pickle, and the file in which the data arrived. The same
+A value that a call returns unchanged is `BorrowedValue`: a separate pickle, and the file in which the data arrived. The same
 is done for arguments whose data is mostly in a file of other calls (`buffer_reuse.py`).
 
-A huge result is `Moving`: its memory is freed while its file grows, unless something else still refers to it.
+A huge result is `MovingFile`: its memory is freed while its file grows, unless something else still refers to it.
 
 Source: PEP 574; memfd_create(2).
 """
@@ -28,8 +28,8 @@ import msgpack
 
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler
-from meshflow.pickling.buffer_reuse import Arrived, SentFiles, Span
-from meshflow.pickling.file_pool import MemoryFiles, reopen
+from meshflow.pickling.buffer_reuse import ReceivedFile, SentFiles, Span
+from meshflow.pickling.file_pool import FilePool, reopen
 from meshflow.pickling.pickler import Large
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.move import Move
@@ -53,26 +53,26 @@ _NUMBERS = frozenset((int, float, bool, type(None), complex))
 _SHORT_CHARS = 1024
 """Shorter texts are pickled as quickly as numbers. A longer text would be copied once more."""
 
-_FIRST = b"\x00"
+_MAGIC = b"\x00"
 """The first byte of a parcel. No pickle begins with it. After it come the size of a table, in `_SIZE_BYTES`; the table,
 with the sizes of the pickle and of each large part, and whether the part is of type `bytes`; the pickle; and the parts,
 each on new pages."""
 _SIZE_BYTES = 4
 
-files = MemoryFiles()
+files = FilePool()
 """The files that this process has filled."""
 
-sent = SentFiles(LARGE_BYTES)
+sent_files = SentFiles(LARGE_BYTES)
 """The files in which arguments were sent."""
 
 _mappings: "WeakSet[mmap.mmap]" = WeakSet()
 """The mappings that objects still use."""
 
-_arrived: "WeakKeyDictionary[MemoryFile, Arrived]" = WeakKeyDictionary()
+_received: "WeakKeyDictionary[MemoryFile, ReceivedFile]" = WeakKeyDictionary()
 """The objects that were created from each parcel, as long as the parcel exists."""
 
 
-class Moving(MemoryFile):
+class MovingFile(MemoryFile):
     """A parcel that is complete after `copy.finish()`. Before that call, its maker drops all references to the value.
 
     Raises:
@@ -85,7 +85,7 @@ class Moving(MemoryFile):
         self.copy = Move(self.fileno, pieces, value)
 
 
-class Returned:
+class BorrowedValue:
     """A pickle without its large parts, and the places of these parts in a file."""
 
     def __init__(self, file: MemoryFile, pickled: bytes, spans: Iterable[Sequence[Any]]) -> None:
@@ -103,14 +103,14 @@ class Returned:
         return b"".join(pieces_of([self.pickled], _parts(content, self.spans)))
 
     def shared(self) -> tuple[MemoryFile, bytes] | None:
-        """The file, and the second argument for `beside`. None: less than half of the file is needed."""
+        """The file, and the second argument for `from_remainder`. None: less than half of the file is needed."""
         if 2 * sum(span.size for span in self.spans) < len(self.file):
             return None
-        return self.file, rest_of(self.pickled, self.spans)
+        return self.file, pack_remainder(self.pickled, self.spans)
 
 
-@stored_as("meshflow.models.parcels")
-class Apart:
+@stored_as("meshflow.models.parcels", "Apart")
+class OutOfBandPickle:
     """A pickle and its large parts, which are not copied when this is pickled as a part of another value."""
 
     def __init__(self, pickled: Large, *large: Large) -> None:
@@ -118,10 +118,10 @@ class Apart:
         self.large = large
 
     @classmethod
-    def of(cls, parcel: MemoryFile) -> "Apart":
+    def of(cls, memory_file: MemoryFile) -> "OutOfBandPickle":
         """The value in a parcel."""
-        content = view_of(parcel)
-        pickled, spans = _table(content)
+        content = view_of(memory_file)
+        pickled, spans = _read_table(content)
         return cls(pickled, *_parts(content, spans))
 
     def __len__(self) -> int:
@@ -130,10 +130,10 @@ class Apart:
 
     def __reduce__(self) -> tuple[Any, ...]:
         pieces = (self.pickled, *self.large)
-        return Apart, tuple(each if isinstance(each, bytes) else PickleBuffer(each) for each in pieces)
+        return OutOfBandPickle, tuple(each if isinstance(each, bytes) else PickleBuffer(each) for each in pieces)
 
 
-class Unwritten:
+class LazyFile:
     """The content that the parcel of a value would have, without a copy. The value must not change meanwhile."""
 
     def __init__(self, parts: Sequence[bytes], large: Sequence[Large]) -> None:
@@ -146,22 +146,22 @@ class Unwritten:
     def read(self, start: int, size_bytes: int) -> bytes:
         """Some of the content."""
         end, found = start + size_bytes, []
-        for place in range(bisect_right(self._starts, start) - 1, bisect_left(self._starts, end)):
-            at = self._starts[place]
-            found.append(memoryview(self._pieces[place])[max(0, start - at) : end - at])
+        for index in range(bisect_right(self._starts, start) - 1, bisect_left(self._starts, end)):
+            at = self._starts[index]
+            found.append(memoryview(self._pieces[index])[max(0, start - at) : end - at])
         return b"".join(found)
 
 
-def rest_of(pickled: bytes, spans: Sequence[Span]) -> bytes:
-    """The second argument for `beside`: a pickle, and the places of its large parts in the file."""
-    rest: bytes = msgpack.packb((pickled, spans))
-    return rest
+def pack_remainder(pickled: bytes, spans: Sequence[Span]) -> bytes:
+    """The second argument for `from_remainder`: a pickle, and the places of its large parts in the file."""
+    remainder: bytes = msgpack.packb((pickled, spans))
+    return remainder
 
 
-def beside(file: MemoryFile, rest: bytes) -> Returned:
+def from_remainder(file: MemoryFile, remainder: bytes) -> BorrowedValue:
     """A value on another host. It consists of a file that it shares with other values there, and the data that is not
     in the file."""
-    return Returned(file, *msgpack.unpackb(rest))
+    return BorrowedValue(file, *msgpack.unpackb(remainder))
 
 
 def dump(value: object) -> bytes | MemoryFile:
@@ -172,18 +172,18 @@ def dump(value: object) -> bytes | MemoryFile:
     """
     if are_plain((value,)):
         return pickler.dump_simple(value)
-    return packed(*pickler.dump_parts(value, LARGE_BYTES), files.fill)
+    return to_bytes_or_file(*pickler.dump_parts(value, LARGE_BYTES), files.fill)
 
 
-def dump_apart(value: object, min_bytes: int) -> bytes | MemoryFile | Apart:
+def dump_out_of_band(value: object, min_bytes: int) -> bytes | MemoryFile | OutOfBandPickle:
     """As `dump`, but a value of more than `min_bytes` is not copied, and so must not change any more."""
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
     if sum(map(len, (*parts, *large))) > min_bytes:
-        return Apart(b"".join(parts), *large)
-    return packed(parts, large, files.fill)
+        return OutOfBandPickle(b"".join(parts), *large)
+    return to_bytes_or_file(parts, large, files.fill)
 
 
-def dump_shared(value: object, uses: list[int] | None = None) -> bytes | MemoryFile | Returned:
+def dump_shared(value: object, uses: list[int] | None = None) -> bytes | MemoryFile | BorrowedValue:
     """The arguments of a call as bytes or as a parcel. Large objects share a file with other calls that have the same
     objects. `uses` is for `payload.dump_parts`.
 
@@ -191,33 +191,33 @@ def dump_shared(value: object, uses: list[int] | None = None) -> bytes | MemoryF
         PickleFailed: as `dump`.
     """
     parts, large = pickler.dump_parts(value, LARGE_BYTES, uses)
-    if (large or len(parts) > 1) and (shared := sent.share(parts, large)) is not None:
-        return Returned(*shared)
-    return packed(parts, large, _send)
+    if (large or len(parts) > 1) and (shared := sent_files.share(parts, large)) is not None:
+        return BorrowedValue(*shared)
+    return to_bytes_or_file(parts, large, _write_arguments)
 
 
 def dump_kept(value: object) -> bytes | MemoryFile:
-    """Pickle a value that will be sent with many calls, for `parts_of`. Raises the exceptions of `dump`."""
+    """Pickle a value that will be sent with many calls, for `kept_parts`. Raises the exceptions of `dump`."""
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
-    return packed([b"".join(parts)], large, _send)
+    return to_bytes_or_file([b"".join(parts)], large, _write_arguments)
 
 
-def parts_of(kept: bytes | MemoryFile) -> tuple[Large, list[Large]]:
+def kept_parts(kept: bytes | MemoryFile) -> tuple[Large, list[Large]]:
     """The pickle of such a value, and the objects that were left out of it, directly from its file.
 
     Raises:
         OSError: there is no memory or descriptor for it.
     """
-    content = memoryview(sent.map(kept) if isinstance(kept, MemoryFile) else kept)
-    if content[:1] != _FIRST:
+    content = memoryview(sent_files.map(kept) if isinstance(kept, MemoryFile) else kept)
+    if content[:1] != _MAGIC:
         return bytes(content), []
-    pickled, spans = _table(content)
+    pickled, spans = _read_table(content)
     return pickled, _parts(content, spans)
 
 
-def _send(pieces: Sequence[Large]) -> MemoryFile:
+def _write_arguments(pieces: Sequence[Large]) -> MemoryFile:
     file = files.fill(pieces)
-    sent.add(file, pieces)
+    sent_files.add(file, pieces)
     return file
 
 
@@ -234,7 +234,7 @@ def pooled_file(pieces: Sequence[Large]) -> MemoryFile:
     return files.fill(pieces) if files.may_reuse(sum(map(len, pieces))) else write_memory_file(pieces)
 
 
-def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | MemoryFile | Returned:
+def dump_result(value: object, arguments: object, may_move: bool = False) -> bytes | MemoryFile | BorrowedValue:
     """The result of a call with these `arguments`, in one of these forms. The receiver may change it in its file.
     `may_move`: as for `dump_data`.
 
@@ -244,67 +244,67 @@ def dump_result(value: object, arguments: object, may_move: bool = False) -> byt
     if are_plain((value,)):
         return pickler.dump_simple(value)
     parts, large = pickler.dump_parts(value, LARGE_BYTES)
-    if large and isinstance(arguments, MemoryFile) and arguments in _arrived:
-        spans = _arrived[arguments].spans(large)
+    if large and isinstance(arguments, MemoryFile) and arguments in _received:
+        spans = _received[arguments].spans(large)
         if spans is not None:
             with suppress(OSError):  # No descriptors are left.
                 file = MemoryFile(reopen(arguments.fileno, os.O_RDONLY), len(arguments))
-                return Returned(file, b"".join(parts), spans)
-    return packed(parts, large, files.give, value if may_move else None)
+                return BorrowedValue(file, b"".join(parts), spans)
+    return to_bytes_or_file(parts, large, files.fill_writable, value if may_move else None)
 
 
-def packed(
+def to_bytes_or_file(
     parts: Sequence[bytes],
     large: Sequence[Large],
     fill: Callable[[Sequence[Large]], MemoryFile],
     movable: object = None,
 ) -> bytes | MemoryFile:
-    """A pickle in parts as bytes, or in the file that `fill` makes if it is large. `movable`: see `Moving`."""
+    """A pickle in parts as bytes, or in the file that `fill` makes if it is large. `movable`: see `MovingFile`."""
     if len(parts) == 1 and not large and len(parts[0]) <= LARGE_BYTES:
         return parts[0]
     if not large and sum(map(len, parts)) <= LARGE_BYTES:
         return b"".join(parts)
     pieces = pieces_of(parts, large)
     if movable is not None and sum(map(len, pieces)) >= HUGE_BYTES:
-        return Moving(pieces, movable)
+        return MovingFile(pieces, movable)
     if MemoryFile.open_count < _MAX_OPEN:
         with suppress(OSError):  # No descriptors are left.
             return fill(pieces)
     return b"".join(pieces)
 
 
-def load(data: bytes | MemoryFile | Returned | Apart, *, is_own: bool = False) -> Any:
+def load(data: bytes | MemoryFile | BorrowedValue | OutOfBandPickle, *, is_own: bool = False) -> Any:
     """The value that was passed to `dump`. `is_own`: nobody else gets it, so arrays may be changed in the file of a
     result. Otherwise, and in a huge result, they are copied when they are changed. Raises all exceptions of
     unpickling."""
-    if type(data) is bytes and data[:1] != _FIRST:  # This is the usual case, so it must be quick.
+    if type(data) is bytes and data[:1] != _MAGIC:  # This is the usual case, so it must be quick.
         return pickler.loads(data)
-    if isinstance(data, Apart):
+    if isinstance(data, OutOfBandPickle):
         return pickler.loads(data.pickled, data.large)
-    if isinstance(data, Returned):
+    if isinstance(data, BorrowedValue):
         return pickler.loads(data.pickled, _parts(_content(data.file, mmap.MAP_PRIVATE), data.spans))
     if isinstance(data, MemoryFile):
         is_huge = len(data) >= HUGE_BYTES
         is_own = is_own and not is_huge and fcntl.fcntl(data.fileno, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
         content = _content(data, mmap.MAP_SHARED if is_own else mmap.MAP_PRIVATE)
-        if content[:1] != _FIRST:
+        if content[:1] != _MAGIC:
             return pickler.loads(content)
-        pickled, spans = _table(content)
+        pickled, spans = _read_table(content)
         large = _parts(content, spans)
         if not is_own:
             mapped = content.obj if isinstance(content.obj, mmap.mmap) else None
-            _arrived[data] = Arrived(len(data), mapped, zip(large, spans, strict=True))
+            _received[data] = ReceivedFile(len(data), mapped, zip(large, spans, strict=True))
             if is_huge and mapped is not None and not data.offset:
-                sent.add_result(data, mapped)
+                sent_files.add_result(data, mapped)
         return pickler.loads(pickled, large)
-    pickled, spans = _table(memoryview(data))
+    pickled, spans = _read_table(memoryview(data))
     large = _parts(memoryview(data), spans)
     return pickler.loads(pickled, [each if isinstance(each, bytes) else memoryview(bytearray(each)) for each in large])
 
 
-def places_in(parcel: MemoryFile, large: Sequence[Large]) -> list[Span] | None:
+def locate_in(memory_file: MemoryFile, large: Sequence[Large]) -> list[Span] | None:
     """The places of these objects in a parcel; None unless all were loaded from it, and are unchanged."""
-    return _arrived[parcel].places(large) if parcel in _arrived else None
+    return _received[memory_file].locate(large) if memory_file in _received else None
 
 
 def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple[bytes, list[int]]:
@@ -315,7 +315,7 @@ def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple
     for value in values:
         if type(value) is bytes:
             packed.append(value)
-        elif isinstance(value, MemoryFile | Returned) and len(filenos) < max_files:
+        elif isinstance(value, MemoryFile | BorrowedValue) and len(filenos) < max_files:
             if isinstance(value, MemoryFile):
                 packed.append((len(filenos), len(value)))
                 filenos.append(value.fileno)
@@ -323,7 +323,7 @@ def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple
                 packed.append((len(filenos), len(value.file), value.pickled, value.spans))
                 filenos.append(value.file.fileno)
         else:
-            packed.append(value.flatten() if isinstance(value, MemoryFile | Returned) else value)
+            packed.append(value.flatten() if isinstance(value, MemoryFile | BorrowedValue) else value)
     frame: bytes = msgpack.packb((*fields, packed))
     return frame, filenos
 
@@ -332,36 +332,38 @@ def unpack(frame: bytes, filenos: Sequence[int] = ()) -> tuple[list[Any], list[A
     """The fields and the values of a frame. The descriptors `filenos` belong to the parcels among the values."""
     *fields, packed = msgpack.unpackb(frame)
     return fields, [
-        _unpacked(filenos, *value) if type(value) is list and type(value[0]) is int else value for value in packed
+        _unpack_file(filenos, *value) if type(value) is list and type(value[0]) is int else value for value in packed
     ]
 
 
-def _unpacked(filenos: Sequence[int], number: int, size_bytes: int, *returned: Any) -> MemoryFile | Returned:
-    parcel = MemoryFile(filenos[number], size_bytes)
-    return Returned(parcel, *returned) if returned else parcel
+def _unpack_file(filenos: Sequence[int], number: int, size_bytes: int, *returned: Any) -> MemoryFile | BorrowedValue:
+    memory_file = MemoryFile(filenos[number], size_bytes)
+    return BorrowedValue(memory_file, *returned) if returned else memory_file
 
 
-def view_of(parcel: MemoryFile) -> memoryview:
+def view_of(memory_file: MemoryFile) -> memoryview:
     """The bytes of a parcel, without a copy if possible."""
-    return _content(parcel, mmap.MAP_PRIVATE)
+    return _content(memory_file, mmap.MAP_PRIVATE)
 
 
-def _content(parcel: MemoryFile, flags: int) -> memoryview:
-    if len(_mappings) < _MAX_OPEN or len(parcel) >= HUGE_BYTES:
+def _content(memory_file: MemoryFile, flags: int) -> memoryview:
+    if len(_mappings) < _MAX_OPEN or len(memory_file) >= HUGE_BYTES:
         with suppress(OSError):  # No descriptors are left.
             protection = mmap.PROT_READ | mmap.PROT_WRITE
-            mapped = mmap.mmap(parcel.fileno, len(parcel), flags=flags, prot=protection, offset=parcel.offset)
+            mapped = mmap.mmap(
+                memory_file.fileno, len(memory_file), flags=flags, prot=protection, offset=memory_file.offset
+            )
             _mappings.add(mapped)
             return memoryview(mapped)
-    copied = memoryview(bytearray(len(parcel)))
-    parcel.read_into(copied)
+    copied = memoryview(bytearray(len(memory_file)))
+    memory_file.read_into(copied)
     return copied
 
 
 def pieces_of(parts: Sequence[bytes], large: Sequence[Large]) -> list[Large]:
     """The complete content of a parcel, in order."""
     table = msgpack.packb((sum(map(len, parts)), [(len(each), isinstance(each, bytes)) for each in large]))
-    pieces: list[Large] = [_FIRST + len(table).to_bytes(_SIZE_BYTES, "big") + table, *parts]
+    pieces: list[Large] = [_MAGIC + len(table).to_bytes(_SIZE_BYTES, "big") + table, *parts]
     end = sum(map(len, pieces))
     for each in large:
         pieces += bytes(-end % _ALIGNMENT), each
@@ -369,7 +371,7 @@ def pieces_of(parts: Sequence[bytes], large: Sequence[Large]) -> list[Large]:
     return pieces
 
 
-def _table(content: memoryview) -> tuple[memoryview, list[Span]]:
+def _read_table(content: memoryview) -> tuple[memoryview, list[Span]]:
     """The pickle of a parcel, and the places of its large parts."""
     start = 1 + _SIZE_BYTES
     end = start + int.from_bytes(content[1:start], "big")

@@ -9,24 +9,24 @@ import functools
 from collections.abc import Callable
 from weakref import WeakSet
 
-own = WeakSet[type]()
+local_classes = WeakSet[type]()
 """The classes that were defined in this process, and sent by value."""
 
-of_task: set[type] = set()
+task_classes: set[type] = set()
 """The classes that the code of the running task has brought."""
 
 is_loading_task = False
 
 
-def guarded(set_state: Callable[[type, object], type]) -> Callable[[type, object], type]:
+def guard_set_state(set_state: Callable[[type, object], type]) -> Callable[[type, object], type]:
     """cloudpickle's function that fills a class, for all classes but these."""
 
     @functools.wraps(set_state)
     def set_unless_in_use(kind: type, state: object) -> type:
-        if kind in own or (kind in of_task and not is_loading_task):
+        if kind in local_classes or (kind in task_classes and not is_loading_task):
             return kind
         if is_loading_task:
-            of_task.add(kind)
+            task_classes.add(kind)
         return set_state(kind, state)
 
     return set_unless_in_use

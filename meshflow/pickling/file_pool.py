@@ -28,7 +28,7 @@ _MAX_BYTES = 64 * 1024 * 1024
 _MAX_COUNT = 8
 
 
-class _File(MemoryFile):
+class _PooledFile(MemoryFile):
     """A file that stays mapped after it was filled again. To copy data into the mapping takes a third of the time of
     writing it."""
 
@@ -44,17 +44,17 @@ class _File(MemoryFile):
             self._mapped[start:end] = piece
 
 
-class MemoryFiles:
+class FilePool:
     """The files of this process. Any thread may use this object."""
 
     def __init__(self, max_bytes: int = _MAX_BYTES) -> None:
         self._max_bytes = max_bytes
         self._pid = os.getpid()
-        self._kept: deque[_File] = deque()
+        self._files: deque[_PooledFile] = deque()
         """A thread removes a file from here before it looks at it."""
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._files)
 
     def may_reuse(self, size_bytes: int) -> bool:
         """Whether files of this size are kept long enough to be filled again, if a node has them in between."""
@@ -68,7 +68,7 @@ class MemoryFiles:
         """
         return self._fill(pieces, os.O_RDONLY)
 
-    def give(self, pieces: Sequence[Large]) -> MemoryFile:
+    def fill_writable(self, pieces: Sequence[Large]) -> MemoryFile:
         """The same as `fill`, but the file belongs to the receiver, who may write to it. Raises the exceptions of
         `fill`."""
         return self._fill(pieces, os.O_RDWR)
@@ -77,43 +77,43 @@ class MemoryFiles:
         size = sum(map(len, pieces))
         if size < MIN_BYTES:
             return write_memory_file(pieces)
-        kept = self._take(size)
-        if kept is None:
-            kept = _File(_create(), size)
-            kept.part(0, 0).append(*pieces)
+        pooled = self._acquire(size)
+        if pooled is None:
+            pooled = _PooledFile(_create(), size)
+            pooled.part(0, 0).append(*pieces)
         else:
-            kept.refill(pieces)
-        theirs = MemoryFile(reopen(kept.fileno, access), size)
-        self._kept.append(kept)
+            pooled.refill(pieces)
+        exported = MemoryFile(reopen(pooled.fileno, access), size)
+        self._files.append(pooled)
         while self._has_too_many():
-            self._drop()
-        return theirs
+            self._evict()
+        return exported
 
     def _has_too_many(self) -> bool:
         """Only a few files may use the second half of the room, so that frames hold little memory for each process."""
-        kept = tuple(self._kept)
-        max_bytes = self._max_bytes if len(kept) <= _MAX_COUNT // 2 else self._max_bytes // 2
-        return len(kept) > _MAX_COUNT or sum(map(len, kept)) > max_bytes
+        pooled = tuple(self._files)
+        max_bytes = self._max_bytes if len(pooled) <= _MAX_COUNT // 2 else self._max_bytes // 2
+        return len(pooled) > _MAX_COUNT or sum(map(len, pooled)) > max_bytes
 
     def clear(self) -> None:
         """Release all files. If another process uses one, its memory is freed when that process releases it."""
-        while self._kept:
-            self._drop()
+        while self._files:
+            self._evict()
 
-    def _drop(self) -> None:
+    def _evict(self) -> None:
         with suppress(IndexError):  # Another thread was faster.
-            self._kept.popleft().close()
+            self._files.popleft().close()
 
-    def _take(self, size: int) -> _File | None:
+    def _acquire(self, size: int) -> _PooledFile | None:
         if os.getpid() != self._pid:  # The parent process, from which this one was forked, also fills them.
             self._pid = os.getpid()
             self.clear()
         with suppress(IndexError):  # As above.
-            for _ in range(len(self._kept)):
-                kept = self._kept.popleft()
-                if size <= len(kept) <= 2 * size and _is_alone(kept.fileno):
-                    return kept
-                self._kept.append(kept)
+            for _ in range(len(self._files)):
+                pooled = self._files.popleft()
+                if size <= len(pooled) <= 2 * size and _is_exclusive(pooled.fileno):
+                    return pooled
+                self._files.append(pooled)
         return None
 
 
@@ -134,7 +134,7 @@ def _create() -> int:
         os.close(created)
 
 
-def _is_alone(fileno: int) -> bool:
+def _is_exclusive(fileno: int) -> bool:
     try:
         fcntl.fcntl(fileno, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         fcntl.fcntl(fileno, fcntl.F_SETLEASE, fcntl.F_UNLCK)

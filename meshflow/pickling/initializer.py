@@ -27,7 +27,7 @@ class InitializerFailed(WorkflowError):
     """An initializer raised an error, so no call is made in its process."""
 
 
-class _Ready:
+class _InitializerState:
     """The result of an initializer in this process."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class _Ready:
             sys.path[:] = self._path
 
 
-_ready: dict[str, _Ready] = {}
+_states: dict[str, _InitializerState] = {}
 """The results by the name of the executor."""
 
 
@@ -75,13 +75,13 @@ class Initialized(Generic[T]):
         self._arguments = arguments
         self._function = function
         self.__name__ = getattr(function, "__name__", "") or type(function).__name__
-        self._ready: dict[str, _Ready] | None = {} if _is_by_value(initializer) else None
+        self._ready: dict[str, _InitializerState] | None = {} if _is_by_value(initializer) else None
 
     def __reduce__(self) -> tuple[object, ...]:
         return (Initialized, (self._executor, self._initializer, self._arguments, self._function))
 
     @property
-    def made_of(self) -> tuple[object, ...]:
+    def fingerprint_parts(self) -> tuple[object, ...]:
         """Everything on which the result depends; the name of the executor does not matter."""
         return self._initializer, self._arguments, self._function
 
@@ -91,19 +91,19 @@ class Initialized(Generic[T]):
         Raises:
             InitializerFailed: the initializer raised an error, now or before.
         """
-        every = _ready if self._ready is None else self._ready
-        ready = every.get(self._executor)
-        if ready is None:
-            ready = every[self._executor] = _Ready()
+        states = _states if self._ready is None else self._ready
+        state = states.get(self._executor)
+        if state is None:
+            state = states[self._executor] = _InitializerState()
             try:
-                ready.run(self._initializer, self._arguments)
+                state.run(self._initializer, self._arguments)
             except (Exception, SystemExit, KeyboardInterrupt) as exc:
-                ready.problem = f"{type(exc).__name__}: {exc}"
-                raise InitializerFailed(f"the initializer failed: {ready.problem}") from exc
-        elif ready.problem:
-            raise InitializerFailed(f"the initializer failed: {ready.problem}")
+                state.problem = f"{type(exc).__name__}: {exc}"
+                raise InitializerFailed(f"the initializer failed: {state.problem}") from exc
+        elif state.problem:
+            raise InitializerFailed(f"the initializer failed: {state.problem}")
         else:
-            ready.restore()
+            state.restore()
         return self._function(*arguments, **keywords)
 
 

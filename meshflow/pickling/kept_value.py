@@ -5,7 +5,7 @@ from pickle import PickleBuffer
 from typing import Any, Generic, Protocol, TypeVar
 
 from meshflow.pickling import pickler
-from meshflow.pickling.buffers import dump_kept, parts_of
+from meshflow.pickling.buffers import dump_kept, kept_parts
 from meshflow.pickling.pickler import Large
 
 T = TypeVar("T")
@@ -24,7 +24,7 @@ class KeptValue(Generic[T]):
 
     def __reduce__(self) -> tuple[Any, ...]:
         if self._parts is None:
-            self._parts = parts_of(self._data)
+            self._parts = kept_parts(self._data)
         pickled, large = self._parts
         return pickler.loads, (_buffer(pickled), [_buffer(each) for each in large])
 
@@ -32,14 +32,14 @@ class KeptValue(Generic[T]):
         return f"<{type(self).__name__} {self._kind}, {len(self._data):,} bytes>"
 
 
-class Awaited(Protocol):
+class FutureLike(Protocol):
     """A future of any library."""
 
     def add_done_callback(self, call: Any, /) -> Any:
         """Register a function that is called with the future when the future has ended."""
 
 
-StandIn = KeptValue[Any] | Awaited | Sequence[Awaited] | Mapping[Any, Awaited]
+ArgumentProxy = KeptValue[Any] | FutureLike | Sequence[FutureLike] | Mapping[Any, FutureLike]
 """Objects that a call accepts in place of a value of another type."""
 
 

@@ -10,17 +10,17 @@ from typing import Any
 
 from meshflow.interpreter.loaded_modules import file_of, is_installed
 
-_SENT_AS_USUAL = (FunctionType, type, ModuleType, str, bytes, int, float, type(None))
+_COPIED_TYPES = (FunctionType, type, ModuleType, str, bytes, int, float, type(None))
 
 
-class Variable:
+class VariableReference:
     """Is unpickled as a variable of a module."""
 
     def __init__(self, module: ModuleType, name: str) -> None:
-        self._place = module, name
+        self._location = module, name
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return getattr, self._place
+        return getattr, self._location
 
 
 def by_reference(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -28,8 +28,8 @@ def by_reference(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any,
     name = function.__globals__.get("__name__")
     module = sys.modules.get(name) if isinstance(name, str) and name != "__main__" else None
     if type(module) is ModuleType and vars(module) is function.__globals__ and is_installed(file_of(module)):
-        mentioned = reduced[2][1]["__globals__"]
-        for each, value in mentioned.items():
-            if not isinstance(value, _SENT_AS_USUAL):
-                mentioned[each] = Variable(module, each)
+        used_globals = reduced[2][1]["__globals__"]
+        for each, value in used_globals.items():
+            if not isinstance(value, _COPIED_TYPES):
+                used_globals[each] = VariableReference(module, each)
     return reduced

@@ -2,7 +2,7 @@
 
 These are functions that remember something: the results of `functools.cache`, and in warm runs the machine code of
 numba and jax. Each is pickled with a *key*, a digest of its code and of all values that this refers to. If the process
-has an object with this key already, the task gets that one (`by_value.lasting`).
+has an object with this key already, the task gets that one (`reducers.get_long_lived`).
 
 Invariant: equal keys mean equal classes, so a remembered object is an instance of the class that the task knows
 (`fingerprints/class_ids.py`).
@@ -24,7 +24,7 @@ _COMPILERS = (_NUMBA, "PjitFunction")
 """The names of the classes of compiled functions."""
 
 
-class LastingPickler(pickler.FunctionPickler, pickler.CodePickler):
+class LongLivedPickler(pickler.FunctionPickler, pickler.CodePickler):
     """Pickles the code of tasks."""
 
     def __init__(self, file: io.BytesIO, protocol: int, *, is_warm: bool = False) -> None:
@@ -45,10 +45,10 @@ class LastingPickler(pickler.FunctionPickler, pickler.CodePickler):
         _KeyPickler(key, pickler.PROTOCOL, is_warm=self._is_warm).dump(obj)
         name = getattr(obj, "__qualname__", None) or obj.__name__
         digest = blake2b(key.getvalue(), digest_size=_KEY_BYTES).hexdigest()
-        return operator.call, (_LASTING, f"{name} {digest}", Reduced(reduced))
+        return operator.call, (_GET_LONG_LIVED, f"{name} {digest}", Reduced(reduced))
 
 
-class _KeyPickler(LastingPickler):
+class _KeyPickler(LongLivedPickler):
     """Leaves out the random id that numba gives to each function."""
 
     def reducer_override(self, obj: Any) -> Any:
@@ -71,6 +71,6 @@ class Reduced:
         return self._reduced
 
 
-_STORED_MODULE = Reduced((import_module, (reducers._remembering.__module__,)))
-_LASTING = Reduced((getattr, (_STORED_MODULE, "lasting", dict[str, object]().get)))
-"""Becomes `by_value.lasting`. On a node of 0.1.0 it becomes a function that returns the new object."""
+_STORED_MODULE = Reduced((import_module, (reducers.get_long_lived.__module__,)))
+_GET_LONG_LIVED = Reduced((getattr, (_STORED_MODULE, reducers.get_long_lived.__qualname__, dict[str, object]().get)))
+"""Becomes `reducers.get_long_lived`. On a node of 0.1.0 it becomes a function that returns the new object."""

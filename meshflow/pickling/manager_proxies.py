@@ -21,13 +21,13 @@ pickled_count = 0
 """The number of managed objects that this process has put into payloads."""
 
 
-def is_managed(value: object) -> bool:
+def is_proxy(value: object) -> bool:
     """Whether the value is an object of a `multiprocessing.Manager`."""
     managers = sys.modules.get("multiprocessing.managers")
     return managers is not None and isinstance(value, managers.BaseProxy)
 
 
-def reduced(value: Any) -> Any:
+def reduce_proxy(value: Any) -> Any:
     """The instructions to create such an object again in another process."""
     global pickled_count
     from multiprocessing import current_process, managers
@@ -38,15 +38,15 @@ def reduced(value: Any) -> Any:
     pickled_count += 1
     make, token, serializer, keywords = reduced[1]
     key = bytes(value._authkey)
-    is_of_process = key == current_process().authkey
-    return _rebuild_proxy, (make, token, serializer, {**keywords, "authkey": key}, is_of_process)
+    is_process_key = key == current_process().authkey
+    return _rebuild_proxy, (make, token, serializer, {**keywords, "authkey": key}, is_process_key)
 
 
 @stored_as("meshflow.models.managed", "_made_again")
-def _rebuild_proxy(make: Any, token: Any, serializer: str, keywords: dict[str, Any], is_of_process: bool) -> Any:
+def _rebuild_proxy(make: Any, token: Any, serializer: str, keywords: dict[str, Any], is_process_key: bool) -> Any:
     from multiprocessing import current_process, managers
 
-    if is_of_process and runs_tasks:
+    if is_process_key and runs_tasks:
         # Objects within such an object, and processes that the task starts, must work, too.
         current_process().authkey = keywords["authkey"]
     return managers.RebuildProxy(make, token, serializer, keywords)  # type: ignore[attr-defined]

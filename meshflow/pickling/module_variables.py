@@ -12,52 +12,56 @@ from typing import Any
 from meshflow.interpreter import user_code
 from meshflow.interpreter.library_settings import TABLE
 from meshflow.pickling import random_streams
-from meshflow.pickling.library_variables import Variable
+from meshflow.pickling.library_variables import VariableReference
 
 _COPIED = (FunctionType, ModuleType, str, bytes, int, float, type(None))
 _LIBRARIES = frozenset(("os", *(row.module for row in TABLE)))
-_MAX_TRIED = 64
+_MAX_CACHED = 64
 
-_tried: dict[int, tuple[object, bool]] = {}
+_picklable_cache: dict[int, tuple[object, bool]] = {}
 """Variables of modules, by their `id`, and whether they can be pickled."""
 
 
-def by_name(names: dict[str, Any], can_be_pickled: Callable[[object], bool]) -> None:
+def replace_singletons(names: dict[str, Any], can_be_pickled: Callable[[object], bool]) -> None:
     """Replace such objects among the globals that are pickled with a function."""
     for name, value in names.items():
         if issubclass(type(value), _COPIED):
             continue
-        found = of_library(value)
-        if found is None and (own := _variable(user_code.modules(), value)) and _is_single(value, can_be_pickled):
+        found = library_reference(value)
+        if (
+            found is None
+            and (own := _find_reference(user_code.modules(), value))
+            and _is_singleton(value, can_be_pickled)
+        ):
             found = own
         if found is not None:
             names[name] = found
 
 
-def of_library(value: object) -> Variable | None:
+def library_reference(value: object) -> VariableReference | None:
     """The variable of a library with settings that has this object, such as `rcParams`; None: there is none."""
     library = str(type(value).__module__).partition(".")[0]
-    return _variable([sys.modules[library]], value) if library in _LIBRARIES and library in sys.modules else None
+    return _find_reference([sys.modules[library]], value) if library in _LIBRARIES and library in sys.modules else None
 
 
 def own_module_of(value: object) -> ModuleType | None:
     """The first of the user's modules that has this object in a variable."""
-    return next((module for module in user_code.modules() if _variable([module], value)), None)
+    return next((module for module in user_code.modules() if _find_reference([module], value)), None)
 
 
-def _variable(modules: list[ModuleType], value: object) -> Variable | None:
+def _find_reference(modules: list[ModuleType], value: object) -> VariableReference | None:
     for module in modules:
         if type(module) is ModuleType and module.__name__ != "__main__" and id(value) in map(id, vars(module).values()):
-            return Variable(module, next(name for name, each in vars(module).items() if each is value))
+            return VariableReference(module, next(name for name, each in vars(module).items() if each is value))
     return None
 
 
-def _is_single(value: object, can_be_pickled: Callable[[object], bool]) -> bool:
+def _is_singleton(value: object, can_be_pickled: Callable[[object], bool]) -> bool:
     if type(value) is object or random_streams.is_generator(value):
         return True
-    if id(value) not in _tried:
-        if len(_tried) >= _MAX_TRIED:
-            del _tried[next(iter(_tried))]
-        _tried[id(value)] = value, True  # It may refer to the function.
-        _tried[id(value)] = value, can_be_pickled(value)
-    return not _tried[id(value)][1]
+    if id(value) not in _picklable_cache:
+        if len(_picklable_cache) >= _MAX_CACHED:
+            del _picklable_cache[next(iter(_picklable_cache))]
+        _picklable_cache[id(value)] = value, True  # It may refer to the function.
+        _picklable_cache[id(value)] = value, can_be_pickled(value)
+    return not _picklable_cache[id(value)][1]

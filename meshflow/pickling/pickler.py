@@ -55,26 +55,26 @@ _FRAMES = (pickle.FRAME, pickle.PROTO + bytes([PROTOCOL]) + pickle.FRAME)
 """The output of a pickler begins with one of these, unless it is small, or a single object."""
 
 
-named: set[str] = set()
+referenced_modules: set[str] = set()
 """The modules of functions and classes that were pickled by their names in this process."""
 
-mentioned: set[str] = set()
+referenced_names: set[str] = set()
 """Names in the code that was pickled by value, among them those of modules that it imports."""
 
 _NOT_SHIPPED = ("__builtins__", "__cached__", "__loader__", "__path__", "__spec__")
 """Attributes that describe how a module was found. They are useless on other hosts."""
-_FILE_AT = 10
+_FILENAME_INDEX = 10
 """The position of the file name among the arguments that create a code object."""
 
 
-_HARMLESS = {
+_SAFE_GLOBALS = {
     "copy": ("copy",),
     "datetime": ("date", "datetime", "time", "timedelta", "timezone"),
     "decimal": ("Decimal",),
     "fractions": ("Fraction",),
     "pathlib": ("PosixPath",),
 }
-"""The classes and functions that `load_harmless` may use, by module."""
+"""The classes and functions that `load_restricted` may use, by module."""
 
 
 @stored_as("meshflow.models.payload")
@@ -88,11 +88,11 @@ def dumps(value: object, *, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes:
     Raises:
         PickleFailed: it, or something in it, cannot be pickled, or the bytes would be more than `max_bytes`.
     """
-    what = _what(value)
+    what = _describe_type(value)
     try:
         data = dump_plain(value) or dump_with(_Pickler, value)
     except Exception as exc:  # A user's __reduce__ may raise anything.
-        raise ValueRefused(what, reason_of(exc)) from None
+        raise ValueRefused(what, format_error(exc)) from None
     check_size(what, len(data), max_bytes)
     return data
 
@@ -105,8 +105,8 @@ def dump_function(function: object) -> tuple[bytes, list[object]]:
         with user_modules.shipping():
             pickler.dump(function)
     except Exception as exc:  # As above.
-        raise ValueRefused(_what(function), reason_of(exc)) from None
-    check_size(_what(function), file.tell(), MAX_PAYLOAD_BYTES)
+        raise ValueRefused(_describe_type(function), format_error(exc)) from None
+    check_size(_describe_type(function), file.tell(), MAX_PAYLOAD_BYTES)
     return file.getvalue(), [*pickler.generators.values()]
 
 
@@ -119,43 +119,43 @@ def dump_parts(value: object, large_bytes: int, uses: list[int] | None = None) -
         PickleFailed: as `dumps`.
     """
     if uses is None:
-        return parts_of(value, value, large_bytes)
+        return dump_parts_as(value, value, large_bytes)
     found = _Generators([], {})
-    pickled = parts_of(value, value, large_bytes, found)
-    if not found.met or not any((earlier := _uses.counted(found.met)).values()):
+    pickled = dump_parts_as(value, value, large_bytes, found)
+    if not found.seen or not any((earlier := _uses.count_uses(found.seen)).values()):
         return pickled
     uses += earlier.values()
-    return parts_of(value, value, large_bytes, _Generators([], earlier))
+    return dump_parts_as(value, value, large_bytes, _Generators([], earlier))
 
 
 class _Generators(NamedTuple):
     """The random generators in the arguments of a call."""
 
-    met: list[object]
-    earlier: Mapping[int, int]
+    seen: list[object]
+    use_counts: Mapping[int, int]
     """How many calls have got them, by `id`."""
 
 
-_uses = random_streams.Uses()
+_uses = random_streams.UseCounter()
 
 
-def _what(value: object) -> str:
+def _describe_type(value: object) -> str:
     return f"a value of type {type(value).__name__}"
 
 
-def parts_of(
-    value: object, whole: object, large_bytes: int, generators: _Generators | None = None
+def dump_parts_as(
+    value: object, original: object, large_bytes: int, generators: _Generators | None = None
 ) -> tuple[list[bytes], list[Large]]:
-    """As `dump_parts`. An error names the type of `whole`, for which `value` stands."""
+    """As `dump_parts`. An error names the type of `original`, for which `value` stands."""
     parts: list[Any] = []
     try:
         _PlainPickler(_Writer(parts), protocol=PROTOCOL).dump(value)
-        return (parts, []) if len(parts) == 1 else _without_bytes(parts, [], large_bytes)
+        return (parts, []) if len(parts) == 1 else _extract_large_bytes(parts, [], large_bytes)
     except (_NotPlain, RecursionError):
         parts.clear()
     buffers: list[tuple[int, Large]] = []
 
-    def keep(buffer: pickle.PickleBuffer) -> bool:
+    def is_in_band(buffer: pickle.PickleBuffer) -> bool:
         try:
             raw = buffer.raw()
         except BufferError:  # It does not consist of one piece.
@@ -167,17 +167,17 @@ def parts_of(
 
     try:
         with user_modules.shipping():
-            pickler = _PartsPickler(_Writer(parts), protocol=PROTOCOL, buffer_callback=keep)
+            pickler = _PartsPickler(_Writer(parts), protocol=PROTOCOL, buffer_callback=is_in_band)
             pickler.generators = generators
             pickler.dump(value)
     except Exception as exc:  # A user's __reduce__ may raise anything.
-        raise ValueRefused(_what(whole), reason_of(exc)) from None
+        raise ValueRefused(_describe_type(original), format_error(exc)) from None
     # A large buffer that stays in the pickle is written as it is.
     parts = [part.raw() if isinstance(part, pickle.PickleBuffer) else part for part in parts]
-    return _without_bytes(parts, buffers, large_bytes)
+    return _extract_large_bytes(parts, buffers, large_bytes)
 
 
-def _without_bytes(
+def _extract_large_bytes(
     parts: list[bytes], buffers: list[tuple[int, Large]], large_bytes: int
 ) -> tuple[list[bytes], list[Large]]:
     """Also leave out objects of type `bytes`, for which `pickle` has no function. It writes a large one separately,
@@ -219,7 +219,7 @@ def loads(data: bytes | memoryview, buffers: Sequence[Large] = ()) -> Any:
     return pickle.loads(data, buffers=buffers) if buffers else pickle.loads(data)
 
 
-def load_harmless(data: bytes) -> Any:
+def load_restricted(data: bytes) -> Any:
     """A date, a path or a number of Python itself, or a list of them. This is for programs that only display the
     pickles of others, because any other pickle can run code.
 
@@ -227,7 +227,7 @@ def load_harmless(data: bytes) -> Any:
         ValueError: it is something else.
     """
     try:
-        return _HarmlessUnpickler(io.BytesIO(data)).load()
+        return _RestrictedUnpickler(io.BytesIO(data)).load()
     except Exception as exc:  # Anything may come out of a pickle.
         raise ValueError(str(exc)) from None
 
@@ -285,21 +285,21 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         *cloudpickle.Pickler.dispatch_table.maps,
     )
 
-    names_beside = True
+    user_modules_by_name = True
     """Whether objects that are defined beside the script are pickled by name, together with their definition."""
 
     def reducer_override(self, obj: object) -> Any:
         if isinstance(obj, CodeType):
-            mentioned.update(obj.co_names)
+            referenced_names.update(obj.co_names)
             make, arguments = self.dispatch_table[CodeType](obj)
             file = "".join(obj.co_filename)  # a new text, so that the bytes do not depend on other uses of this one
-            return make, (*arguments[:_FILE_AT], file, *arguments[_FILE_AT + 1 :])
-        if user_modules.modules and self.names_beside and user_modules.defines(obj):
+            return make, (*arguments[:_FILENAME_INDEX], file, *arguments[_FILENAME_INDEX + 1 :])
+        if user_modules.modules and self.user_modules_by_name and user_modules.defines(obj):
             return _reduce_user_definition(obj)
         if generator := reducers.reduce_generator(obj):
             return generator
-        if manager_proxies.is_managed(obj):
-            return manager_proxies.reduced(obj)
+        if manager_proxies.is_proxy(obj):
+            return manager_proxies.reduce_proxy(obj)
         if isinstance(obj, ModuleType) and type(obj) is not ModuleType and (found := reducers.reduce_module(obj)):
             return found
         if isinstance(obj, ModuleType) and sys.modules.get(obj.__name__) is not obj:
@@ -307,7 +307,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return (ModuleType, (obj.__name__,), content)
         if isinstance(obj, type) and lacks_id(obj):
             guard_classes()
-            class_states.own.add(obj)
+            class_states.local_classes.add(obj)
             import_module("meshflow.fingerprints.class_ids").identify(obj)  # It describes classes by pickling.
         if annotations.ARE_LAZY and isinstance(obj, type | FunctionType):
             reduced = reducers.reduce_annotated(obj, super().reducer_override)
@@ -315,7 +315,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             reduced = super().reducer_override(obj)
         if not isinstance(reduced, tuple):
             if isinstance(obj, (type, FunctionType)) and isinstance(obj.__module__, str):
-                named.add(obj.__module__)
+                referenced_modules.add(obj.__module__)
             return reduced
         if reducers.is_dispatching(obj):
             return reducers.reduce_dispatching(obj)
@@ -333,24 +333,24 @@ class _PartsPickler(_Pickler):
 
     def reducer_override(self, obj: object) -> Any:
         if self.generators is not None and random_streams.is_generator(obj) and not random_streams.global_name(obj):
-            self.generators.met.append(obj)
-            if number := self.generators.earlier.get(id(obj)):
-                return itemgetter(0), ([random_streams.for_use(obj, number)],)
-        return arrays.reduced(obj) or super().reducer_override(obj)
+            self.generators.seen.append(obj)
+            if number := self.generators.use_counts.get(id(obj)):
+                return itemgetter(0), ([random_streams.copy_for_use(obj, number)],)
+        return arrays.reduce_array(obj) or super().reducer_override(obj)
 
 
 class _DefinitionPickler(_Pickler):
     """Ships objects by value that are defined in modules beside the script."""
 
-    names_beside = False
+    user_modules_by_name = False
 
     def reducer_override(self, obj: object) -> Any:
         if isinstance(obj, type) and user_modules.defines(obj):
-            cloudpickle.cloudpickle._lookup_class_or_track(user_modules.tracker_of(obj), obj)
+            cloudpickle.cloudpickle._lookup_class_or_track(user_modules.class_id(obj), obj)
         return super().reducer_override(obj)
 
 
-def _definition(value: object) -> bytes:
+def _dump_definition(value: object) -> bytes:
     with shipped_by_value(user_modules.loaded()):
         return dump_with(_DefinitionPickler, value)
 
@@ -402,24 +402,24 @@ class FunctionPickler(_Pickler):
     def reducer_override(self, obj: object) -> Any:
         """The pickled form of `obj`. Called by `pickle`."""
         if id(obj) in self.generators:
-            return random_streams.reduced(obj)
+            return random_streams.reduce_stream(obj)
         reduced = super().reducer_override(obj)
         if isinstance(obj, FunctionType | type) and isinstance(reduced, tuple) and len(reduced) > 2:
             values: list[object] = [obj]
             if isinstance(obj, FunctionType) and not reducers.is_dispatching(obj):
                 names = reduced[2][1]["__globals__"]
-                names |= _found_by_texts(obj)
-                module_variables.by_name(names, _can_be_pickled)
-                values = [*names.values(), *random_streams.kept_by(obj)]
-            self.generators.update((id(each), each) for value in values for each in random_streams.within(value))
+                names |= _dynamic_globals(obj)
+                module_variables.replace_singletons(names, _can_be_pickled)
+                values = [*names.values(), *random_streams.captured_values(obj)]
+            self.generators.update((id(each), each) for value in values for each in random_streams.generators_in(value))
         return reduced
 
 
-def _found_by_texts(function: FunctionType) -> dict[str, object]:
+def _dynamic_globals(function: FunctionType) -> dict[str, object]:
     """The globals that a function may use although its code does not mention them."""
     known, code = function.__globals__, function.__code__
     is_any = "globals" not in known and byte_code.mentions(code, _GLOBALS) and "__file__" in known
-    names = [name for name in known if not name.startswith("__")] if is_any else byte_code.names_in_texts(code)
+    names = [name for name in known if not name.startswith("__")] if is_any else byte_code.query_variables(code)
     return {name: known[name] for name in names if name in known and (not is_any or _is_sendable(known[name]))}
 
 
@@ -450,7 +450,7 @@ class TaskPickler(CodePickler):
         self._file = io.BytesIO()
         super().__init__(self._file, protocol=PROTOCOL)
         self.code: list[object] = []
-        self._places: dict[int, int] = {}
+        self._indices: dict[int, int] = {}
         self.generators: list[object] = []
         """The random generators in the tasks since it was cleared."""
         self.shared: Collection[int] = ()
@@ -458,7 +458,7 @@ class TaskPickler(CodePickler):
 
     def dump_task(self, task: object) -> bytes:
         """The bytes of the task. Until the next call, `code` contains the code that it uses."""
-        self.code, self._places = [], {}
+        self.code, self._indices = [], {}
         return self.dump_variant(task)
 
     def dump_variant(self, task: object) -> bytes:
@@ -476,19 +476,19 @@ class TaskPickler(CodePickler):
             if random_streams.is_generator(obj) and not random_streams.global_name(obj):
                 self.generators.append(obj)
                 if id(obj) in self.shared:
-                    return random_streams.reduced(obj)
+                    return random_streams.reduce_stream(obj)
             return super().reducer_override(obj)
         if obj is _shared:
             return NotImplemented
-        place = self._places.setdefault(id(obj), len(self.code))
-        if place == len(self.code):
+        index = self._indices.setdefault(id(obj), len(self.code))
+        if index == len(self.code):
             self.code.append(obj)
-        return _shared, (place,)
+        return _shared, (index,)
 
 
-class _HarmlessUnpickler(pickle.Unpickler):
+class _RestrictedUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
-        if name not in _HARMLESS.get(module.partition(".")[0], ()):
+        if name not in _SAFE_GLOBALS.get(module.partition(".")[0], ()):
             raise pickle.UnpicklingError(name)
         return super().find_class(module, name)
 
@@ -525,44 +525,44 @@ def shipped_class(module: str, name: str) -> Any:
 @functools.cache
 def guard_classes() -> None:
     """From now on, unpickling does not change the classes that are in use (`class_states.py`)."""
-    cloudpickle.cloudpickle._class_setstate = class_states.guarded(cloudpickle.cloudpickle._class_setstate)
+    cloudpickle.cloudpickle._class_setstate = class_states.guard_set_state(cloudpickle.cloudpickle._class_setstate)
 
 
-def keep_classes() -> None:
+def reuse_classes() -> None:
     """From now on, unpickling a class that this process has creates no second one. cloudpickle would drop it, but its
     bases would have seen it."""
-    inside = cloudpickle.cloudpickle
-    make = inside._make_skeleton_class
+    internals = cloudpickle.cloudpickle
+    make = internals._make_skeleton_class
 
     @functools.wraps(make)
-    def made(
+    def make_skeleton(
         constructor: type, name: str, bases: tuple[type, ...], content: object, tracker: str, extra: object
     ) -> Any:
-        if (known := inside._DYNAMIC_CLASS_TRACKER_BY_ID.get(tracker)) is not None:
+        if (known := internals._DYNAMIC_CLASS_TRACKER_BY_ID.get(tracker)) is not None:
             return known
-        with reducers.unannounced(base for base in bases if isinstance(base, type)):
+        with reducers.suppress_init_subclass(base for base in bases if isinstance(base, type)):
             return make(constructor, name, bases, content, tracker, extra)
 
-    inside._make_skeleton_class = made
+    internals._make_skeleton_class = make_skeleton
     guard_classes()
 
 
 def lacks_id(kind: type) -> bool:
     """Whether a class is sent by value, and has not been sent yet. Classes with one id are one class in a receiver."""
-    inside = cloudpickle.cloudpickle
-    is_of_python = bool(kind.__flags__ & 1 << 9)  # Py_TPFLAGS_HEAPTYPE
-    is_new = kind not in inside._DYNAMIC_CLASS_TRACKER_BY_CLASS
-    return is_of_python and is_new and not inside._should_pickle_by_reference(kind)
+    internals = cloudpickle.cloudpickle
+    is_heap_type = bool(kind.__flags__ & 1 << 9)  # Py_TPFLAGS_HEAPTYPE
+    is_new = kind not in internals._DYNAMIC_CLASS_TRACKER_BY_CLASS
+    return is_heap_type and is_new and not internals._should_pickle_by_reference(kind)
 
 
-def give_id(kind: type, name: str) -> None:
+def set_class_id(kind: type, name: str) -> None:
     """Give a class this id in place of a random one. What arrives with this id is of this class, unless the program
     itself has another one with it."""
-    inside = cloudpickle.cloudpickle
-    inside._DYNAMIC_CLASS_TRACKER_BY_CLASS[kind] = name
-    known = inside._DYNAMIC_CLASS_TRACKER_BY_ID.get(name)
+    internals = cloudpickle.cloudpickle
+    internals._DYNAMIC_CLASS_TRACKER_BY_CLASS[kind] = name
+    known = internals._DYNAMIC_CLASS_TRACKER_BY_ID.get(name)
     if known is None or variable(sys.modules["__main__"], known.__name__) is not known:
-        inside._DYNAMIC_CLASS_TRACKER_BY_ID[name] = kind
+        internals._DYNAMIC_CLASS_TRACKER_BY_ID[name] = kind
 
 
 def dump_with(pickler: type[_Pickler], value: object) -> bytes:
@@ -584,21 +584,21 @@ def check_size(what: str, size: int, max_bytes: int) -> None:
         )
 
 
-def refusal_of(value: object, seen: tuple[int, ...] = ()) -> str:
+def explain_unpicklable(value: object, seen: tuple[int, ...] = ()) -> str:
     """The reason why `value` cannot be pickled, with the functions that lead to the cause; empty if it can be
     pickled."""
     try:
         dump_with(CodePickler, value)
     except Exception as exc:  # As above.
         seen = (*seen, id(value))
-        for name, used in _mentioned(value).items():
-            if id(used) not in seen and (reason := refusal_of(used, seen)):
+        for name, used in _closure_variables(value).items():
+            if id(used) not in seen and (reason := explain_unpicklable(used, seen)):
                 return f"{getattr(value, '__qualname__', value)} uses {name!r}: {reason}"
-        return reason_of(exc)
+        return format_error(exc)
     return ""
 
 
-def _mentioned(value: object) -> Mapping[str, object]:
+def _closure_variables(value: object) -> Mapping[str, object]:
     """The globals and closure variables that a function mentions."""
     if not isinstance(value, FunctionType):
         return {}
@@ -609,7 +609,7 @@ def _mentioned(value: object) -> Mapping[str, object]:
     return {**used.globals, **used.nonlocals}
 
 
-def reason_of(exc: Exception) -> str:
+def format_error(exc: Exception) -> str:
     """An error in one line, with its type."""
     # Locks, queues and values of `multiprocessing`, which processes of one pool inherit.
     hint = "; one of a multiprocessing.Manager() can be sent" if "through inheritance" in str(exc) else ""
@@ -624,7 +624,7 @@ def _reduce_user_definition(value: Any) -> tuple[Any, ...]:
     """The instructions for `pickle` to create a function or class of a module beside the script again."""
     if value not in _definitions:
         try:
-            _definitions[value] = _definition(value)
+            _definitions[value] = _dump_definition(value)
         except Exception:  # It mentions an object that cannot be pickled. Then there is only the name.
             _definitions[value] = b""
     file = user_modules.modules[value.__module__.partition(".")[0]]

@@ -3,10 +3,10 @@
 A copy of a generator draws the same numbers in every task. So the generators at the top of a script or module, and the
 global ones of `random`, NumPy and torch if they were seeded, are seeded again for each task: from their *seed*, a
 digest of the state that they had, and from the *identity* of the task. An empty seed stands for a generator that was
-made without one. The same is done for a generator in a result that several tasks get (`share`).
+made without one. The same is done for a generator in a result that several tasks get (`reseed_shared`).
 
 Nobody knows whether more calls or rows will get a generator that is an argument. So the first gets its state, and each
-further one a copy that is seeded from this state and their count (`Uses`).
+further one a copy that is seeded from this state and their count (`UseCounter`).
 
 Invariants:
 1. The numbers of a task depend only on these two, and not on its process, its attempt, or earlier tasks.
@@ -43,11 +43,11 @@ _SEEDING = r"(?<![.\w])random\.seed\([^)]|from random import .*\bseed\b|\b(?:see
 """`random` does not remember whether it was seeded, so for the time before `watch` only the text tells."""
 
 _LEAVES = frozenset((str, bytes, int, float, bool, complex, type(None), ModuleType))
-_OF_STREAM = 1 << 8 * _SEED_BYTES
+_STREAM_FLAG = 1 << 8 * _SEED_BYTES
 """Marks the number that was added to the key of a `SeedSequence`."""
 
 
-class _Kind(NamedTuple):
+class _Adapter(NamedTuple):
     """How to handle the generators of one class."""
 
     state: Callable[[Any], object]
@@ -65,8 +65,8 @@ def _seed_legacy(generator: Any, number: int) -> None:
 
 def _seed_children(sequence: Any, number: int) -> None:
     """Only `spawn` uses up a `SeedSequence`. Generators that are made of it directly are meant to be alike."""
-    key = [each for each in sequence.spawn_key if each < _OF_STREAM]
-    _set_sequence(sequence, sequence.pool, {**sequence.state, "spawn_key": (*key, _OF_STREAM + number)}, 0)
+    key = [each for each in sequence.spawn_key if each < _STREAM_FLAG]
+    _set_sequence(sequence, sequence.pool, {**sequence.state, "spawn_key": (*key, _STREAM_FLAG + number)}, 0)
 
 
 def _set_sequence(sequence: Any, pool: Any, state: Mapping[str, object], spawned: int) -> None:
@@ -74,22 +74,22 @@ def _set_sequence(sequence: Any, pool: Any, state: Mapping[str, object], spawned
     sequence.pool[:] = pool
 
 
-_BITS = _Kind(
+_BITS = _Adapter(
     lambda each: ("bits", each.state, getattr(each._seed_seq, "n_children_spawned", 0)),
     lambda each, number: each.__init__(number),
 )
 
-_KINDS = {
+_ADAPTERS = {
     **{(f"numpy.random._{name.lower()}", name): _BITS for name in ("MT19937", "PCG64", "Philox", "SFC64")},
     ("numpy.random._pcg64", "PCG64DXSM"): _BITS,
-    ("numpy.random.bit_generator", "SeedSequence"): _Kind(lambda each: (each.state, each.pool), _seed_children),
-    ("random", "Random"): _Kind(lambda each: each.getstate(), lambda each, number: each.seed(number)),
-    ("numpy.random._generator", "Generator"): _Kind(
+    ("numpy.random.bit_generator", "SeedSequence"): _Adapter(lambda each: (each.state, each.pool), _seed_children),
+    ("random", "Random"): _Adapter(lambda each: each.getstate(), lambda each, number: each.seed(number)),
+    ("numpy.random._generator", "Generator"): _Adapter(
         lambda each: (each.bit_generator.state, getattr(each.bit_generator._seed_seq, "n_children_spawned", 0)),
         _seed_numpy,
     ),
-    ("numpy.random.mtrand", "RandomState"): _Kind(lambda each: each.get_state(legacy=False), _seed_legacy),
-    ("torch._C", "Generator"): _Kind(
+    ("numpy.random.mtrand", "RandomState"): _Adapter(lambda each: each.get_state(legacy=False), _seed_legacy),
+    ("torch._C", "Generator"): _Adapter(
         lambda each: bytes(each.get_state().tolist()), lambda each, number: each.manual_seed(number >> 65)
     ),
 }
@@ -109,13 +109,13 @@ class Stream(NamedTuple):
     seed: str
 
 
-def _kind(value: object) -> _Kind | None:
-    return _KINDS.get((type(value).__module__, type(value).__name__))
+def _adapter(value: object) -> _Adapter | None:
+    return _ADAPTERS.get((type(value).__module__, type(value).__name__))
 
 
 def is_generator(value: object) -> bool:
     """Whether it is a `random.Random`, a `torch.Generator`, or one of the sources of random numbers in NumPy."""
-    return _kind(value) is not None
+    return _adapter(value) is not None
 
 
 def global_name(value: object) -> str:
@@ -123,7 +123,7 @@ def global_name(value: object) -> str:
     return next((name for name in GLOBAL if name in sys.modules and GLOBAL[name](sys.modules[name]) is value), "")
 
 
-def within(value: Any, depth: int = _DEPTH) -> Iterator[Any]:
+def generators_in(value: Any, depth: int = _DEPTH) -> Iterator[Any]:
     """The generators in a value, except the global ones."""
     kind = type(value)
     if kind in _LEAVES or not depth:
@@ -138,7 +138,7 @@ def within(value: Any, depth: int = _DEPTH) -> Iterator[Any]:
         parts = [getattr(value, "__self__", None)]
     elif kind is FunctionType:
         has_values = value.__closure__ or value.__defaults__ or value.__kwdefaults__
-        parts = kept_by(value) if has_values and not _is_installed(value) else ()
+        parts = captured_values(value) if has_values and not _is_installed(value) else ()
     elif kind is partial:
         parts = [value.func, *value.args, *value.keywords.values()]
     elif issubclass(kind, type):
@@ -150,7 +150,7 @@ def within(value: Any, depth: int = _DEPTH) -> Iterator[Any]:
             return
     if depth > 1 and len(parts) <= _MAX_COUNT and not are_leaves(parts := [*parts]):
         for part in parts:
-            yield from within(part, depth - 1)
+            yield from generators_in(part, depth - 1)
 
 
 def are_leaves(values: Iterable[object]) -> bool:
@@ -158,7 +158,7 @@ def are_leaves(values: Iterable[object]) -> bool:
     return _LEAVES.issuperset(map(type, values))
 
 
-def kept_by(function: FunctionType) -> list[object]:
+def captured_values(function: FunctionType) -> list[object]:
     """The defaults of a function, and the values in its closure."""
     found = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
     for cell in function.__closure__ or ():
@@ -174,7 +174,7 @@ def _is_installed(kind: type | FunctionType) -> bool:
 
 # --- seeds ---
 
-_by_chance: "WeakSet[random.Random]" = WeakSet()
+_unseeded: "WeakSet[random.Random]" = WeakSet()
 _entropies: set[int] = set()
 """The numbers that NumPy has taken from the system."""
 
@@ -188,39 +188,39 @@ _counts: dict[object, tuple[object, int]] = {}
 def watch() -> None:
     """From now on, notice which generators get no seed."""
 
-    def seeded(_: object, generator: random.Random, a: object = None, *__: object, **___: object) -> None:
-        (_by_chance.add if a is None else _by_chance.discard)(generator)
+    def on_seed(_: object, generator: random.Random, a: object = None, *__: object, **___: object) -> None:
+        (_unseeded.add if a is None else _unseeded.discard)(generator)
 
     def watch_numpy(module: Any) -> None:
-        take = module.bit_generator.randbits
+        original = module.bit_generator.randbits
 
-        def taken(bits: int) -> int:
+        def record_entropy(bits: int) -> int:
             if len(_entropies) > _MAX_COUNTED:
                 _entropies.clear()
-            _entropies.add(entropy := take(bits))
+            _entropies.add(entropy := original(bits))
             return int(entropy)
 
-        module.bit_generator.randbits = taken
-        _watch_global(module, has_one=module.mtrand._rand._bit_generator._seed_seq is None)
+        module.bit_generator.randbits = record_entropy
+        _watch_global(module, is_seeded_already=module.mtrand._rand._bit_generator._seed_seq is None)
 
     def watch_torch(module: Any) -> None:
         for path in ("manual_seed", "random.manual_seed"):
             wrap(module, path, after=lambda *_, **__: _counts.pop(id(module.default_generator), None))
 
-    wrap(random, "Random.seed", after=seeded)
-    _watch_global(random, has_one=bool(user_code.matches(_SEEDING)))
+    wrap(random, "Random.seed", after=on_seed)
+    _watch_global(random, is_seeded_already=bool(user_code.matches(_SEEDING)))
     once_imported("numpy.random", watch_numpy)
     once_imported("torch", watch_torch)
 
 
-def _watch_global(module: Any, *, has_one: bool) -> None:
-    def seeded(_: object, *arguments: object, **keywords: object) -> None:
+def _watch_global(module: Any, *, is_seeded_already: bool) -> None:
+    def on_seed(_: object, *arguments: object, **keywords: object) -> None:
         _counts.pop(id(GLOBAL[module.__name__](module)), None)
         has_seed[module.__name__] = next(iter((*arguments, *keywords.values())), None) is not None
 
-    has_seed[module.__name__] = has_one
+    has_seed[module.__name__] = is_seeded_already
     for name in ("seed", "setstate", "set_state"):
-        wrap(module, name, after=seeded)
+        wrap(module, name, after=on_seed)
 
 
 def is_unseeded(generator: Any) -> bool:
@@ -234,11 +234,11 @@ def seed_of(generator: Any) -> str:
     """The digest of a generator's state, in a task process of that at the submission; empty: it has no seed."""
     if name := global_name(generator):
         return _digest(generator) if is_seeded(name) else ""
-    for stream in (*of_code, *_of_modules.values()):
+    for stream in (*code_streams, *_module_streams.values()):
         if stream.generator is generator:
             return stream.seed
     if isinstance(generator, random.Random):
-        return "" if generator in _by_chance else _digest(generator)
+        return "" if generator in _unseeded else _digest(generator)
     bits = getattr(generator, "bit_generator", None) or getattr(generator, "_bit_generator", generator)
     entropy = getattr(getattr(bits, "_seed_seq", None), "entropy", None)
     return "" if type(entropy) is int and entropy in _entropies else _digest(generator)
@@ -252,7 +252,7 @@ def is_seeded(name: str) -> bool:
 
 
 def _digest(generator: object) -> str:
-    kind = _kind(generator)
+    kind = _adapter(generator)
     assert kind is not None, generator
     return blake2b(repr(_plain(kind.state(generator))).encode(), digest_size=_SEED_BYTES).hexdigest()
 
@@ -265,7 +265,7 @@ def _plain(state: Any) -> object:
     return state.tolist() if hasattr(state, "tolist") else state
 
 
-def saved(name: str) -> Callable[[], None]:
+def save_global(name: str) -> Callable[[], None]:
     """A function that gives the global generator of an imported module its present state again, or a new one if it has
     no seed."""
     if not is_seeded(name):
@@ -283,26 +283,26 @@ def saved(name: str) -> Callable[[], None]:
 def unseed(name: str) -> None:
     """Let the global generator of an imported module draw numbers that nobody can repeat."""
     has_seed[name] = False
-    _start(Stream(GLOBAL[name](sys.modules[name]), ""))
+    _reseed(Stream(GLOBAL[name](sys.modules[name]), ""))
 
 
 # --- where code is sent ---
 
 
-def reduced(generator: object) -> tuple[Any, ...]:
+def reduce_stream(generator: object) -> tuple[Any, ...]:
     """The instructions for `pickle` to create a generator of the code again, with the stream of the task."""
     seed = seed_of(generator)
     blank = copy.deepcopy(generator)
     _seed(blank, 0)  # So that the bytes are the same for each submission, also without a seed.
-    return _made, (blank, seed)
+    return _restore_stream, (blank, seed)
 
 
-def seeded(generators: Iterable[object]) -> list[Stream]:
+def seeded_streams(generators: Iterable[object]) -> list[Stream]:
     """Those of the generators that have a seed, each once."""
     return [Stream(each, seed) for each in {id(each): each for each in generators}.values() if (seed := seed_of(each))]
 
 
-def numbers(streams: Iterable[Stream]) -> dict[str, int]:
+def next_call_numbers(streams: Iterable[Stream]) -> dict[str, int]:
     """The identity of the next call that may draw from these generators: how many calls had each of them before."""
     found = {}
     for generator, seed in streams:
@@ -323,41 +323,41 @@ def call_seed(generator: object) -> str:
 _call_seeds: dict[int, str] = {}
 
 
-class Uses:
+class UseCounter:
     """Counts how often each generator was an argument. Any thread may use it."""
 
     def __init__(self, limit: int = _MAX_COUNTED) -> None:
         self._counts: dict[int, tuple[object, Iterator[int]]] = {}
         self._limit = limit
 
-    def counted(self, generators: Iterable[object]) -> dict[int, int]:
+    def count_uses(self, generators: Iterable[object]) -> dict[int, int]:
         """Count a use of these. Returns the number of earlier uses of each, by its `id`."""
         if len(self._counts) > self._limit:  # NumPy allows no weak references.
-            alone = _holders((object(), None))
+            unreferenced = _reference_count((object(), None))
             for key in [*self._counts]:
-                if _holders(self._counts.get(key, (None, None))) <= alone:
+                if _reference_count(self._counts.get(key, (None, None))) <= unreferenced:
                     self._counts.pop(key, None)
             self._limit = max(self._limit, 2 * len(self._counts))
         by_id = {id(each): each for each in generators}
         return {key: next(self._counts.setdefault(key, (each, count()))[1]) for key, each in by_id.items()}
 
 
-def _holders(entry: tuple[object, object]) -> int:
+def _reference_count(entry: tuple[object, object]) -> int:
     return sys.getrefcount(entry[0])
 
 
-def for_use(generator: object, number: int) -> Any:
+def copy_for_use(generator: object, number: int) -> Any:
     """The copy of a generator for a further use as an argument."""
-    _seed(made := copy.deepcopy(generator), _number(_digest(generator), f"use {number}"))
-    return made
+    _seed(created := copy.deepcopy(generator), _derive_seed(_digest(generator), f"use {number}"))
+    return created
 
 
 # --- in a task process ---
 
-of_code: list[Stream] = []
+code_streams: list[Stream] = []
 """The generators that came with the code of the running task."""
-_of_modules: dict[int, Stream] = {}
-_global: dict[str, Stream] = {}
+_module_streams: dict[int, Stream] = {}
+_global_streams: dict[str, Stream] = {}
 
 _identity: str | Mapping[str, int] = ""
 """The name of the task; or the numbers of the call, by seed."""
@@ -367,45 +367,45 @@ def begin(identity: str | Mapping[str, int], code: Iterable[Stream] = ()) -> Non
     """A task or call begins. `code` are the generators of its code, unless that is yet to be unpickled."""
     global _identity
     _identity = identity
-    of_code[:] = code
-    if of_code or _of_modules or _global:
-        for stream in _all():
-            _start(stream)
+    code_streams[:] = code
+    if code_streams or _module_streams or _global_streams:
+        for stream in _all_streams():
+            _reseed(stream)
 
 
-@stored_as("meshflow.models.streams")
-def _made(generator: object, seed: str) -> Any:
-    of_code.append(stream := Stream(generator, seed))
-    _start(stream)
+@stored_as("meshflow.models.streams", "_made")
+def _restore_stream(generator: object, seed: str) -> Any:
+    code_streams.append(stream := Stream(generator, seed))
+    _reseed(stream)
     return stream.generator
 
 
-def share(values: Iterable[object]) -> None:
+def reseed_shared(values: Iterable[object]) -> None:
     """Other tasks get these values too, so their generators get the streams of this task."""
-    for generator in {id(each): each for value in values for each in within(value)}.values():
-        _made(generator, _digest(generator))
+    for generator in {id(each): each for value in values for each in generators_in(value)}.values():
+        _restore_stream(generator, _digest(generator))
 
 
-def adopt(variables: Iterable[object]) -> None:
+def register_generators(variables: Iterable[object]) -> None:
     """From now on, the generators in these variables of a module give each task its own stream."""
-    for generator in (each for value in variables for each in within(value)):
-        if id(generator) not in _of_modules:
-            stream = _of_modules[id(generator)] = Stream(generator, seed_of(generator))
-            _start(stream)
+    for generator in (each for value in variables for each in generators_in(value)):
+        if id(generator) not in _module_streams:
+            stream = _module_streams[id(generator)] = Stream(generator, seed_of(generator))
+            _reseed(stream)
 
 
-def adopt_global(name: str, seed: str | None) -> None:
+def register_global(name: str, seed: str | None) -> None:
     """The same for the global generator of an imported module. None: it has no seed any more."""
     if seed is not None:
-        _global[name] = Stream(GLOBAL[name](sys.modules[name]), seed)
-        _start(_global[name])
-    elif _global.pop(name, None):
+        _global_streams[name] = Stream(GLOBAL[name](sys.modules[name]), seed)
+        _reseed(_global_streams[name])
+    elif _global_streams.pop(name, None):
         unseed(name)
 
 
-def forget_modules() -> None:
+def clear_modules() -> None:
     """The user's modules are no longer imported."""
-    _of_modules.clear()
+    _module_streams.clear()
 
 
 @contextmanager
@@ -414,22 +414,22 @@ def importing(module: str) -> Iterator[None]:
     draws the same ones as if the module had been there."""
     global _identity
     identity, _identity = _identity, f"import {module}"
-    before = {id(each.generator): copy.deepcopy(each.generator) for each in _lasting()}
-    for stream in _lasting():
-        _start(stream)
+    before = {id(each.generator): copy.deepcopy(each.generator) for each in _process_streams()}
+    for stream in _process_streams():
+        _reseed(stream)
     try:
         yield
     finally:
         _identity = identity
-        for stream in _lasting():
-            _start(stream)
+        for stream in _process_streams():
+            _reseed(stream)
             if id(stream.generator) in before:
                 _copy_state(before[id(stream.generator)], stream.generator)
 
 
 def replace_state(source: object, target: object) -> None:
-    """Give a generator of a module another state. `adopt` then takes its seed from that."""
-    _of_modules.pop(id(target), None)
+    """Give a generator of a module another state. `register_generators` then takes its seed from that."""
+    _module_streams.pop(id(target), None)
     _copy_state(source, target)
 
 
@@ -452,34 +452,34 @@ def identity() -> str:
     return str(_identity)
 
 
-def drawn() -> str:
+def used_identity() -> str:
     """The same as `identity` if the task has drawn from a seeded stream; otherwise empty."""
-    for generator, seed in _all() if of_code or _of_modules or _global else ():
+    for generator, seed in _all_streams() if code_streams or _module_streams or _global_streams else ():
         if seed:
-            _start(Stream(fresh := copy.deepcopy(generator), seed))
+            _reseed(Stream(fresh := copy.deepcopy(generator), seed))
             if _digest(fresh) != _digest(generator):
                 return identity()
     return ""
 
 
-def _all() -> list[Stream]:
-    return [*of_code, *_lasting()]
+def _all_streams() -> list[Stream]:
+    return [*code_streams, *_process_streams()]
 
 
-def _lasting() -> list[Stream]:
-    return [*_of_modules.values(), *_global.values()]
+def _process_streams() -> list[Stream]:
+    return [*_module_streams.values(), *_global_streams.values()]
 
 
-def _start(stream: Stream) -> None:
+def _reseed(stream: Stream) -> None:
     own = _identity if isinstance(_identity, str) else _identity.get(stream.seed, "")
-    _seed(stream.generator, _number(stream.seed, own) if stream.seed and own != "" else randbits(8 * _SEED_BYTES))
+    _seed(stream.generator, _derive_seed(stream.seed, own) if stream.seed and own != "" else randbits(8 * _SEED_BYTES))
 
 
-def _number(seed: str, identity: object) -> int:
+def _derive_seed(seed: str, identity: object) -> int:
     return int.from_bytes(blake2b(f"{seed} {identity}".encode(), digest_size=_SEED_BYTES).digest())
 
 
 def _seed(generator: object, number: int) -> None:
-    kind = _kind(generator)
+    kind = _adapter(generator)
     assert kind is not None, generator
     kind.seed(generator, number)

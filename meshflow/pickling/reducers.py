@@ -18,23 +18,23 @@ from meshflow.interpreter import annotations, user_code
 from meshflow.interpreter.loaded_modules import variable
 from meshflow.moved import stored_as
 
-_KEPT = "__meshflow_subclasses__"
+_SUBCLASSES_ATTRIBUTE = "__meshflow_subclasses__"
 """An attribute that keeps the subclasses alive, because a class has only weak references to them."""
 
 
 def with_subclasses(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     """The instructions of cloudpickle to create a class again, with its subclasses if any code asks for them."""
     found: list[type] = type.__subclasses__(kind)
-    if len(reduced) > 2 and found and user_code.asks_for_subclasses():
-        reduced[2][0][_KEPT] = found
+    if len(reduced) > 2 and found and user_code.uses_subclasses():
+        reduced[2][0][_SUBCLASSES_ATTRIBUTE] = found
     return reduced
 
 
 @contextmanager
-def unannounced(bases: Iterable[type]) -> Iterator[None]:
+def suppress_init_subclass(bases: Iterable[type]) -> Iterator[None]:
     """Within the block, the user's classes among these bases are not told of a new subclass. An unpickled class is
     empty at first, and what `__init_subclass__` did with the original is sent too."""
-    own = {each: vars(each)["__init_subclass__"] for base in bases for each in base.__mro__ if _is_told(each)}
+    own = {each: vars(each)["__init_subclass__"] for base in bases for each in base.__mro__ if _has_subclass_hook(each)}
     for each in own:
         type.__setattr__(each, "__init_subclass__", classmethod(lambda *_, **__: None))
     try:
@@ -44,7 +44,7 @@ def unannounced(bases: Iterable[type]) -> Iterator[None]:
             type.__setattr__(each, "__init_subclass__", method)
 
 
-def _is_told(kind: type) -> bool:
+def _has_subclass_hook(kind: type) -> bool:
     return "__init_subclass__" in vars(kind) and user_code.is_own(sys.modules.get(kind.__module__))
 
 
@@ -53,47 +53,48 @@ def reduce_cached(function: Any) -> str | tuple[Any, ...]:
     module = sys.modules.get(function.__module__ or "")
     name: str = function.__qualname__
     try:
-        is_there = module is not None and module.__name__ != "__main__" and attrgetter(name)(module) is function
+        exists = module is not None and module.__name__ != "__main__" and attrgetter(name)(module) is function
     except AttributeError:
-        is_there = False
-    return name if is_there else (_remembering, (function.__wrapped__, function.cache_parameters()))
+        exists = False
+    return name if exists else (_rebuild_cached, (function.__wrapped__, function.cache_parameters()))
 
 
-@stored_as("meshflow.models.by_value")
-def _remembering(function: Callable[..., Any], parameters: Mapping[str, Any]) -> Any:
+@stored_as("meshflow.models.by_value", "_remembering")
+def _rebuild_cached(function: Callable[..., Any], parameters: Mapping[str, Any]) -> Any:
     return functools.lru_cache(**parameters)(function)
 
 
-def lasting(key: str, made: Any) -> Any:
+@stored_as("meshflow.models.by_value", "lasting")
+def get_long_lived(key: str, loaded: Any) -> Any:
     """The function that a task gets in place of the one that was just unpickled: the first one of this process with
     this key (`long_lived_objects.py`). A key begins with a name, of which only the latest version is kept."""
     name = key.rpartition(" ")[0]
-    is_cached = type(made) is functools._lru_cache_wrapper
-    if name not in _lasting or _lasting[name][0] != key:
-        _lasting[name] = key, _forwarding(made) if is_cached else made
-    kept, just_loaded[name] = _lasting[name][1], None
+    is_cached = type(loaded) is functools._lru_cache_wrapper
+    if name not in _long_lived or _long_lived[name][0] != key:
+        _long_lived[name] = key, _forwarding_cache(loaded) if is_cached else loaded
+    function, recently_loaded[name] = _long_lived[name][1], None
     if is_cached:
-        kept.__wrapped__ = made.__wrapped__  # What is not remembered is computed with the globals of this task.
-    return kept
+        function.__wrapped__ = loaded.__wrapped__  # What is not remembered is computed with the globals of this task.
+    return function
 
 
-_lasting: dict[str, tuple[str, Any]] = {}
-just_loaded: dict[str, None] = {}
+_long_lived: dict[str, tuple[str, Any]] = {}
+recently_loaded: dict[str, None] = {}
 """The names of those that were unpickled since somebody has emptied this."""
 
 
-def lasting_objects() -> dict[str, Any]:
-    """All functions that `lasting` keeps, by name."""
-    return {name: kept for name, (_, kept) in _lasting.items()}
+def long_lived_functions() -> dict[str, Any]:
+    """All functions that `get_long_lived` keeps, by name."""
+    return {name: function for name, (_, function) in _long_lived.items()}
 
 
-def _forwarding(made: Any) -> Any:
-    """A cache like `made`, of whichever function is its `__wrapped__`."""
+def _forwarding_cache(loaded: Any) -> Any:
+    """A cache like `loaded`, of whichever function is its `__wrapped__`."""
 
     def call(*arguments: object, **keywords: object) -> object:
         return cached.__wrapped__(*arguments, **keywords)
 
-    cached = functools.update_wrapper(functools.lru_cache(**made.cache_parameters())(call), made.__wrapped__)
+    cached = functools.update_wrapper(functools.lru_cache(**loaded.cache_parameters())(call), loaded.__wrapped__)
     return cached
 
 
@@ -123,13 +124,13 @@ def reduce_annotated(value: Any, reduce: Callable[[Any], Any]) -> Any:
         reduced = reduce(value)
         if isinstance(reduced, tuple) and len(reduced) > 2:
             reduced[2][0].pop("__annotations_cache__", None)  # It is only there after the annotations were read.
-            if own := annotations.own(value):
+            if own := annotations.own_annotations(value):
                 reduced[2][0]["__annotations__"] = own
         return reduced
     try:
         return reduce(value)
     except NameError:
-        evaluate, value.__annotations__ = value.__annotate__, annotations.own(value)
+        evaluate, value.__annotations__ = value.__annotate__, annotations.own_annotations(value)
         try:
             return reduce(value)
         finally:
@@ -140,11 +141,11 @@ def reduce_module(module: ModuleType) -> tuple[Any, ...] | None:
     """Pickles a module of a library's own class: by its name, like `torch.backends.cudnn`, or as an attribute of
     another module, like `torch.ops.aten`. None: it cannot be found in these ways."""
     name = str(variable(module, "__name__"))
-    above, _, last = name.rpartition(".")
+    parent, _, last = name.rpartition(".")
     if sys.modules.get(name) is module:
         return import_module, (name,)
-    if variable(sys.modules.get(above), last) is module:
-        return getattr, (sys.modules[above], last)
+    if variable(sys.modules.get(parent), last) is module:
+        return getattr, (sys.modules[parent], last)
     return None
 
 
@@ -167,22 +168,29 @@ def is_dispatching(value: object) -> bool:
 def reduce_dispatching(function: Any) -> tuple[Any, ...]:
     """Pickles a function of `functools.singledispatch`. It is created before the functions that it calls, because they
     may call it."""
-    return functools.singledispatch, (_nothing,), dict(function.registry), None, None, _register
+    return (
+        functools.singledispatch,
+        (_default_implementation,),
+        dict(function.registry),
+        None,
+        None,
+        _register_implementations,
+    )
 
 
-@stored_as("meshflow.models.by_value")
-def _nothing(_: object) -> None:
+@stored_as("meshflow.models.by_value", "_nothing")
+def _default_implementation(_: object) -> None:
     """The replacement for the function for all other types, if none is registered."""
 
 
-@stored_as("meshflow.models.by_value")
-def _register(function: Any, registry: Mapping[type, Callable[..., Any]]) -> None:
+@stored_as("meshflow.models.by_value", "_register")
+def _register_implementations(function: Any, registry: Mapping[type, Callable[..., Any]]) -> None:
     for kind, called in registry.items():
         function.register(kind, called)
     functools.update_wrapper(function, registry[object])
 
 
-_DISPATCHING = getattr(functools.singledispatch(_nothing), "__code__")  # noqa: B009  # which type checkers do not see
+_DISPATCHING = getattr(functools.singledispatch(_default_implementation), "__code__")  # noqa: B009  # which type checkers do not see
 
 
 def with_slots(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:

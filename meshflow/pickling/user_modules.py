@@ -50,7 +50,7 @@ def defines(value: object) -> bool:
         return False
 
 
-def tracker_of(value: type) -> str:
+def class_id(value: type) -> str:
     """The id of such a class for cloudpickle. It is the same in all processes that have its file."""
     file = modules[value.__module__.partition(".")[0]]
     return blake2b(f"{file}/{value.__module__}/{value.__qualname__}".encode(), digest_size=16).hexdigest()

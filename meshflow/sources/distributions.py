@@ -35,7 +35,7 @@ class Distribution(NamedTuple):
 
     def contains(self, path: str) -> bool:
         """Whether a file or folder is among its sources."""
-        return bool(self.project) and _real(path).startswith(self.project)
+        return bool(self.project) and _real_folder(path).startswith(self.project)
 
     def files(self) -> list[str]:
         """The paths of the files that `importlib.metadata` reads, which need not all exist."""
@@ -43,7 +43,7 @@ class Distribution(NamedTuple):
 
     def plugins(self) -> list[str]:
         """The modules of its entry points, except those of commands."""
-        groups = _GROUP.findall(_text(os.path.join(self.folder, "entry_points.txt")))
+        groups = _GROUP.findall(_read_text(os.path.join(self.folder, "entry_points.txt")))
         return [module for group, lines in groups if group not in _COMMANDS for module in _MODULE.findall(lines)]
 
 
@@ -60,12 +60,12 @@ def version_of(package: str) -> str:
         return "".join(version)  # As a plain text: that of torch is of a subclass.
     entries = (f"\n{package}/", f"\n{package}.")
     for each in sorted(installed(), key=lambda each: each.name != package.lower()):
-        if any(map(f"\n{_text(os.path.join(each.folder, 'RECORD'))}".__contains__, entries)):
+        if any(map(f"\n{_read_text(os.path.join(each.folder, 'RECORD'))}".__contains__, entries)):
             return os.path.splitext(os.path.basename(each.folder))[0].partition("-")[2]
     return ""
 
 
-def mapped(name: str) -> ModuleSpec | None:
+def find_editable(name: str) -> ModuleSpec | None:
     """The module with this name, if the finder of an editable install knows a place for it. Nothing is imported."""
     for finder in sys.meta_path:
         if "editable" in getattr(finder, "__module__", ""):
@@ -86,17 +86,17 @@ def _in_folder(folder: str, _changed_ns: int) -> list[Distribution]:
             is_among_sources = suffix == ".egg-info" and not folder.endswith("-packages")
             project = folder if is_among_sources else _project_of(path)
             name = stem.partition("-")[0].replace(".", "_").lower()
-            found.append(Distribution(path, name, project and _real(project)))
+            found.append(Distribution(path, name, project and _real_folder(project)))
     return found
 
 
 @lru_cache(maxsize=4096)
-def _real(path: str) -> str:
+def _real_folder(path: str) -> str:
     return os.path.join(os.path.realpath(path), "")
 
 
 def _project_of(folder: str) -> str:
-    text = _text(os.path.join(folder, "direct_url.json"))
+    text = _read_text(os.path.join(folder, "direct_url.json"))
     if "editable" not in text:
         return ""
     import json  # Few distributions are editable.
@@ -108,7 +108,7 @@ def _project_of(folder: str) -> str:
     return ""
 
 
-def _text(path: str) -> str:
+def _read_text(path: str) -> str:
     try:
         with open(path, encoding="utf-8", errors="replace") as file:
             return file.read()

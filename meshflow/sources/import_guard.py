@@ -16,7 +16,7 @@ from contextlib import ExitStack, contextmanager, nullcontext, redirect_stdout, 
 from meshflow.errors import UsageError
 
 
-class OnlyImported(UsageError):
+class RefusedDuringImport(UsageError):
     """The script is being imported, and must not act like a program."""
 
     def __init__(self, what: str) -> None:
@@ -26,16 +26,16 @@ class OnlyImported(UsageError):
 class _Import:
     """A script that is being imported. There is one at a time, unless scripts import others."""
 
-    def __init__(self, path: str, outer: "_Import | None", is_looked_at: bool) -> None:
+    def __init__(self, path: str, outer: "_Import | None", is_inspected: bool) -> None:
         self.path = path
         self.outer = outer
-        self.is_looked_at = is_looked_at
+        self.is_inspected = is_inspected
         self.is_refused = False
         """Whether the script has tried to do something that is not allowed during its import."""
         me = threading.get_ident()
         self._others = {thread.ident for thread in threading.enumerate() if thread.ident != me}
 
-    def is_here(self) -> bool:
+    def owns_this_thread(self) -> bool:
         """Whether the script runs in this thread, or has started this thread."""
         return threading.get_ident() not in self._others
 
@@ -43,47 +43,47 @@ class _Import:
 class _Thread(threading.local):
     """The state of this thread."""
 
-    is_looking = False
-    prints_apart = False
+    is_inspecting = False
+    prints_to_stderr = False
 
 
-_here = _Thread()
+_thread = _Thread()
 
-_now: _Import | None = None
+_current: _Import | None = None
 
 
 @contextmanager
-def looking() -> Iterator[None]:
+def inspecting() -> Iterator[None]:
     """Within the block, scripts are only imported to read their workflows."""
-    before, _here.is_looking = _here.is_looking, True
+    before, _thread.is_inspecting = _thread.is_inspecting, True
     try:
         yield
     finally:
-        _here.is_looking = before
+        _thread.is_inspecting = before
 
 
 @contextmanager
-def script_at(path: str) -> Iterator[None]:
+def importing_script(path: str) -> Iterator[None]:
     """Within, the script at that path is imported.
 
     Raises:
         OnlyImported: the script is already being imported.
     """
-    global _now
-    check_own(path)
-    script = _now = _Import(path, _now, _here.is_looking)
+    global _current
+    check_not_importing(path)
+    script = _current = _Import(path, _current, _thread.is_inspecting)
     try:
-        with _nothing_to_read() if _here.is_looking else nullcontext():
+        with _empty_stdin() if _thread.is_inspecting else nullcontext():
             yield
     except (Exception, SystemExit):
         if not script.is_refused:
             raise
     finally:
-        _now = script.outer
+        _current = script.outer
 
 
 @contextmanager
-def _nothing_to_read() -> Iterator[None]:
+def _empty_stdin() -> Iterator[None]:
     """Within the block, standard input is empty: a user who lists scripts has not started them, so they must not ask
     for input."""
     before = sys.stdin
@@ -95,53 +95,53 @@ def _nothing_to_read() -> Iterator[None]:
             sys.stdin = before
 
 
-def check_looking() -> None:
+def check_client_allowed() -> None:
     """Refuse to make a client if a script is imported to look at it.
 
     Raises:
         OnlyImported: a script is being imported in this way.
     """
-    if _now is not None and _now.is_looked_at and _now.is_here():
-        _now.is_refused = True
-        raise OnlyImported("no client is made")
+    if _current is not None and _current.is_inspected and _current.owns_this_thread():
+        _current.is_refused = True
+        raise RefusedDuringImport("no client is made")
 
 
-def check_own(path: str) -> None:
+def check_not_importing(path: str) -> None:
     """Refuse to submit the script at a path, or a workflow in it, if it is being imported.
 
     Raises:
         OnlyImported: it is being imported.
     """
-    script = _now
+    script = _current
     while script is not None:
-        if script.path == path and script.is_here():
+        if script.path == path and script.owns_this_thread():
             script.is_refused = True
-            raise OnlyImported("its workflow is not submitted")
+            raise RefusedDuringImport("its workflow is not submitted")
         script = script.outer
 
 
 @contextmanager
-def apart() -> Iterator[None]:
+def script_output_to_stderr() -> Iterator[None]:
     """Within the block, scripts print to stderr while they are imported and their dags are created, because stdout
     contains the data of a command."""
-    before, _here.prints_apart = _here.prints_apart, True
+    before, _thread.prints_to_stderr = _thread.prints_to_stderr, True
     try:
         yield
     finally:
-        _here.prints_apart = before
+        _thread.prints_to_stderr = before
 
 
 @contextmanager
-def printing() -> Iterator[None]:
-    """Within the block, the output of a script, and of programs that it starts, goes to the stream that `apart` has
+def redirect_output() -> Iterator[None]:
+    """Within the block, the output of a script, and of programs that it starts, goes to the stream that `script_output_to_stderr` has
     selected."""
-    if not _here.prints_apart:
+    if not _thread.prints_to_stderr:
         yield
         return
-    with ExitStack() as opened, redirect_stdout(sys.stderr):
+    with ExitStack() as stack, redirect_stdout(sys.stderr):
         with suppress(OSError):  # One of them is closed.
-            kept = os.dup(1)
-            opened.callback(os.close, kept)
+            saved = os.dup(1)
+            stack.callback(os.close, saved)
             os.dup2(2, 1)
-            opened.callback(os.dup2, kept, 1)
+            stack.callback(os.dup2, saved, 1)
         yield

@@ -31,13 +31,13 @@ from types import CodeType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from meshflow.errors import WorkflowImportError
-from meshflow.interpreter.import_hooks import has_been_imported
-from meshflow.interpreter.loaded_modules import INSTALLED, places_of, spec_of, variable
+from meshflow.interpreter.import_hooks import run_import_hooks
+from meshflow.interpreter.loaded_modules import INSTALLED, module_paths, spec_of, variable
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, user_modules
 from meshflow.sources import shared_libraries
-from meshflow.sources.import_guard import looking, script_at
-from meshflow.sources.snapshot import MOVED, set_aside, unpacked
+from meshflow.sources.import_guard import importing_script, inspecting
+from meshflow.sources.snapshot import MOVED, pop_shadowed_modules, unpack_files
 from meshflow.sources.state import module_values
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 
 _MAIN = "__main__"
 
-_OF_PACKAGES = ("ModuleNotFoundError", "ImportError", "AttributeError", "TypeError", "WorkflowImportError")
+_PACKAGE_ERRORS = ("ModuleNotFoundError", "ImportError", "AttributeError", "TypeError", "WorkflowImportError")
 """Errors that can be the result of different installed packages."""
 _RELATIVE = re.compile(r"'([^'/][^']*)'$")
 _NO_FILE = "FileNotFoundError"
@@ -79,7 +79,7 @@ class Origin(NamedTuple):
     """Packages that the code imports, with their versions on the submitting host."""
 
 
-class Entered:
+class ActiveSnapshot:
     """A snapshot that this process imports from."""
 
     def __init__(self, origin: Origin, folder: Path) -> None:
@@ -92,94 +92,94 @@ class Entered:
         self._before = sys.modules.get(origin.script)
         self._script = ScriptModule(self) if origin.script else None
         sys.meta_path.insert(0, self._finder)
-        tops = self._tops()
+        tops = self._top_level_modules()
         script = "/".join([self.folder, *origin.file.split("/")[:2]])
         """The path of the script, or of its package."""
         standard = [(name, path) for name, path in tops if name in sys.stdlib_module_names]
         self.own_names = {name for name, path in standard if path != script}
         """Names of the standard library that the program used for modules of its own."""
         # The fork server may have imported packages with the names of the user's modules.
-        self._aside = set_aside(f"{folder}/{origin.file}", self._roots, self.own_names, dict(tops))
+        self._shadowed = pop_shadowed_modules(f"{folder}/{origin.file}", self._roots, self.own_names, dict(tops))
         if self._script is not None:
             sys.modules[origin.script] = self._script
             if origin.script != _MAIN:  # Objects that `python script.py` has pickled belong to this module.
                 vars(sys.modules[_MAIN])["__getattr__"] = self._script.__getattr__
             if origin.file:
-                self.show_lines(f"{folder}/{origin.file}")
-        user_modules.modules.update({name: self.original(path) for name, path in tops})
+                self.cache_source(f"{folder}/{origin.file}")
+        user_modules.modules.update({name: self.original_path(path) for name, path in tops})
         # PYTHONPATH has priority over the standard library, so a script `queue.py` would do harm.
         harmful = [path.rpartition("/")[0] for _, path in standard if path == script]
         path = [*(root for root in self._roots if root not in harmful), os.environ.get("PYTHONPATH", "")]
-        self.path_of_programs = os.pathsep.join(filter(None, path))
+        self.python_path = os.pathsep.join(filter(None, path))
         """The PYTHONPATH of the programs that tasks start."""
-        self.take_place()
+        self.update_module_path()
 
-    def take_place(self) -> None:
+    def update_module_path(self) -> None:
         """Put the folders on the module path of this process and of the programs that it starts. A task may have
         removed them."""
         # Not by `os.environ`, which is compared for each task, nor by `os.putenv`, which is watched.
-        posix.putenv("PYTHONPATH", self.path_of_programs)
+        posix.putenv("PYTHONPATH", self.python_path)
         if self._roots and self._roots[0] not in sys.path:
-            installed = (place for place, entry in enumerate(sys.path) if entry.endswith(INSTALLED))
-            place = next(installed, len(sys.path))
-            sys.path[place:place] = self._roots
+            installed = (index for index, entry in enumerate(sys.path) if entry.endswith(INSTALLED))
+            index = next(installed, len(sys.path))
+            sys.path[index:index] = self._roots
 
-    def leave(self) -> None:
+    def deactivate(self) -> None:
         """Remove everything that was imported from the snapshot."""
         vars(sys.modules[_MAIN]).pop("__getattr__", None)
         sys.meta_path.remove(self._finder)
         sys.path[:] = [entry for entry in sys.path if entry not in self._roots]
         user_modules.modules.clear()
-        module_values.forget()
+        module_values.clear()
         for name, module in list(sys.modules.items()):
-            places = [getattr(spec_of(module), "origin", None), *places_of(module)]
+            places = [getattr(spec_of(module), "origin", None), *module_paths(module)]
             if module is self._script or any(str(place).startswith(f"{self.folder}/") for place in places):
                 del sys.modules[name]
-        sys.modules.update(self._aside)
+        sys.modules.update(self._shadowed)
         if self._before is not None:
             sys.modules[self.origin.script] = self._before
 
-    def _tops(self) -> list[tuple[str, str]]:
+    def _top_level_modules(self) -> list[tuple[str, str]]:
         found = []
         for root in self._roots:
             with suppress(OSError):
                 found += [(entry.partition(".")[0], f"{root}/{entry}") for entry in os.listdir(root)]
         return found
 
-    def original(self, path: str) -> str:
+    def original_path(self, path: str) -> str:
         """The path that a file had when the run was submitted."""
         place = path[len(self.folder) + 1 :]
-        for real, is_moved, there in (root.partition(MOVED) for root in reversed(self.origin.roots)):
-            if is_moved and f"{place}/".startswith(f"{there}/"):
-                return real + place[len(there) :]
+        for real, is_moved, target in (root.partition(MOVED) for root in reversed(self.origin.roots)):
+            if is_moved and f"{place}/".startswith(f"{target}/"):
+                return real + place[len(target) :]
         number, _, inside = place.partition("/")
         return os.path.join(self.origin.roots[int(number)], inside)
 
-    def show_lines(self, path: str) -> str:
+    def cache_source(self, path: str) -> str:
         """Let tracebacks show the lines of a file under its original path. Returns this path."""
-        original = self.original(path)
+        original = self.original_path(path)
         with suppress(OSError, SyntaxError, UnicodeDecodeError):
             text = decode_source(Path(path).read_bytes())
             # Without a time, it is not compared with the current file.
             linecache.cache[original] = len(text), None, text.splitlines(True), original
         return original
 
-    def changed(self, module: str) -> Mapping[str, object]:
+    def changed_values(self, module: str) -> Mapping[str, object]:
         """The values that the script had set in a module."""
-        return changed_in(self.origin.changes, module)
+        return changed_values_in(self.origin.changes, module)
 
 
-def changed_in(changes: bytes, module: str) -> Mapping[str, object]:
+def changed_values_in(changes: bytes, module: str) -> Mapping[str, object]:
     """The values for one module among the `changes` of an origin."""
     pickled = pickler.loads(changes).get(module) if changes else None
     return dict(pickler.loads(pickled)) if pickled else {}
 
 
-entered: Entered | None = None
+active: ActiveSnapshot | None = None
 """The snapshot that this process imports from; None: it only uses installed packages."""
 
 
-class Provider(NamedTuple):
+class SnapshotProvider(NamedTuple):
     """The functions with which a task process gets snapshots."""
 
     fetch: Callable[[str], bytes | None]
@@ -190,64 +190,70 @@ class Provider(NamedTuple):
     """Within this block, nothing counts as a dependency of the task."""
 
 
-provider: Provider | None = None
+provider: SnapshotProvider | None = None
 """None: this is not a task process."""
 
 
-def enter(origin: Origin | None) -> Entered | None:
+def activate(origin: Origin | None) -> ActiveSnapshot | None:
     """Import only from this snapshot from now on. None: from no snapshot.
 
     Raises:
         WorkflowImportError: the snapshot no longer exists.
     """
-    global entered
-    if entered is not None:
-        if origin is not None and (entered.origin is origin or _are_same_files(entered.origin, origin)):
-            entered.origin = origin
-            entered.take_place()
-            module_values.adopt(origin.changes)
-            return entered
-        entered.leave()
-        entered = None
+    global active
+    if active is not None:
+        if origin is not None and (active.origin is origin or _are_same_files(active.origin, origin)):
+            active.origin = origin
+            active.update_module_path()
+            module_values.apply(origin.changes)
+            return active
+        active.deactivate()
+        active = None
     if origin is not None and provider is not None:
         with provider.unobserved():
-            entered = Entered(origin, _unpack(origin.snapshot, provider))
-        module_values.adopt(origin.changes)
-    return entered
+            active = ActiveSnapshot(origin, _unpack(origin.snapshot, provider))
+        module_values.apply(origin.changes)
+    return active
 
 
 def _are_same_files(one: Origin, other: Origin) -> bool:
     return one == other or one._replace(changes=b"") == other._replace(changes=b"")
 
 
-def note_on(reason: str) -> str:
+def failure_hint(reason: str) -> str:
     """A possible cause, on this node, for a task that has failed with this reason; empty if none is known. The reason
     begins with the type of an error."""
-    if entered is None:
+    if active is None:
         return ""
-    origin = entered.origin
+    origin = active.origin
     if reason.startswith(_NO_FILE):
         for path in origin.left_out:
             if not path.endswith("/") and "/".join(path.rsplit("/", 2)[1:]) in reason:
                 return f"{path} was too large to be taken along with the run; copy it to this node"
-        lacking = _RELATIVE.search(reason.partition("\n")[0])
-        if lacking and any(os.path.exists(os.path.join(root, lacking[1])) for root in origin.roots):
-            name = repr(lacking[1])
+        relative = _RELATIVE.search(reason.partition("\n")[0])
+        if relative and any(os.path.exists(os.path.join(root, relative[1])) for root in origin.roots):
+            name = repr(relative[1])
             return f"{name} is beside the script, where tasks do not start: use Path(__file__).parent / {name}"
         return ""
-    if not reason.startswith(_OF_PACKAGES):
+    if not reason.startswith(_PACKAGE_ERRORS):
         return ""
     for path in origin.left_out:
         if f"{os.path.basename(path)}: cannot open shared object" in reason and not path.endswith("/"):
             return f"{path} is too large, or too far from its module, to be taken along; install it on the nodes"
     if missing := _MISSING.search(reason):
-        return _note_on_module(missing[1], origin)
-    here = {name: variable(sys.modules.get(name), "__version__") or version for name, version in origin.installed}
-    others = [f"{name} {here[name]}, not {version}" for name, version in origin.installed if here[name] != version]
+        return _missing_module_hint(missing[1], origin)
+    local_versions = {
+        name: variable(sys.modules.get(name), "__version__") or version for name, version in origin.installed
+    }
+    others = [
+        f"{name} {local_versions[name]}, not {version}"
+        for name, version in origin.installed
+        if local_versions[name] != version
+    ]
     return f"where the run was submitted there were other versions: this node has {', '.join(others)}" if others else ""
 
 
-def _note_on_module(name: str, origin: Origin) -> str:
+def _missing_module_hint(name: str, origin: Origin) -> str:
     if version := dict(origin.installed).get(name):
         return f"install {name} {version} on this node, as where the run was submitted"
     for path in origin.left_out:
@@ -260,7 +266,7 @@ def _note_on_module(name: str, origin: Origin) -> str:
     return ""
 
 
-def _unpack(snapshot: str, provider: Provider) -> Path:
+def _unpack(snapshot: str, provider: SnapshotProvider) -> Path:
     """The folder with the files of a snapshot."""
     base = provider.folder()
     if not snapshot:
@@ -275,22 +281,22 @@ def _unpack(snapshot: str, provider: Provider) -> Path:
     unfinished = Path(tempfile.mkdtemp(prefix=".", dir=base))
     mask = os.umask(0o077)  # The mask of tasks may give others access.
     try:
-        for inside, (is_program, data) in unpacked(packed).items():
+        for inside, (is_executable, data) in unpack_files(packed).items():
             path = unfinished / inside
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(data)
-            if is_program:
+            if is_executable:
                 path.chmod(0o700)
         with suppress(OSError):  # Another process was quicker.
             os.rename(unfinished, folder)
     finally:
         os.umask(mask)
         rmtree(unfinished, ignore_errors=True)
-    _tidy(base)
+    _remove_unused(base)
     return folder
 
 
-def _tidy(base: Path) -> None:
+def _remove_unused(base: Path) -> None:
     for each in base.iterdir():
         with suppress(OSError):
             if each.stat().st_mtime < time.time() - _UNUSED_S:
@@ -300,9 +306,9 @@ def _tidy(base: Path) -> None:
 class _Finder(MetaPathFinder):
     """Finds the modules in the snapshot."""
 
-    def __init__(self, entered: Entered) -> None:
-        self._entered = entered
-        self._roots = [f"{entered.folder}/{number}" for number in range(len(entered.origin.roots))]
+    def __init__(self, snapshot: ActiveSnapshot) -> None:
+        self._snapshot = snapshot
+        self._roots = [f"{snapshot.folder}/{number}" for number in range(len(snapshot.origin.roots))]
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -310,62 +316,62 @@ class _Finder(MetaPathFinder):
         """Called by `importlib`."""
         top = fullname.partition(".")[0]
         # Other finders may watch these, as `processes/runner/shared_memory.py` does.
-        if top == "meshflow" or (top in sys.stdlib_module_names and top not in self._entered.own_names):
+        if top == "meshflow" or (top in sys.stdlib_module_names and top not in self._snapshot.own_names):
             return None
         spec = PathFinder.find_spec(fullname, self._roots if path is None else path, target)
         if spec is None or spec.loader is None:  # A folder without `__init__.py` counts only if there is nothing else.
             return None
-        if not str(spec.origin).startswith(self._entered.folder):  # It is in an installed package.
+        if not str(spec.origin).startswith(self._snapshot.folder):  # It is in an installed package.
             return None
         if type(spec.loader) is SourceFileLoader:
-            spec.loader = _Loader(fullname, spec.loader.path, self._entered)
+            spec.loader = _Loader(fullname, spec.loader.path, self._snapshot)
         return spec
 
 
 class _Loader(SourceFileLoader):
     """Creates modules that look as if they came from their original files."""
 
-    def __init__(self, fullname: str, path: str, entered: Entered) -> None:
+    def __init__(self, fullname: str, path: str, snapshot: ActiveSnapshot) -> None:
         super().__init__(fullname, path)
-        self._entered = entered
+        self._snapshot = snapshot
 
     def get_code(self, fullname: str) -> CodeType | None:
         """Called by `importlib`."""
         code = super().get_code(fullname)
-        return None if code is None else _of_file(code, self._entered.original(str(self.path)))
+        return None if code is None else _with_filename(code, self._snapshot.original_path(str(self.path)))
 
     def get_resource_reader(self, name: str | None = None) -> "FileReader":
         """Called by `importlib`. If a package has more data than the snapshot contains, its original folder is used, if
         it exists here."""
         from importlib.readers import FileReader  # Few programs read data in this way.
 
-        original = self._entered.original(str(self.path))
-        is_elsewhere = self.name.partition(".")[0] not in self._entered.origin.packages and os.path.exists(original)
+        original = self._snapshot.original_path(str(self.path))
+        is_elsewhere = self.name.partition(".")[0] not in self._snapshot.origin.packages and os.path.exists(original)
         return FileReader(SourceFileLoader(self.name, original if is_elsewhere else str(self.path)))
 
     def exec_module(self, module: ModuleType) -> None:
         """Called by `importlib`."""
-        original = self._entered.show_lines(str(self.path))
-        if module.__name__.partition(".")[0] not in self._entered.origin.packages and not self._needs_copy(original):
+        original = self._snapshot.cache_source(str(self.path))
+        if module.__name__.partition(".")[0] not in self._snapshot.origin.packages and not self._needs_copy(original):
             module.__file__ = original
         with module_values.importing(module):
             super().exec_module(module)
-        has_been_imported(module)
+        run_import_hooks(module)
 
     def _needs_copy(self, original: str) -> bool:
         """Whether the module has shared libraries beside it, for `ctypes`, whose originals are not on this host."""
         if os.path.exists(original):
             return False
-        return any(map(shared_libraries.is_named_so, os.listdir(os.path.dirname(self.path))))
+        return any(map(shared_libraries.is_library_name, os.listdir(os.path.dirname(self.path))))
 
 
-def _of_file(code: CodeType, path: str) -> CodeType:
+def _with_filename(code: CodeType, path: str) -> CodeType:
     """The same code as if it came from that file."""
-    constants = tuple(_of_file(each, path) if isinstance(each, CodeType) else each for each in code.co_consts)
+    constants = tuple(_with_filename(each, path) if isinstance(each, CodeType) else each for each in code.co_consts)
     return code.replace(co_filename=path, co_consts=constants)
 
 
-class _Names(dict[str, Any]):
+class _ModuleNamespace(dict[str, Any]):
     """The variables of a module, in the form that is needed to evaluate annotations."""
 
     def __init__(self, module: ModuleType) -> None:
@@ -383,28 +389,28 @@ class ScriptModule(ModuleType):
     """Represents the script of the run. It contains the globals of the running task's functions. The file is only
     executed for names that are missing there."""
 
-    def __init__(self, entered: Entered) -> None:
-        origin = entered.origin
+    def __init__(self, snapshot: ActiveSnapshot) -> None:
+        origin = snapshot.origin
         super().__init__(origin.script)
-        file = f"{entered.folder}/{origin.file}"
+        file = f"{snapshot.folder}/{origin.file}"
         if origin.file:
             # `multiprocessing` runs the file of a program again in processes that it spawns.
-            self.__file__ = file if origin.script == _MAIN else entered.original(file)
+            self.__file__ = file if origin.script == _MAIN else snapshot.original_path(file)
         dotted = origin.file.partition("/")[2].removesuffix(".py").replace("/", ".")
         if origin.script == _MAIN and "." in dotted:
             self.__spec__ = ModuleSpec(dotted, None)
-        self._entered = entered
+        self._snapshot = snapshot
         self._real: ModuleType | None = None
-        self.__package__ = entered.origin.script.rpartition(".")[0]
+        self.__package__ = snapshot.origin.script.rpartition(".")[0]
 
     @property
     def __dict__(self) -> dict[str, Any]:  # type: ignore[override]
-        return _Names(self)
+        return _ModuleNamespace(self)
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__") or user_modules.is_shipping():
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
-        for each in self._entered.code:
+        for each in self._snapshot.code:
             if getattr(each, "__module__", None) != self.__name__:
                 continue
             if getattr(each, "__qualname__", None) == name:
@@ -415,20 +421,23 @@ class ScriptModule(ModuleType):
 
     def _from_file(self, name: str) -> Any:
         """The value of this name in the file, if the file sets it at its top level."""
-        entered, real = self._entered, self._real
-        path = f"{entered.folder}/{entered.origin.file}"
+        snapshot, real = self._snapshot, self._real
+        path = f"{snapshot.folder}/{snapshot.origin.file}"
         if real is None:
-            text = Path(path).read_bytes() if entered.origin.file else b""
-            code = compile(text, entered.original(path) if text else path, "exec", dont_inherit=True)
+            text = Path(path).read_bytes() if snapshot.origin.file else b""
+            code = compile(text, snapshot.original_path(path) if text else path, "exec", dont_inherit=True)
             if name not in code.co_names:
                 raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
             real = ModuleType("__mp_main__" if self.__name__ == _MAIN else self.__name__, self.__doc__)
-            real.__file__, real.__package__ = entered.original(path), self.__package__
+            real.__file__, real.__package__ = snapshot.original_path(path), self.__package__
             self._real = real
             # Dataclasses and similar classes look up their module while it runs.
             sys.modules[real.__name__] = real
             try:
-                with looking(), script_at(real.__file__):  # It may submit work to the mesh, which it has already done.
+                with (
+                    inspecting(),
+                    importing_script(real.__file__),
+                ):  # It may submit work to the mesh, which it has already done.
                     exec(code, vars(real))
             finally:
                 if real.__name__ == self.__name__:

@@ -19,7 +19,7 @@ from meshflow.interpreter.loaded_modules import file_of, is_installed
 current: "Patches | None" = None
 """The patches of the running task; None: its code changes nothing outside."""
 
-_SETS, _IMPORTS = dis.opmap["STORE_ATTR"], dis.opmap["IMPORT_NAME"]
+_STORE_ATTR, _IMPORT_NAME = dis.opmap["STORE_ATTR"], dis.opmap["IMPORT_NAME"]
 
 _ITEM = frozenset((dis.opmap["STORE_SUBSCR"], dis.opmap["DELETE_SUBSCR"]))
 _SETTERS = frozenset(("setattr", "modules"))
@@ -30,19 +30,19 @@ _STANDARD = dis.__file__
 _HEAP_TYPE = 1 << 9
 
 
-_known: dict[Hashable, "Patches | None"] = {}
+_cache: dict[Hashable, "Patches | None"] = {}
 
 
-def patches_by(code: Iterable[object], name: Hashable) -> "Patches | None":
+def find_patches(code: Iterable[object], name: Hashable) -> "Patches | None":
     """The things outside of these functions and classes that they may change; None: nothing. Equal code has an equal
     `name`, because all bundles of a large dag may contain the same code."""
-    if name not in _known:
-        _known[name] = None
+    if name not in _cache:
+        _cache[name] = None
         with suppress(Exception):  # The objects that they mention may raise anything.
             parts = list(_parts(code))
-            if any(_SETS in part.co_code[::2] or not _SETTERS.isdisjoint(part.co_names) for part, _ in parts):
-                _known[name] = Patches(parts)
-    return _known[name]
+            if any(_STORE_ATTR in part.co_code[::2] or not _SETTERS.isdisjoint(part.co_names) for part, _ in parts):
+                _cache[name] = Patches(parts)
+    return _cache[name]
 
 
 class Patches:
@@ -51,46 +51,46 @@ class Patches:
     def __init__(self, parts: Sequence[tuple[CodeType, dict[str, object]]]) -> None:
         """Each of the `parts` comes with the globals that it can use."""
         self._before: list[tuple[ModuleType | type, str, object]] = []
-        self.has_other_modules = any(_changes_modules(part) for part, _ in parts)
+        self.replaces_modules = any(_changes_modules(part) for part, _ in parts)
         """Whether the code replaces modules in `sys.modules`. This cannot be undone."""
-        self._names = dict.fromkeys(name for part, _ in parts for name in _set_by(part))
-        self._mentioned = dict.fromkeys(name for part, _ in parts for name in part.co_names)
-        holders = [value for part, names in parts for value in map(names.get, part.co_names)]
-        imported = dict.fromkeys(name for part, _ in parts for name in _named(part, _IMPORTS))
+        self._names = dict.fromkeys(name for part, _ in parts for name in _assigned_attributes(part))
+        self._referenced = dict.fromkeys(name for part, _ in parts for name in part.co_names)
+        owners = [value for part, names in parts for value in map(names.get, part.co_names)]
+        imported = dict.fromkeys(name for part, _ in parts for name in _operand_names(part, _IMPORT_NAME))
         # A name that is imported from a package may be a module.
-        for name in (each for top in imported for each in (top, *(f"{top}.{name}" for name in self._mentioned))):
+        for name in (each for top in imported for each in (top, *(f"{top}.{name}" for name in self._referenced))):
             if name in sys.modules:
-                holders.append(sys.modules[name])
+                owners.append(sys.modules[name])
             else:
                 when_imported(name, self._add)
-        for holder in {id(each): each for each in holders}.values():
-            self._add(holder)
+        for owner in {id(each): each for each in owners}.values():
+            self._add(owner)
 
-    def _add(self, holder: object) -> None:
+    def _add(self, owner: object) -> None:
         """Store the state of a module or class, and of the parts of a module that the code uses."""
-        holders = [holder, *map(vars(holder).get, self._mentioned)] if isinstance(holder, ModuleType) else [holder]
-        for each in holders:
-            if isinstance(each, ModuleType) or _is_changeable(each):
+        owners = [owner, *map(vars(owner).get, self._referenced)] if isinstance(owner, ModuleType) else [owner]
+        for each in owners:
+            if isinstance(each, ModuleType) or _is_mutable_class(each):
                 content = vars(each)
                 self._before += [(each, name, content[name]) for name in self._names if name in content]
 
-    def put_back(self) -> None:
+    def restore(self) -> None:
         """Restore the original state."""
-        for holder, name, value in self._before:
-            if vars(holder).get(name) is not value:
+        for owner, name, value in self._before:
+            if vars(owner).get(name) is not value:
                 with suppress(Exception):  # A class may refuse the value.
-                    setattr(holder, name, value)
+                    setattr(owner, name, value)
 
 
-def _is_changeable(value: object) -> TypeGuard[type]:
+def _is_mutable_class(value: object) -> TypeGuard[type]:
     return isinstance(value, type) and bool(value.__flags__ & _HEAP_TYPE)
 
 
 def _parts(code: Iterable[object]) -> Iterator[tuple[CodeType, dict[str, object]]]:
     """All code of the user to which these functions and classes lead, with the globals that it can use."""
-    ahead = list(code)
+    worklist = list(code)
     known: set[int] = set()
-    for value in ahead:
+    for value in worklist:
         if id(value) in known:
             continue
         known.add(id(value))
@@ -99,15 +99,15 @@ def _parts(code: Iterable[object]) -> Iterator[tuple[CodeType, dict[str, object]
                 continue
             for cell in value.__closure__ or ():
                 with suppress(ValueError):  # It is empty.
-                    ahead.append(cell.cell_contents)
+                    worklist.append(cell.cell_contents)
             for part in _nested(value.__code__):
                 yield part, value.__globals__
                 for found in map(value.__globals__.get, part.co_names):
-                    ahead += map(vars(found).get, part.co_names) if _is_own_module(found) else [found]
-        elif _is_changeable(value) and (
+                    worklist += map(vars(found).get, part.co_names) if _is_own_module(found) else [found]
+        elif _is_mutable_class(value) and (
             value.__module__ == "__main__" or _is_own_module(sys.modules.get(value.__module__))
         ):
-            ahead += [each for each in vars(value).values() if isinstance(each, FunctionType)]
+            worklist += [each for each in vars(value).values() if isinstance(each, FunctionType)]
 
 
 def _is_own_module(value: object) -> TypeGuard[ModuleType]:
@@ -121,9 +121,9 @@ def _nested(code: CodeType) -> Iterator[CodeType]:
             yield from _nested(each)
 
 
-def _set_by(code: CodeType) -> Iterator[str]:
+def _assigned_attributes(code: CodeType) -> Iterator[str]:
     """The names of attributes that the code sets."""
-    yield from _named(code, _SETS)
+    yield from _operand_names(code, _STORE_ATTR)
     if "setattr" in code.co_names:
         yield from (each for each in code.co_consts if isinstance(each, str))
 
@@ -134,14 +134,14 @@ def _changes_modules(code: CodeType) -> bool:
     )
 
 
-def _named(code: CodeType, operation: int) -> Iterator[str]:
+def _operand_names(code: CodeType, operation: int) -> Iterator[str]:
     """The names that the code uses with this operation."""
     operations, argument = code.co_code, 0
     if operation not in operations[::2]:
         return
-    for place in range(0, len(operations), 2):
-        argument = argument << 8 | operations[place + 1]
-        if operations[place] == operation:
+    for index in range(0, len(operations), 2):
+        argument = argument << 8 | operations[index + 1]
+        if operations[index] == operation:
             yield code.co_names[argument]
-        if operations[place] != dis.EXTENDED_ARG:
+        if operations[index] != dis.EXTENDED_ARG:
             argument = 0

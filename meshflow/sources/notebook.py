@@ -20,7 +20,7 @@ _FRAME = re.compile(r'File "(.*)", line (\d+), in (.*)')
 _TRACEBACK = "Traceback (most recent call last):\n"
 """The line before the frames. If an error has causes, their frames come before the last such line."""
 
-_OF_IPYTHON = os.path.join("", "IPython", "")
+_IPYTHON_PATH = os.path.join("", "IPython", "")
 """A notebook does not show frames whose files have this in their paths."""
 
 _CALL, _CALL_LINE = "<call>", "function(*arguments, **keywords)\n"
@@ -41,18 +41,18 @@ def watch(end: Callable[..., object]) -> Callable[[], None]:
     running = shell()
     if running is None:
         return lambda: None
-    running.events.register("pre_run_cell", _begin)
+    running.events.register("pre_run_cell", _capture_context)
     running.events.register("post_run_cell", end)
-    _begin()
+    _capture_context()
 
-    def leave() -> None:
+    def unregister() -> None:
         with suppress(ValueError):  # It was called before.
             running.events.unregister("post_run_cell", end)
 
-    return leave
+    return unregister
 
 
-def _begin(*_: object) -> None:
+def _capture_context(*_: object) -> None:
     _context[:] = [contextvars.copy_context()]
 
 
@@ -64,14 +64,14 @@ def write(stream: Any, text: str) -> None:
         stream.write(text)
 
 
-def named(text: str) -> str:
+def with_cell_names(text: str) -> str:
     """A traceback as text, in which cells have the names that users know."""
     running = shell()
     if running is None:
         return text
 
     def name(frame: re.Match[str]) -> str:
-        cell = _name(running, frame[1])
+        cell = _cell_name(running, frame[1])
         return f"{cell}, line {frame[2]}, in {frame[3]}" if cell else frame[0]
 
     return _FRAME.sub(name, text)
@@ -82,17 +82,17 @@ def frames_of(text: str) -> TracebackType | None:
     of its cells. None if there are no cells."""
     if shell() is None:
         return None
-    frames = [frame for frame in _FRAME.findall(text.rpartition(_TRACEBACK)[2]) if _OF_IPYTHON not in frame[0]]
+    frames = [frame for frame in _FRAME.findall(text.rpartition(_TRACEBACK)[2]) if _IPYTHON_PATH not in frame[0]]
     if not frames:  # Code outside of Python has raised it. IPython shows the last frame, even if it is ours.
         linecache.cache[_CALL] = len(_CALL_LINE), None, [_CALL_LINE], _CALL
         frames = [(_CALL, "1", "call")]
-    made: TracebackType | None = None
+    result: TracebackType | None = None
     for file, line, name in reversed(frames):
-        made = _frame(file, int(line), name, made)
-    return made
+        result = _frame(file, int(line), name, result)
+    return result
 
 
-def _frame(file: str, line: int, name: str, within: TracebackType | None) -> TracebackType | None:
+def _frame(file: str, line: int, name: str, inner: TracebackType | None) -> TracebackType | None:
     first = _first_line(file, line, name)
     code = compile("\n" * (line - first) + "raise StopIteration", file, "exec")
     code = code.replace(co_name=name, co_qualname=name, co_firstlineno=first)
@@ -100,7 +100,7 @@ def _frame(file: str, line: int, name: str, within: TracebackType | None) -> Tra
         exec(code, {"__name__": name})
     except StopIteration as made:
         trace = made.__traceback__ and made.__traceback__.tb_next
-        return trace and TracebackType(within, trace.tb_frame, trace.tb_lasti, trace.tb_lineno)
+        return trace and TracebackType(inner, trace.tb_frame, trace.tb_lasti, trace.tb_lineno)
     return None
 
 
@@ -111,7 +111,7 @@ def _first_line(file: str, line: int, name: str) -> int:
     return next((number for number in range(len(lines), 0, -1) if begin.match(lines[number - 1])), 1)
 
 
-def _name(running: Any, file: str) -> str:
+def _cell_name(running: Any, file: str) -> str:
     try:
         return " ".join(running.compile.format_code_name(file) or ())
     except AttributeError:  # Before IPython 8.

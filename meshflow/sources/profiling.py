@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of, variable
 from meshflow.pickling import user_modules
-from meshflow.pickling.long_lived_objects import LastingPickler
+from meshflow.pickling.long_lived_objects import LongLivedPickler
 from meshflow.pickling.pickler import PROTOCOL
 from meshflow.protocol.profile import Profile
 from meshflow.sources.snapshot import Snapshot
@@ -40,7 +40,7 @@ _PREPARATION = re.compile(
     r"|\bsys\.modules\[.*\][ \t]*=(?!=)).*",
 )
 """A line that changes what a later import does."""
-_SUSPECT = re.compile(r"env|chdir|sys\.")
+_PREFILTER = re.compile(r"env|chdir|sys\.")
 """Each such line contains this, which is found much sooner."""
 _CONSTANT = re.compile(r"""os\.environ(?:\[["'](\w+)["']\] *=|\.setdefault\(["'](\w+)["'],) *["']([^"'\\]*)["']""")
 """Such a line that sets a variable to a constant."""
@@ -63,12 +63,12 @@ class References:
         """The pickle of functions and classes. Raises all exceptions of pickling."""
         file = io.BytesIO()
         with user_modules.shipping():
-            _NotingPickler(file, self).dump(code)
+            _RecordingPickler(file, self).dump(code)
         self.pickles.append(file.getvalue())
         return self.pickles[-1]
 
 
-class _NotingPickler(LastingPickler):
+class _RecordingPickler(LongLivedPickler):
     def __init__(self, file: io.BytesIO, references: References) -> None:
         super().__init__(file, PROTOCOL, is_warm=references.is_warm)
         self._references = references
@@ -87,7 +87,7 @@ class _NotingPickler(LastingPickler):
 class _Source(NamedTuple):
     """The lines of a file that matter for its imports."""
 
-    at_top: tuple[str, ...]
+    top_level: tuple[str, ...]
     """The names that it imports at its top level: modules, and objects in them."""
     imports: tuple[str, ...]
     """All names that it imports."""
@@ -121,7 +121,7 @@ def profile(
             name = ""
         sources.append(source := _source(text))
         used = {*names, *(each.partition(".")[0] for each in (*names, *modules))}
-        first += [each for each in source.at_top if file == script or each.partition(".")[0] in used]
+        first += [each for each in source.top_level if file == script or each.partition(".")[0] in used]
         reached += source.imports
     versions = {} if snapshot is None else {path: snapshot.digests[inside] for inside, path in snapshot.paths.items()}
 
@@ -129,15 +129,17 @@ def profile(
         file = file_of(sys.modules.get(name))
         return _source_at(file, versions[file]) if file in versions and file.endswith(".py") else None
 
-    at_top = _in_order([*first, *modules], loaded_source)
+    top_level = _import_order([*first, *modules], loaded_source)
     for source, is_loaded in _own_sources(reached, snapshot):
         sources.append(source)
-        at_top |= dict.fromkeys(source.at_top if is_loaded else ())
-    named = [each for each in at_top if (each in first or each not in modules) and _is_package(each)]
-    within = tuple(f"{each}." for each in named)
-    named += [each for each in modules if each not in named and not each.startswith(within) and _is_package(each)]
+        top_level |= dict.fromkeys(source.top_level if is_loaded else ())
+    packages = [each for each in top_level if (each in first or each not in modules) and _is_package(each)]
+    prefixes = tuple(f"{each}." for each in packages)
+    packages += [
+        each for each in modules if each not in packages and not each.startswith(prefixes) and _is_package(each)
+    ]
     is_learning = bool(name) and not any(source.prepares_later for source in sources)
-    return Profile(tuple(named), dict(variables), kind=digest(name, sources) if is_learning else "")
+    return Profile(tuple(packages), dict(variables), kind=digest(name, sources) if is_learning else "")
 
 
 def digest(*parts: object) -> str:
@@ -150,31 +152,35 @@ def guess(script: Path) -> Profile:
     folders, sources = [str(script.parent), *sys.path], [_source_at.__wrapped__(str(script), "")]
 
     def own_source(name: str) -> _Source | None:
-        if not (origin := _origin_of(name, folders)).endswith(".py") or is_installed(origin) or _is_everywhere(name):
+        if (
+            not (origin := _origin_of(name, folders)).endswith(".py")
+            or is_installed(origin)
+            or _is_always_installed(name)
+        ):
             return None
         sources.append(_source_at.__wrapped__(origin, ""))
         return sources[-1]
 
-    names = _in_order(sources[0].at_top, own_source)
-    modules = [name for name in names if not _is_everywhere(name) and is_installed(_origin_of(name, folders))]
+    names = _import_order(sources[0].top_level, own_source)
+    modules = [name for name in names if not _is_always_installed(name) and is_installed(_origin_of(name, folders))]
     constants = filter(None, (_CONSTANT.match(line) for source in sources for line in source.preparations))
     variables = {os.fsencode(each[1] or each[2]): os.fsencode(each[3]) for each in constants}
     return Profile(tuple(modules), {name: text for name, text in variables.items() if os.environb.get(name) != text})
 
 
-def _in_order(names: Iterable[str], own_source: Callable[[str], _Source | None]) -> dict[str, None]:
+def _import_order(names: Iterable[str], own_source: Callable[[str], _Source | None]) -> dict[str, None]:
     """These names, and those that the user's modules among them import, in the order in which Python imports them."""
     found: dict[str, None] = {}
-    ahead = [*names][::-1]
-    while ahead:
-        if (name := ahead.pop()) in found:
+    worklist = [*names][::-1]
+    while worklist:
+        if (name := worklist.pop()) in found:
             continue
-        above = name.rpartition(".")[0]
-        if above and above not in found and own_source(above) is not None:
-            ahead += name, above
+        parent = name.rpartition(".")[0]
+        if parent and parent not in found and own_source(parent) is not None:
+            worklist += name, parent
             continue
         found[name] = None
-        ahead += reversed(source.at_top) if (source := own_source(name)) else ()
+        worklist += reversed(source.top_level) if (source := own_source(name)) else ()
     return found
 
 
@@ -221,7 +227,7 @@ def _source(text: str) -> _Source:
         names = [package, *(f"{package}.{each}" for each in _WORD.findall(objects))] if package else []
         for name in (*names, *(each.split()[0] for each in modules.split(",") if each.strip())):
             imports[name] = imports.get(name, False) or not indent
-    lines = list(filter(None, map(_PREPARATION.match, filter(_SUSPECT.search, text.split("\n")))))
+    lines = list(filter(None, map(_PREPARATION.match, filter(_PREFILTER.search, text.split("\n")))))
     return _Source(
         tuple(name for name, is_at_top in imports.items() if is_at_top),
         tuple(imports),
@@ -230,14 +236,14 @@ def _source(text: str) -> _Source:
     )
 
 
-def _is_everywhere(name: str) -> bool:
+def _is_always_installed(name: str) -> bool:
     top = name.partition(".")[0]
     return top in ("meshflow", "cloudpickle") or top in sys.stdlib_module_names
 
 
 def _is_package(name: str) -> bool:
     """Whether this is an imported module of an installed package."""
-    if name not in sys.modules or _is_everywhere(name):
+    if name not in sys.modules or _is_always_installed(name):
         return False
     origin = getattr(spec_of(sys.modules[name]), "origin", None)
     return isinstance(origin, str) and is_installed(origin)

@@ -21,18 +21,18 @@ from typing import NamedTuple
 from meshflow.errors import MeshflowError
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of, is_installed, spec_of
-from meshflow.interpreter.process_environment import Circumstances, changed, environment
+from meshflow.interpreter.process_environment import ProcessEnvironment, changed_variables, environment
 from meshflow.pickling import pickler
 from meshflow.protocol.structs import replace
 from meshflow.sources import importer, profiling
-from meshflow.sources.importer import Entered, Origin, enter
-from meshflow.sources.snapshot import Held, Snapshot, hold, imports_of, taken
+from meshflow.sources.importer import ActiveSnapshot, Origin, activate
+from meshflow.sources.snapshot import PinnedFile, Snapshot, imports_of, pin_file, take_snapshot
 from meshflow.sources.state import module_values, settings, unsent
-from meshflow.sources.state.changed_values import OfProgram
+from meshflow.sources.state.changed_values import ProgramValues
 
 MAIN = "__main__"
 
-_LOOK_S = 1.0
+_CHECK_INTERVAL_S = 1.0
 """Seconds between two checks of the files, for programs that call functions thousands of times."""
 
 _TRUST_S = 60.0
@@ -42,9 +42,9 @@ of a large package takes as long as hundreds of calls."""
 _SETTLED_S = 2.0
 """A file that has changed within this time may change again and keep its times."""
 
-_KEPT_S = 3600.0
+_REFRESH_S = 3600.0
 
-_NAMED = FunctionType | BuiltinFunctionType | MethodType | type
+_NAMED_TYPES = FunctionType | BuiltinFunctionType | MethodType | type
 """Types of objects that know the name of their module."""
 
 _MARK = b"mf:code."
@@ -54,58 +54,68 @@ _LENGTH_BYTES = 4
 def snapshot(functions: Iterable[object], modules: Iterable[str] = ()) -> tuple[Snapshot | None, Origin]:
     """The files from which these functions of the program import, and the files of `modules`; and the information about
     them for task processes. Files that the program itself uses are in the state in which they were first read."""
-    of = [str(getattr(function, "__module__", None) or "") for function in functions]
-    key = (*of, *sorted(modules), len(pickler.mentioned), *map(id, _specs().values()))
-    if (last := _last.get(key)) is not None and last[0].are_unchanged():
+    module_names = [str(getattr(function, "__module__", None) or "") for function in functions]
+    key = (*module_names, *sorted(modules), len(pickler.referenced_names), *map(id, _specs().values()))
+    if (last := _snapshot_cache.get(key)) is not None and last[0].are_unchanged():
         return last[1], last[2]._replace(changes=last[3].changes())
-    began_at = time.time()
-    unsent.tell_of_statements(vars(sys.modules[MAIN]))
-    found, origin = _snapshot([*of, *sorted(modules)], is_whole=True, held=_modules.as_loaded(is_used=True))
+    started_at = time.time()
+    unsent.warn_of_statements(vars(sys.modules[MAIN]))
+    found, origin = _snapshot(
+        [*module_names, *sorted(modules)], include_all=True, pinned=_pinned_modules.as_loaded(is_used=True)
+    )
     if found is not None:
-        _modules.hold(found, is_used=True)
-        _last.clear()
-        _last[key] = _Surroundings(found, began_at), found, origin, (values := _values_in(found)), _specs()
+        _pinned_modules.pin(found, is_used=True)
+        _snapshot_cache.clear()
+        _snapshot_cache[key] = (
+            _SnapshotStamp(found, started_at),
+            found,
+            origin,
+            (values := _module_values(found)),
+            _specs(),
+        )
         origin = origin._replace(changes=values.changes())
     return found, origin
 
 
-_last: "dict[tuple[object, ...], tuple[_Surroundings, Snapshot, Origin, OfProgram, object]]" = {}
+_snapshot_cache: "dict[tuple[object, ...], tuple[_SnapshotStamp, Snapshot, Origin, ProgramValues, object]]" = {}
 """The last result of `snapshot`, because programs submit again and again; with the objects whose ids are in its key."""
 
 
-def _values_in(found: Snapshot | None) -> OfProgram:
+def _module_values(found: Snapshot | None) -> ProgramValues:
     settings.watch()
     paths = {*map(_real, found.paths.values())} if found else set()
-    return OfProgram({file for file in map(file_of, user_code.modules()) if _real(file) in paths})
+    return ProgramValues({file for file in map(file_of, user_code.modules()) if _real(file) in paths})
 
 
 def _snapshot(
-    of: Iterable[str], *, is_whole: bool, held: Mapping[str, Held] = MappingProxyType({})
+    module_names: Iterable[str], *, include_all: bool, pinned: Mapping[str, PinnedFile] = MappingProxyType({})
 ) -> tuple[Snapshot | None, Origin]:
-    """The same for functions of the modules in `of`. `is_whole`: include files that no code mentions."""
+    """The same for functions of the modules in `module_names`. `include_all`: include files that no code mentions."""
     file = _script()
-    modules = [sys.modules[name] for name in dict.fromkeys(of) if name != MAIN and name in sys.modules]
+    modules = [sys.modules[name] for name in dict.fromkeys(module_names) if name != MAIN and name in sys.modules]
     script = None
-    is_sparing = False
+    only_imported = False
     if file is None:  # A notebook or a prompt: its modules are in the current folder, or were already imported.
-        here = ""
+        cwd = ""
         with suppress(FileNotFoundError):  # It has been removed.
-            here = os.getcwd()
-        folders = [here] if here and not {"", here}.isdisjoint(sys.path) else []
+            cwd = os.getcwd()
+        folders = [cwd] if cwd and not {"", cwd}.isdisjoint(sys.path) else []
         modules = [module for name, module in list(sys.modules.items()) if _is_own(name, module)]
-        modules += [ModuleType(name) for name in pickler.mentioned.copy() if folders and _is_beside(here, name)]
+        modules += [
+            ModuleType(name) for name in pickler.referenced_names.copy() if folders and _is_in_folder(cwd, name)
+        ]
     elif is_launched():
         folders = []
-        is_sparing = not is_whole
+        only_imported = not include_all
     else:
         script = Path(file).resolve()
         spec = sys.modules[MAIN].__spec__
         folders = [str(script.parents[0 if spec is None else spec.name.count(".")])]
-    found = taken(script, folders, modules, is_whole=is_whole, is_sparing=is_sparing, held=held)
-    is_alone = not is_whole and {*found.paths.values()} == {str(script)}
-    if not found.digests or (is_alone and not _may_spawn(str(script))):
+    found = take_snapshot(script, folders, modules, include_all=include_all, only_imported=only_imported, pinned=pinned)
+    is_script_only = not include_all and {*found.paths.values()} == {str(script)}
+    if not found.digests or (is_script_only and not _may_spawn(str(script))):
         return None, Origin("", (), (), MAIN)
-    place = "" if script is None else found.place_of(script)
+    place = "" if script is None else found.relative_path(script)
     return found, Origin(found.name, found.roots, found.packages, MAIN, place, b"", found.left_out, found.installed)
 
 
@@ -116,7 +126,7 @@ def name() -> str:
 
 def library_settings() -> dict[str, object]:
     """The settings of libraries and the seeds that this program has made."""
-    return settings.of_program(is_launched=is_launched())
+    return settings.program_settings(is_launched=is_launched())
 
 
 def is_launched() -> bool:
@@ -145,19 +155,19 @@ def _script() -> str | None:
     return None if file == "<stdin>" else file
 
 
-def _is_beside(folder: str, name: str) -> bool:
+def _is_in_folder(folder: str, name: str) -> bool:
     top = os.path.join(folder, name.partition(".")[0])
     return os.path.isfile(f"{top}.py") or os.path.isfile(f"{top}/__init__.py")
 
 
-class _Modules:
+class _PinnedModules:
     """The modules of a script in the state in which their files were first read. If a user edits a file while the
     program runs, its calls do not change. The program itself gets the new version only when it imports the module again
     (`importlib.reload`). In a notebook, calls get the current files, because `%autoreload` may have changed functions
     without an import."""
 
     def __init__(self) -> None:
-        self._held: dict[str, tuple[ModuleSpec | None, Held]] = {}
+        self._pinned: dict[str, tuple[ModuleSpec | None, PinnedFile]] = {}
         """The files by path, each with the spec with which Python has found it; None: the program itself has not
         imported it."""
         self._specs: list[ModuleSpec] = []
@@ -168,28 +178,30 @@ class _Modules:
         """Whether no module was imported again. This must be checked for each call."""
         return all(map(_is_current, self._specs))
 
-    def as_loaded(self, *, is_used: bool = False) -> Mapping[str, Held]:
+    def as_loaded(self, *, is_used: bool = False) -> Mapping[str, PinnedFile]:
         """The remembered files whose modules were not imported again. `is_used`: only files that the program itself
         uses."""
         specs = _specs()
-        held = {path: each for path, each in self._held.items() if specs.get(_real(path)) is each[0]}
-        self.reload_count += len(held) < len(self._held)
-        self._held = held
-        return {path: held for path, (spec, held) in self._held.items() if spec or not is_used or _is_script(path)}
+        pinned = {path: each for path, each in self._pinned.items() if specs.get(_real(path)) is each[0]}
+        self.reload_count += len(pinned) < len(self._pinned)
+        self._pinned = pinned
+        return {
+            path: pinned for path, (spec, pinned) in self._pinned.items() if spec or not is_used or _is_script(path)
+        }
 
-    def hold(self, found: Snapshot, *, is_used: bool = False) -> None:
+    def pin(self, found: Snapshot, *, is_used: bool = False) -> None:
         """Remember the files in a snapshot; `is_used` as in `as_loaded`."""
         specs = _specs()
         for inside, path in found.paths.items() if _script() else ():
             if is_used and _real(path) not in specs and not _is_script(path):
                 continue
-            if path not in self._held and (held := hold(path, found.digests[inside])):
-                self._held[path] = specs.get(_real(path)), held
+            if path not in self._pinned and (pinned := pin_file(path, found.digests[inside])):
+                self._pinned[path] = specs.get(_real(path)), pinned
         # The spec of `python -m` has the name of a module that is not in `sys.modules`.
-        self._specs = [spec for spec, _ in self._held.values() if spec is not None and _is_current(spec)]
+        self._specs = [spec for spec, _ in self._pinned.values() if spec is not None and _is_current(spec)]
 
 
-_modules = _Modules()
+_pinned_modules = _PinnedModules()
 _real = lru_cache(maxsize=None)(os.path.realpath)
 
 
@@ -206,24 +218,24 @@ def _specs() -> dict[str, ModuleSpec]:
     return {_real(file_of(module)): spec for module in user_code.modules() if (spec := spec_of(module))}
 
 
-class _Surroundings:
-    """What a snapshot was made of, as far as a quick look shows it. `began_at`: the wall clock before it was made."""
+class _SnapshotStamp:
+    """What a snapshot was made of, as far as a quick look shows it. `started_at`: the wall clock before it was made."""
 
-    def __init__(self, found: Snapshot, began_at: float) -> None:
+    def __init__(self, found: Snapshot, started_at: float) -> None:
         paths = dict.fromkeys(found.roots)
         for inside, path in found.paths.items():
             for _ in inside.split("/"):  # The file, and its folders up to its root.
                 paths[path], path = None, os.path.dirname(path)
         self._paths = [*paths]
-        self._seen = self._look()
-        is_settled = all(changed_ns < (began_at - _SETTLED_S) * 1e9 for changed_ns, _ in self._seen[0])
+        self._state = self._scan()
+        is_settled = all(changed_ns < (started_at - _SETTLED_S) * 1e9 for changed_ns, _ in self._state[0])
         self._until = time.monotonic() + (_TRUST_S if is_settled else 0.0)
 
     def are_unchanged(self) -> bool:
         """Whether a new snapshot would be the same."""
-        return time.monotonic() < self._until and self._look() == self._seen
+        return time.monotonic() < self._until and self._scan() == self._state
 
-    def _look(self) -> tuple[list[tuple[int, int]], list[str], list[str], int]:
+    def _scan(self) -> tuple[list[tuple[int, int]], list[str], list[str], int]:
         return [*map(user_code.stamp_of, self._paths)], [*sys.path], [*sys.argv], user_code.stamp_of(".")[1]
 
 
@@ -231,24 +243,24 @@ class ProgramCode:
     """The files from which functions of this program import when they are called on the mesh of one client. `keep`
     saves a snapshot in the mesh, and is called again when files have changed."""
 
-    def __init__(self, keep: Callable[[Snapshot], None]) -> None:
-        self._keep = keep
+    def __init__(self, save: Callable[[Snapshot], None]) -> None:
+        self._save = save
         self._modules: dict[str, None] = {}
         """The program's own modules that contain called functions, or classes of their arguments. The imports of all of
         them are described together, so that a process that calls all functions has only one module of each name."""
         self._installed: set[str] = set()
-        self._named_count = 0
+        self._referenced_count = 0
         """The number of entries of `payload.named` that were checked."""
-        self._told_count = 0
+        self._trailer_module_count = 0
         """The value of `module_count` when the trailer was created."""
         self._reload_count = 0
         self._is_script = _script() is not None
-        self._kept, self._kept_until = "", 0.0
+        self._saved, self._saved_until = "", 0.0
         """The snapshot that the mesh has, and the time at which the mesh must be told again that it is needed."""
         self._trailer = b""
-        self._told: tuple[Origin | None, Circumstances] = None, Circumstances({}, [])
+        self._trailer_fields: tuple[Origin | None, ProcessEnvironment] = None, ProcessEnvironment({}, [])
         """What is in it, besides the values in modules."""
-        self.values = OfProgram(())
+        self.values = ProgramValues(())
         self._profile: bytes | None = None
         self._variables = b""
         """The trailer for installed functions."""
@@ -256,7 +268,7 @@ class ProgramCode:
         """The environment with which both trailers were created."""
         self._until, self._loaded_count = 0.0, 0
         """The files are checked again after this time, or when the number of imported modules has changed."""
-        self._surroundings: _Surroundings | None = None
+        self._stamp: _SnapshotStamp | None = None
         self._lock = threading.Lock()
 
     def profile(self, function: object) -> bytes:
@@ -270,14 +282,14 @@ class ProgramCode:
             references.names.setdefault(script or __file__, {})
             found = None
             if script:
-                found, _ = _snapshot([_module_of(function)], is_whole=False, held=_modules.as_loaded())
-            made = profiling.profile(references, name() if script else "", changed(), snapshot=found)
+                found, _ = _snapshot([_module_of(function)], include_all=False, pinned=_pinned_modules.as_loaded())
+            call_profile = profiling.profile(references, name() if script else "", changed_variables(), snapshot=found)
             with suppress(FileNotFoundError):  # The folder has been removed.
-                made = replace(made, folder=os.getcwdb())
-            self._profile = made.encoded()
+                call_profile = replace(call_profile, folder=os.getcwdb())
+            self._profile = call_profile.encoded()
         return self._profile
 
-    def known_trailer(self, function: object) -> bytes | None:
+    def cached_trailer(self, function: object) -> bytes | None:
         """The result of `trailer` if it is known without a check of the files; otherwise None."""
         name = _module_of(function)
         if environment() != self._environment:
@@ -286,44 +298,44 @@ class ProgramCode:
             return self._variables
         is_known = (
             (name in self._modules or name in self._installed)
-            and self.module_count() == self._told_count
+            and self.module_count() == self._trailer_module_count
             and len(sys.modules) == self._loaded_count
             and time.monotonic() <= self._until
-            and self._reload_count == _modules.reload_count
-            and _modules.are_current()
+            and self._reload_count == _pinned_modules.reload_count
+            and _pinned_modules.are_current()
         )
         if is_known and not self.values.are_current():
             self._trailer = self._with_values()
         return self._trailer if is_known else None
 
     def _with_values(self) -> bytes:
-        (origin, circumstances), changes = self._told, self.values.changes()
-        return _told(origin and origin._replace(changes=changes), circumstances)
+        (origin, program_environment), changes = self._trailer_fields, self.values.changes()
+        return _encode_trailer(origin and origin._replace(changes=changes), program_environment)
 
     def trailer(self, function: object) -> bytes:
         """The bytes that follow the pickle of a function, where `pickle` ignores them; empty if the function needs
         nothing. Any thread may call this."""
-        known = self.known_trailer(function)
+        known = self.cached_trailer(function)
         if known is None:
             with self._lock:
-                if time.monotonic() > self._until and self._surroundings and self._surroundings.are_unchanged():
-                    self._until = time.monotonic() + _LOOK_S
-                known = self.known_trailer(function)
-                return self._looked_up(function) if known is None else known
+                if time.monotonic() > self._until and self._stamp and self._stamp.are_unchanged():
+                    self._until = time.monotonic() + _CHECK_INTERVAL_S
+                known = self.cached_trailer(function)
+                return self._refresh_trailer(function) if known is None else known
         return known
 
     def module_count(self) -> int:
         """The number of the program's own modules of which calls have received objects, or may have. If it has
         increased since a function was prepared, the function may need a module that it does not bring. Any thread may
         call this."""
-        named_count = len(pickler.named)
-        if named_count != self._named_count:
-            for name in pickler.named.difference(self._modules, self._installed):
+        referenced_count = len(pickler.referenced_modules)
+        if referenced_count != self._referenced_count:
+            for name in pickler.referenced_modules.difference(self._modules, self._installed):
                 if self._is_own(name):
                     self._modules[name] = None
-            self._named_count = named_count  # Now: another thread may ask at the same time.
+            self._referenced_count = referenced_count  # Now: another thread may ask at the same time.
         # The file of a script contains its imports.
-        return len(self._modules) + (0 if self._is_script else len(pickler.mentioned))
+        return len(self._modules) + (0 if self._is_script else len(pickler.referenced_names))
 
     def _has_modules(self) -> bool:
         """Whether installed functions may also receive objects of the program's own modules."""
@@ -335,58 +347,58 @@ class ProgramCode:
             self._installed.add(name)
         return name not in self._installed
 
-    def _looked_up(self, function: object) -> bytes:
+    def _refresh_trailer(self, function: object) -> bytes:
         name = _module_of(function)
-        unsent.tell_of_statements(vars(sys.modules[MAIN]))
+        unsent.warn_of_statements(vars(sys.modules[MAIN]))
         self._environment = dict(environment())
-        variables = changed()
-        self._variables = _told(None, Circumstances(variables, [])) if variables else b""
+        variables = changed_variables()
+        self._variables = _encode_trailer(None, ProcessEnvironment(variables, [])) if variables else b""
         if self._is_own(name):
             self._modules[name] = None
         elif not self._has_modules():
             return self._variables
-        began = time.monotonic()
+        started = time.monotonic()
         for _ in range(2):  # The values in the modules may name further ones.
             counts = len(sys.modules), self.module_count()
-            self._trailer = self._made(list(self._modules), Circumstances(variables, sys.argv))
+            self._trailer = self._build_trailer(list(self._modules), ProcessEnvironment(variables, sys.argv))
             if counts == (len(sys.modules), self.module_count()):
                 break
-        (self._loaded_count, self._told_count), self._reload_count = counts, _modules.reload_count
+        (self._loaded_count, self._trailer_module_count), self._reload_count = counts, _pinned_modules.reload_count
         now = time.monotonic()
-        self._until = now + max(_LOOK_S, now - began)  # It takes long while the store does not answer.
+        self._until = now + max(_CHECK_INTERVAL_S, now - started)  # It takes long while the store does not answer.
         return self._trailer
 
-    def _made(self, modules: Iterable[str], circumstances: Circumstances) -> bytes:
-        began_at, self._surroundings = time.time(), None
-        found, origin = _snapshot(modules, is_whole=False, held=_modules.as_loaded())
+    def _build_trailer(self, modules: Iterable[str], program_environment: ProcessEnvironment) -> bytes:
+        started_at, self._stamp = time.time(), None
+        found, origin = _snapshot(modules, include_all=False, pinned=_pinned_modules.as_loaded())
         if found is not None:
-            _modules.hold(found)
-        now, is_same_snapshot = time.monotonic(), found is not None and found.name == self._kept
-        if found is not None and (not is_same_snapshot or now > self._kept_until):
+            _pinned_modules.pin(found)
+        now, is_same_snapshot = time.monotonic(), found is not None and found.name == self._saved
+        if found is not None and (not is_same_snapshot or now > self._saved_until):
             try:
-                self._keep(found)
-                self._kept, self._kept_until = found.name, now + _KEPT_S
+                self._save(found)
+                self._saved, self._saved_until = found.name, now + _REFRESH_S
             except MeshflowError:  # Calls are made without the store, too.
-                self._told = None, circumstances
-                return _told(*self._told)
-        self._surroundings = None if found is None else _Surroundings(found, began_at)
-        self._told, values = (origin, circumstances), _values_in(found)
+                self._trailer_fields = None, program_environment
+                return _encode_trailer(*self._trailer_fields)
+        self._stamp = None if found is None else _SnapshotStamp(found, started_at)
+        self._trailer_fields, values = (origin, program_environment), _module_values(found)
         if not (is_same_snapshot and values.has_modules_of(self.values)):  # A look at all values takes long.
             self.values = values
         return self._with_values()
 
 
-def _told(origin: Origin | None, circumstances: Circumstances) -> bytes:
-    told = pickler.dump_simple((origin and tuple(origin), is_launched(), *circumstances))
-    return trailer_of(told, _MARK)
+def _encode_trailer(origin: Origin | None, program_environment: ProcessEnvironment) -> bytes:
+    content = pickler.dump_simple((origin and tuple(origin), is_launched(), *program_environment))
+    return make_trailer(content, _MARK)
 
 
-def trailer_of(told: bytes, mark: bytes) -> bytes:
+def make_trailer(content: bytes, mark: bytes) -> bytes:
     """Bytes to append to a pickled function. All marks have the same length."""
-    return told + len(told).to_bytes(_LENGTH_BYTES) + mark
+    return content + len(content).to_bytes(_LENGTH_BYTES) + mark
 
 
-def in_trailers(code: bytes, mark: bytes) -> bytes:
+def read_trailer(code: bytes, mark: bytes) -> bytes:
     """The content of the last trailer with this mark; empty: there is none."""
     end = len(code)
     while (found := code[end - len(mark) : end]) in (_MARK, mark):
@@ -400,42 +412,42 @@ def in_trailers(code: bytes, mark: bytes) -> bytes:
 
 def _module_of(function: object) -> str:
     # A function that is wrapped, for example by `functools.partial`, may belong to the program.
-    return function.__module__ or MAIN if isinstance(function, _NAMED) else MAIN
+    return function.__module__ or MAIN if isinstance(function, _NAMED_TYPES) else MAIN
 
 
-class Brought(NamedTuple):
+class ProgramContext(NamedTuple):
     """The content of a pickled function's trailer, for a task process."""
 
-    entered: Entered | None
-    circumstances: Circumstances
+    snapshot: ActiveSnapshot | None
+    environment: ProcessEnvironment
     changes: bytes = b""
     """The values in the modules of the program."""
 
-    def take_place(self) -> None:
+    def apply(self) -> None:
         """Prepare this process for calls of the function. It may have had others since."""
-        self.circumstances.take_place()
-        if self.changes and self.entered is importer.entered and importer.provider is not None:
-            module_values.adopt(self.changes, is_in_snapshot=self.entered is not None)
+        self.environment.apply()
+        if self.changes and self.snapshot is importer.active and importer.provider is not None:
+            module_values.apply(self.changes, is_in_snapshot=self.snapshot is not None)
 
 
 def origin_of(code: bytes) -> Origin | None:
     """The files that a pickled function brings; None: there are none."""
-    fields = pickler.loads(pickled)[0] if (pickled := in_trailers(code, _MARK)) else None
+    fields = pickler.loads(pickled)[0] if (pickled := read_trailer(code, _MARK)) else None
     return None if fields is None else Origin(*fields)
 
 
-def brought_by(code: bytes) -> Brought | None:
+def load_context(code: bytes) -> ProgramContext | None:
     """Import from the files that a function brings, and create the circumstances of its program; None: the function
     brings nothing."""
-    if not (pickled := in_trailers(code, _MARK)):
+    if not (pickled := read_trailer(code, _MARK)):
         return None
-    fields, was_launched, *told = pickler.loads(pickled)
-    circumstances = Circumstances(*told)
-    circumstances.take_place()
+    fields, was_launched, *content = pickler.loads(pickled)
+    program_environment = ProcessEnvironment(*content)
+    program_environment.apply()
     if fields is None:
-        return Brought(None, circumstances)
+        return ProgramContext(None, program_environment)
     origin = Origin(*fields)
     if was_launched and {*origin.roots} <= {*sys.path}:
         # A mesh in this program, which finds all modules, including those that were left out.
-        return Brought(None, circumstances, origin.changes)
-    return Brought(enter(origin), circumstances, origin.changes)
+        return ProgramContext(None, program_environment, origin.changes)
+    return ProgramContext(activate(origin), program_environment, origin.changes)

@@ -29,11 +29,12 @@ from meshflow.config.document import path_of
 from meshflow.config.texts import to_source
 from meshflow.errors import InvalidGraph, WorkflowImportError, WorkflowNotFound
 from meshflow.interpreter import process_environment, user_code
-from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, places_of
-from meshflow.sources.import_guard import printing, script_at
+from meshflow.interpreter.loaded_modules import INSTALLED, is_installed, module_paths
+from meshflow.moved import former_names
+from meshflow.sources.import_guard import importing_script, redirect_output
 from meshflow.sources.importer import Origin
-from meshflow.sources.local_modules import Neighbours
-from meshflow.sources.snapshot import Snapshot, hidden, set_aside, taken
+from meshflow.sources.local_modules import LocalModuleFinder
+from meshflow.sources.snapshot import Snapshot, pop_shadowed_modules, shadowing_warning, take_snapshot
 from meshflow.sources.state import settings, unsent
 
 _MAX_FOLDERS_NAMED = 5
@@ -41,13 +42,13 @@ _MAX_FOLDERS_NAMED = 5
 
 _RELATIVE = re.compile(rb"^[ \t]*from[ \t]+\.", re.MULTILINE)
 
-_OWN = ("MESHFLOW_", "LIGHTFLOW_")
+_CLIENT_PREFIXES = ("MESHFLOW_", "LIGHTFLOW_")
 """Variables that begin with one of these are settings of the client."""
 
-_importing = threading.RLock()
+_import_lock = threading.RLock()
 """`sys.modules` and `sys.path` belong to the process, so one script is imported at a time."""
 
-_strangers: dict[tuple[str, ...], dict[str, ModuleType]] = {}
+_foreign_modules: dict[tuple[str, ...], dict[str, ModuleType]] = {}
 """The modules that were in none of the folders of the last script, by these folders and the `sys.path` at that time. To
 check each module again would take most of the time of submitting a small workflow."""
 
@@ -85,9 +86,9 @@ def find_script(name: str, directories: Sequence[str | Path] | None) -> Path:
     known = {path.stem: path.name for path in Path().glob("*") if path_of(path.name)}
     known |= {path.stem: path.stem for path in list_scripts(folders)}
     similar = [f"did you mean {known[match]!r}?" for match in difflib.get_close_matches(name, known, n=1)]
-    looked = ", ".join(str(folder) for folder in islice(folders, _MAX_FOLDERS_NAMED)) or "no folder"
+    searched = ", ".join(str(folder) for folder in islice(folders, _MAX_FOLDERS_NAMED)) or "no folder"
     more = f" and {len(folders) - _MAX_FOLDERS_NAMED} more" if len(folders) > _MAX_FOLDERS_NAMED else ""
-    raise WorkflowNotFound("; ".join([f"there is no workflow {name!r}", *similar, f"looked in {looked}{more}"]))
+    raise WorkflowNotFound("; ".join([f"there is no workflow {name!r}", *similar, f"looked in {searched}{more}"]))
 
 
 def list_scripts(directories: Sequence[str | Path]) -> Iterator[Path]:
@@ -96,6 +97,7 @@ def list_scripts(directories: Sequence[str | Path]) -> Iterator[Path]:
         yield from sorted(folder.glob("*.[pP][yY]"))
 
 
+@former_names(at_home="import_context")
 class Script:
     """A script that was imported, with the modules beside it that it uses."""
 
@@ -106,7 +108,7 @@ class Script:
         Raises: as `import_script`.
         """
         self.path = path.resolve()
-        levels = dotted.count(".") or _levels_of(self.path)
+        levels = dotted.count(".") or _package_depth(self.path)
         self.root = self.path.parents[levels]
         """The folder from which its imports start."""
         self.name = ".".join(self.path.relative_to(self.root).with_suffix("").parts)
@@ -114,35 +116,39 @@ class Script:
         if is_package or self.name in sys.modules or self.name in sys.stdlib_module_names:
             self.name += "_workflow"
         self.folders = [str(self.root), *(os.path.abspath(folder) for folder in libraries if os.path.isdir(folder))]
-        self.neighbours = self._neighbours()
+        self.finder = self._make_finder()
         self.environment: dict[str, str] = {}
         """The variables that it has set, for example from a file `.env`. Its tasks have them, too."""
         self.working_folder = ""
         """The folder to which the script has changed, and in which its tasks start; empty: it has not changed the
         folder."""
-        self.settings = settings.OfScript()
+        self.settings = settings.ScriptSettings()
         process_environment.watch_packages()
-        with self.at_home():
+        with self.import_context():
             importlib.invalidate_caches()  # It is not safe for threads.
             before = process_environment.environment().copy()
-            with process_environment.noting() as named:
-                self.module = self._imported()
+            with process_environment.record_assignments() as assigned:
+                self.module = self._import()
             now = process_environment.environment().items()
-            changed = [map(os.fsdecode, each) for each in sorted(now) if each[0] in named or each not in before.items()]
-            self.environment = {name: text for name, text in changed if not name.startswith(_OWN)}
+            changed = [
+                map(os.fsdecode, each) for each in sorted(now) if each[0] in assigned or each not in before.items()
+            ]
+            self.environment = {name: text for name, text in changed if not name.startswith(_CLIENT_PREFIXES)}
             removed = map(os.fsdecode, before.keys() - process_environment.environment().keys())
-            self.environment |= process_environment.removing(name for name in removed if not name.startswith(_OWN))
+            self.environment |= process_environment.removal_entry(
+                name for name in removed if not name.startswith(_CLIENT_PREFIXES)
+            )
 
     def _source(self) -> bytes:
         return self.path.read_bytes()
 
-    def _neighbours(self) -> Neighbours:
-        return Neighbours(self.folders)
+    def _make_finder(self) -> LocalModuleFinder:
+        return LocalModuleFinder(self.folders)
 
-    def _taken(self) -> Snapshot:
-        return taken(self.path, self.folders, self.neighbours.loaded())
+    def _take_snapshot(self) -> Snapshot:
+        return take_snapshot(self.path, self.folders, self.finder.loaded())
 
-    def _imported(self) -> ModuleType:
+    def _import(self) -> ModuleType:
         name, path = self.name, self.path
         loader = SourceFileLoader(name, str(path))
         spec = spec_from_loader(name, loader)
@@ -151,13 +157,13 @@ class Script:
         # Dataclasses and similar classes look up their module while the script runs.
         sys.modules[name] = module
         try:
-            with script_at(str(path)):
+            with importing_script(str(path)):
                 self.source = self._source()
-                exec(_compiled(self.source, str(path)), vars(module))
+                exec(_compile(self.source, str(path)), vars(module))
         except InvalidGraph:
             raise
         except (Exception, SystemExit) as exc:
-            reasons = [place_of(exc, path), self._hidden(exc)]
+            reasons = [describe_error(exc, path), self._shadowing_hint(exc)]
             raise WorkflowImportError(
                 f"workflow {path.stem!r} cannot be imported: {'; '.join(filter(None, reasons))}"
             ) from exc
@@ -165,72 +171,72 @@ class Script:
             sys.modules.pop(name, None)
         return module
 
-    def _hidden(self, exc: BaseException) -> str:
+    def _shadowing_hint(self, exc: BaseException) -> str:
         """A hint about the module beside the script that was not imported, if the script has failed for this reason;
         otherwise empty."""
-        lacking = exc.obj if isinstance(exc, AttributeError) else None
-        name = exc.name if isinstance(exc, ImportError) else getattr(lacking, "__name__", None)
-        return hidden(name, str(self.root / f"{name}.py")) if name in sys.stdlib_module_names else ""
+        owner = exc.obj if isinstance(exc, AttributeError) else None
+        name = exc.name if isinstance(exc, ImportError) else getattr(owner, "__name__", None)
+        return shadowing_warning(name, str(self.root / f"{name}.py")) if name in sys.stdlib_module_names else ""
 
     @contextmanager
-    def at_home(self) -> Iterator[None]:
+    def import_context(self) -> Iterator[None]:
         """Inside this block, the modules beside the script can be imported, its imported modules are available, and
         their definitions are pickled by name. Afterwards, the previous state is restored."""
         settings.watch()
-        with _importing, printing():
+        with _import_lock, redirect_output():
             # Otherwise, a script that reads its arguments would get those of the program that imports it.
             arguments, sys.argv = sys.argv, [str(self.path)]
             path, environment = list(sys.path), process_environment.environment().copy()
-            place = (*self.folders, "", *path)
-            hidden = _take_neighbours(self.folders, _strangers.get(place, {}))
-            hidden |= set_aside(str(self.path), self.folders)
+            index = (*self.folders, "", *path)
+            shadowed = _pop_local_modules(self.folders, _foreign_modules.get(index, {}))
+            shadowed |= pop_shadowed_modules(str(self.path), self.folders)
             others = dict(sys.modules)
-            sys.modules.update(self.neighbours.modules)
-            sys.meta_path.insert(0, self.neighbours)
-            installed = (place for place, entry in enumerate(path) if entry.endswith(INSTALLED))
+            sys.modules.update(self.finder.modules)
+            sys.meta_path.insert(0, self.finder)
+            installed = (index for index, entry in enumerate(path) if entry.endswith(INSTALLED))
             sys.path.insert(next(installed, len(path)), str(self.root))
-            sys.path[:0] = self.neighbours.added
-            here = current_folder()
+            sys.path[:0] = self.finder.added
+            cwd = current_folder()
             if self.working_folder:
                 os.chdir(self.working_folder)
-            process_environment.put(self.environment)
-            self.neighbours.known_path = frozenset(sys.path)
+            process_environment.set_variables(self.environment)
+            self.finder.known_path = frozenset(sys.path)
             outer, user_code.script = user_code.script, str(self.path)
             try:
-                with self.settings.in_force():
+                with self.settings.applied():
                     yield
             finally:
                 user_code.script = outer
                 sys.argv = arguments
-                self.neighbours.adopt()
-                if (now := current_folder()) != here:
+                self.finder.add_new_paths()
+                if (now := current_folder()) != cwd:
                     self.working_folder = now
-                    os.chdir(here)
+                    os.chdir(cwd)
                 sys.path[:] = path
                 if process_environment.environment() != environment:
                     os.environb.clear()
                     os.environb.update(environment)
-                sys.meta_path.remove(self.neighbours)
-                self.neighbours.modules = _take_neighbours(self.folders, others)
-                _strangers.clear()
-                _strangers[place] = dict(sys.modules)
-                sys.modules.update(hidden)
+                sys.meta_path.remove(self.finder)
+                self.finder.modules = _pop_local_modules(self.folders, others)
+                _foreign_modules.clear()
+                _foreign_modules[index] = dict(sys.modules)
+                sys.modules.update(shadowed)
 
     def snapshot(self) -> tuple[Snapshot | None, Origin | None]:
         """The files from which its code imports, and the information about them for task processes; None if the script
-        is installed, like the examples. Must be called within `at_home`."""
+        is installed, like the examples. Must be called within `import_context`."""
         if is_installed(str(self.path)):
             return None, None
-        snapshot = self._taken()
-        packages, file = snapshot.packages, snapshot.place_of(self.path)
-        changes = self.neighbours.changes(vars(self.module), {*snapshot.paths.values()})
-        unsent.tell_of_statements(vars(self.module))
+        snapshot = self._take_snapshot()
+        packages, file = snapshot.packages, snapshot.relative_path(self.path)
+        changes = self.finder.changes(vars(self.module), {*snapshot.paths.values()})
+        unsent.warn_of_statements(vars(self.module))
         left_out, installed = snapshot.left_out, snapshot.installed
         return snapshot, Origin(snapshot.name, snapshot.roots, packages, self.name, file, changes, left_out, installed)
 
 
 @lru_cache(maxsize=8)
-def _compiled(source: bytes, path: str) -> CodeType:
+def _compile(source: bytes, path: str) -> CodeType:
     """The code of a script. Programs submit the same script again and again."""
     return compile(to_source(source), path, "exec", dont_inherit=True)
 
@@ -253,7 +259,7 @@ def import_script(path: Path) -> ModuleType:
     return Script(path).module
 
 
-def _levels_of(path: Path) -> int:
+def _package_depth(path: Path) -> int:
     """The number of packages around a script that imports from its own package; 0: it does not."""
     try:
         if not _RELATIVE.search(path.read_bytes()):
@@ -264,45 +270,47 @@ def _levels_of(path: Path) -> int:
     return max(1, len(list(packages)))
 
 
-def _take_neighbours(folders: Sequence[str], others: Mapping[str, ModuleType]) -> dict[str, ModuleType]:
+def _pop_local_modules(folders: Sequence[str], others: Mapping[str, ModuleType]) -> dict[str, ModuleType]:
     """Remove the modules of `folders`, and of the packages in them, from `sys.modules`, and return them. The modules in
     `others` are known to be from elsewhere."""
     # Texts, because a program has hundreds of modules and may submit hundreds of workflows.
-    inside = tuple(os.path.join(folder, "") for folder in folders if os.path.basename(folder) not in INSTALLED)
+    prefixes = tuple(os.path.join(folder, "") for folder in folders if os.path.basename(folder) not in INSTALLED)
     loaded = dict(sys.modules)  # In one step, because other threads may import modules.
     if len(loaded) == len(others) and all(map(is_, loaded.values(), others.values())):
         return {}
     if others:
         loaded = {name: module for name, module in loaded.items() if others.get(name) is not module}
-    tops = {name: None for name, module in loaded.items() if "." not in name and _is_neighbour(name, module, inside)}
-    taken = {name: module for name, module in loaded.items() if name.partition(".")[0] in tops} if tops else {}
-    for name in taken:
+    tops = {
+        name: None for name, module in loaded.items() if "." not in name and _is_local_module(name, module, prefixes)
+    }
+    removed = {name: module for name, module in loaded.items() if name.partition(".")[0] in tops} if tops else {}
+    for name in removed:
         del sys.modules[name]
-    return taken
+    return removed
 
 
-def _is_neighbour(name: str, module: ModuleType, inside: tuple[str, ...]) -> bool:
+def _is_local_module(name: str, module: ModuleType, prefixes: tuple[str, ...]) -> bool:
     """Whether this is a module, or a package with all its parts, that is directly in one of the folders as Python
-    source. `inside` contains the beginning of the paths in each folder.
+    source. `prefixes` contains the beginning of the paths in each folder.
 
     The running program does not count, nor does MeshFlow, even in a checkout of it, nor an installed module, even if a
     user keeps a workflow in `site-packages`.
     """
     if name in ("__main__", "meshflow"):
         return False
-    places = places_of(module)
-    if not places:  # A module may put any object in its own place.
+    paths = module_paths(module)
+    if not paths:  # A module may put any object in its own place.
         is_object = type(module) is not ModuleType and name not in sys.stdlib_module_names
         return is_object and any(
-            os.path.isfile(f"{each}{name}{end}") for each in inside for end in (".py", "/__init__.py")
+            os.path.isfile(f"{each}{name}{end}") for each in prefixes for end in (".py", "/__init__.py")
         )
-    if not places[0].startswith(inside):
+    if not paths[0].startswith(prefixes):
         return False
-    expected = [f"{each}{entry}" for each in inside for entry in (f"{name}.py", f"{name}/__init__.py", name)]
-    return all(place in expected for place in places)
+    expected = [f"{each}{entry}" for each in prefixes for entry in (f"{name}.py", f"{name}/__init__.py", name)]
+    return all(place in expected for place in paths)
 
 
-def place_of(exc: BaseException, path: Path) -> str:
+def describe_error(exc: BaseException, path: Path) -> str:
     """File, line and reason of an exception that the script at `path` has raised."""
     if isinstance(exc, SyntaxError) and exc.filename:
         return f"{exc.filename}, line {exc.lineno}: {exc.msg}"

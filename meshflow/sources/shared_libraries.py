@@ -15,12 +15,12 @@ _NEEDED, _STRINGS, _RPATH, _RUNPATH = 1, 5, 15, 29
 _ORIGINS = ("$ORIGIN", "${ORIGIN}")
 
 
-def is_named_so(name: str) -> bool:
+def is_library_name(name: str) -> bool:
     """Whether a file has the name of a shared library: `libgain.so` or `libgain.so.1.2`."""
     return name.endswith(".so") or ".so." in name
 
 
-def links(data: bytes) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def parse_links(data: bytes) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """The names of the libraries that a file with this content needs, and its folders for them that are relative to
     itself. Both are empty for other kinds of file."""
     try:
@@ -32,23 +32,23 @@ def links(data: bytes) -> tuple[tuple[str, ...], tuple[str, ...]]:
     return tuple(text for tag, text in entries if tag == _NEEDED), tuple(folders)
 
 
-def needed(path: str) -> list[str]:
+def needed_libraries(path: str) -> list[str]:
     """The paths of the libraries that the file at `path` finds in this way, and of those that these find."""
     found = {os.path.normpath(path): list[str]()}
     """For each file, the folders of the files that have led to it, which the loader searches too."""
-    for each in (ahead := list(found)):
+    for each in (worklist := list(found)):
         try:
             with open(each, "rb") as file:
-                names, own = links(file.read())
+                names, own = parse_links(file.read())
         except OSError:
             continue
         folders = [*(os.path.join(os.path.dirname(each), folder) for folder in own), *found[each]]
         for name in names:
-            places = (os.path.normpath(os.path.join(folder, name)) for folder in folders if "/" not in name)
-            if (place := next(filter(os.path.isfile, places), None)) and place not in found:
-                found[place] = folders
-                ahead.append(place)
-    return ahead[1:]
+            candidates = (os.path.normpath(os.path.join(folder, name)) for folder in folders if "/" not in name)
+            if (library := next(filter(os.path.isfile, candidates), None)) and library not in found:
+                found[library] = folders
+                worklist.append(library)
+    return worklist[1:]
 
 
 def _entries(data: bytes) -> Iterator[tuple[int, str]]:

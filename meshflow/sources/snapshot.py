@@ -58,14 +58,14 @@ _MAX_ENTRIES = 2000
 """The maximum number of files and folders that are checked in the search for files that no code mentions."""
 _LARGE_S = 60.0
 """After a folder has exceeded one of these limits, it counts as large for this time, without another check."""
-_PEEKED = 200
+_SAMPLED_ENTRIES = 200
 """The number of first entries that are checked. If a folder without `__init__.py` has no module among them, it is a
 folder of data."""
-_PEEKED_INTO = 20
-_MAX_LOOKED_AT = 20_000
+_SAMPLED_FOLDERS = 20
+_MAX_SCANNED = 20_000
 """The maximum number of entries of a package that are checked. Modules that code imports by name are found in any
 case."""
-_MAX_NAMED = 20
+_MAX_REPORTED = 20
 """The maximum number of data files of a package that are listed as left out."""
 _SETTLED_NS = 100_000_000
 """A file that has just changed may change again within one tick of the clock that sets its times."""
@@ -74,7 +74,7 @@ _DIGEST_BYTES = 16
 _NAME_BYTES = 12
 """The name is the id of a record in the store."""
 
-_LEFT_OUT = ("__pycache__", "node_modules", *INSTALLED)
+_EXCLUDED = ("__pycache__", "node_modules", *INSTALLED)
 _ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
 """A folder with one of these entries is an environment of Python."""
 
@@ -85,7 +85,7 @@ among the roots and contains no files, so that older nodes can import the module
 _PLUGINS = "importlib.metadata.entry_points"
 """Code that uses this function may import the entry points of any distribution."""
 
-_EVERYWHERE = sys.stdlib_module_names | {"meshflow"}
+_ALWAYS_INSTALLED = sys.stdlib_module_names | {"meshflow"}
 
 _SUFFIXES = tuple(all_suffixes())
 _PACKAGE = "/__init__.py"
@@ -102,7 +102,7 @@ _LIBRARY = re.compile(rb"""["'/](\w+)\.so\b""")
 _CHECKOUT = os.path.join(os.path.realpath(Path(__file__).parents[2]), "")
 
 
-class _File(NamedTuple):
+class _FileInfo(NamedTuple):
     """The state of a file when it was last read."""
 
     state: tuple[int, ...]
@@ -122,7 +122,7 @@ class Snapshot:
     name: str
     roots: tuple[str, ...]
     """The folders in which the files were found. Modules are imported from these folders."""
-    digests: Mapping[str, str]
+    unpack_digests: Mapping[str, str]
     """`{path: digest}`; paths begin with the number of the root."""
     packages: tuple[str, ...]
     """The top packages that have data files in them."""
@@ -133,30 +133,30 @@ class Snapshot:
     """The original path of each file."""
     installed: tuple[tuple[str, str], ...] = ()
     """Other packages that the code imports, with the versions that they report, if they have been imported."""
-    held: "Mapping[str, Held] | None" = None
+    pinned: "Mapping[str, PinnedFile] | None" = None
     """Files that may have changed on disk, by their original paths."""
     imported: tuple[str, ...] = ()
     """The paths of the script, and of the modules that it needs and that were imported when the snapshot was taken."""
 
-    def place_of(self, path: Path) -> str:
+    def relative_path(self, path: Path) -> str:
         """The path of a file in the snapshot; empty: it is not there."""
         return next((inside for inside, place in self.paths.items() if place == str(path)), "")
 
-    def packed(self) -> tuple[bytes, bytes]:
+    def pack(self) -> tuple[bytes, bytes]:
         """All files, and their digests, as bytes for the store.
 
         Raises:
             SnapshotOutdated: a module has changed since the snapshot was taken.
         """
         content: dict[str, object] = {}
-        held = self.held or {}
+        pinned = self.pinned or {}
         for inside, path in self.paths.items():
-            data, is_program = b"", False
+            data, is_executable = b"", False
             with suppress(OSError):  # It is gone.
-                data, is_program = held[path].read if path in held else _read(path)
+                data, is_executable = pinned[path].content if path in pinned else _read(path)
             if path.endswith(_SUFFIXES) and _digest(data) != self.digests[inside]:
                 raise SnapshotOutdated(path)
-            content[inside] = [is_program, data]  # If data is written all the time, any state is sufficient.
+            content[inside] = [is_executable, data]  # If data is written all the time, any state is sufficient.
         return zlib.compress(wire.encode_value(content), 1), wire.encode_value(dict(self.digests))
 
 
@@ -167,11 +167,11 @@ class SnapshotOutdated(MeshflowError):
         super().__init__(f"{path} changes while the run is submitted; try again")
 
 
-def unpacked(files: bytes) -> Mapping[str, tuple[bool, bytes]]:
-    """The files in the form of `Snapshot.packed`: whether each is a program, and its content."""
+def unpack_files(files: bytes) -> Mapping[str, tuple[bool, bytes]]:
+    """The files in the form of `Snapshot.pack`: whether each is a program, and its content."""
     found = wire.decode_value(zlib.decompress(files))
     assert isinstance(found, dict), type(found)
-    return {path: (is_program, data) for path, (is_program, data) in found.items()}
+    return {path: (is_executable, data) for path, (is_executable, data) in found.items()}
 
 
 def imported_at_start(files: Mapping[str, bytes], script: str) -> list[str]:
@@ -179,7 +179,7 @@ def imported_at_start(files: Mapping[str, bytes], script: str) -> list[str]:
     places = {_module_at(place): place for place in reversed([*files]) if place.endswith(".py")}
     found = [script]
     for place in found:
-        for name in _imports(re.sub(rb"(?m)^[ \t]+(?:from|import)\b.*", b"", files[place])):
+        for name in _parse_imports(re.sub(rb"(?m)^[ \t]+(?:from|import)\b.*", b"", files[place])):
             for module in accumulate(_absolute(name, place.partition("/")[2]).split("."), "{}.{}".format):
                 found += [places.pop(module)] if places.get(module, script) != script else []
     return found
@@ -189,41 +189,43 @@ def _module_at(place: str) -> str:
     return place.partition("/")[2].partition(".")[0].removesuffix("/__init__").replace("/", ".")
 
 
-def digests(data: bytes) -> dict[str, str]:
-    """The digest of each file of a snapshot, by its path. `data` is the second result of `Snapshot.packed`."""
+def unpack_digests(data: bytes) -> dict[str, str]:
+    """The digest of each file of a snapshot, by its path. `data` is the second result of `Snapshot.pack`."""
     found = wire.decode_value(data)
     assert isinstance(found, dict), type(found)
     return found
 
 
-def taken(
+def take_snapshot(
     script: Path | None,
     folders: Sequence[str],
     loaded: Iterable[ModuleType] = (),
     *,
-    is_whole: bool = True,
-    is_sparing: bool = False,
-    held: "Mapping[str, Held]" = MappingProxyType({}),
+    include_all: bool = True,
+    only_imported: bool = False,
+    pinned: "Mapping[str, PinnedFile]" = MappingProxyType({}),
 ) -> Snapshot:
     """The snapshot of the modules that can be imported from the folders. The first folder has priority. `script` is in
-    one of them. `loaded` are modules that are needed in any case. `is_whole`: include files that no code mentions, if
-    they are small. `is_sparing`: of a large package, include only the imported modules. The files in `held` are
+    one of them. `loaded` are modules that are needed in any case. `is_complete`: include files that no code mentions, if
+    they are small. `only_imported`: of a large package, include only the imported modules. The files in `pinned` are
     included in their former state."""
-    return _Taking(folders, _FEW_FILES if is_sparing else MAX_FILES, held).take(script, loaded, is_whole)
+    return _SnapshotBuilder(folders, _FEW_FILES if only_imported else MAX_FILES, pinned).build(
+        script, loaded, include_all
+    )
 
 
-def hold(path: str, digest: str) -> "Held | None":
+def pin_file(path: str, digest: str) -> "PinnedFile | None":
     """The current state of a module, for later snapshots; None: the file is not a module, or does not have this
     digest."""
     if path.endswith(_SUFFIXES):
-        for found in _found(path):
+        for found in _stat_file(path):
             with suppress(OSError):
-                held = Held(found, _file(found), _read(path))
-                return held if held.file and held.file.digest == digest == _digest(held.read[0]) else None
+                pinned = PinnedFile(found, _file_info(found), _read(path))
+                return pinned if pinned.file and pinned.file.digest == digest == _digest(pinned.content[0]) else None
     return None
 
 
-def hidden(name: str, path: str) -> str:
+def shadowing_warning(name: str, path: str) -> str:
     """A warning about the module at this path, which is not imported because Python has another module with this name.
     Empty if a plain script would not find it either, or if it is a workflow that is only there to be submitted."""
     is_module = os.path.isfile(path) or os.path.isfile(path + _PACKAGE)
@@ -233,17 +235,17 @@ def hidden(name: str, path: str) -> str:
     return f"{path} is not imported, because Python has another module {name!r}; rename it"
 
 
-def set_aside(
+def pop_shadowed_modules(
     script: str, folders: Iterable[str], others: Collection[str] = (), names: Iterable[str] = ()
 ) -> dict[str, ModuleType]:
     """Remove installed modules from `sys.modules` if the script imports other modules with their names, which are in
-    the folders. For example, the command line has loaded `click`. `others` are names of the standard library that are
+    the folders. For example, the command line has loaded `click`. `data_files` are names of the standard library that are
     treated in the same way. `names` are all modules in the folders, if the caller knows them."""
     found: dict[str, ModuleType] = {}
     for name in dict.fromkeys(map(_top_of, names or imports_of(script))):
         file = file_of(sys.modules.get(name))
-        is_there = name in _EVERYWHERE and name not in others
-        if is_there or not file or not is_installed(file):
+        exists = name in _ALWAYS_INSTALLED and name not in others
+        if exists or not file or not is_installed(file):
             continue
         places = [f"{folder}/{name}{end}" for folder in folders for end in (".py", _PACKAGE)]
         if any(os.path.isfile(place) and place != script for place in places):
@@ -253,15 +255,15 @@ def set_aside(
 
 def imports_of(script: str) -> Iterable[str]:
     """The names of the modules that a file imports, and the names that it imports from them."""
-    return next((file.imports for found in _found(script) if (file := _file(found))), {})
+    return next((file.imports for found in _stat_file(script) if (file := _file_info(found))), {})
 
 
 _log = logging.getLogger(__name__)
 
-_told: dict[str, None] = {}
+_logged_warnings: dict[str, None] = {}
 """Warnings that were already logged."""
 
-_known: dict[str, _File] = {}
+_file_cache: dict[str, _FileInfo] = {}
 """Information about files that were read before. With it, submitting a workflow again only requires a look at the state
 of the files."""
 
@@ -270,7 +272,7 @@ _large_until: dict[tuple[str, ...], float] = {}
 """The time until which folders count as large, by these folders."""
 
 
-class Found(NamedTuple):
+class FileEntry(NamedTuple):
     """A file that is there."""
 
     path: str
@@ -287,58 +289,61 @@ class Found(NamedTuple):
         return self.path.endswith(_SUFFIXES)
 
 
-class Held(NamedTuple):
+class PinnedFile(NamedTuple):
     """The former state of a file."""
 
-    found: Found
-    file: _File | None
-    read: tuple[bytes, bool]
+    entry: FileEntry
+    file: _FileInfo | None
+    content: tuple[bytes, bool]
     """Its content, and whether it was a program."""
 
 
-class _Top(NamedTuple):
+class _TopLevel(NamedTuple):
     """The place of a module or package."""
 
     root: str
     entry: str
     """The path of its file or folder in the root, as it follows from its name."""
     is_folder: bool
-    elsewhere: str = ""
+    mapped_path: str = ""
     """The real path of that file or folder, if an editable install has given it another name."""
 
     @property
     def path(self) -> str:
         """The path of that file or folder."""
-        return self.elsewhere or f"{self.root}/{self.entry}"
+        return self.mapped_path or f"{self.root}/{self.entry}"
 
 
-class _Part(NamedTuple):
+class _Package(NamedTuple):
     """A module or package that can be imported from a folder."""
 
-    top: _Top
-    modules: list[Found]
-    others: list[Found]
+    top: _TopLevel
+    modules: list[FileEntry]
+    data_files: list[FileEntry]
     """Data files."""
-    is_whole: bool = True
+    is_complete: bool = True
     """Whether all of its folders were searched."""
 
     @property
     def size(self) -> int:
         """The total number of bytes."""
-        return sum(file.size for file in (*self.modules, *self.others))
+        return sum(file.size for file in (*self.modules, *self.data_files))
 
 
-class _Taking:
+class _SnapshotBuilder:
     """One snapshot in the making."""
 
     def __init__(
-        self, folders: Sequence[str], most_files: int = MAX_FILES, held: Mapping[str, Held] = MappingProxyType({})
+        self,
+        folders: Sequence[str],
+        max_files: int = MAX_FILES,
+        pinned: Mapping[str, PinnedFile] = MappingProxyType({}),
     ) -> None:
-        """A package with more than `most_files` files is not included as a whole."""
-        self._held = held
+        """A package with more than `max_files` files is not included as a whole."""
+        self._pinned = pinned
         self._roots = list(dict.fromkeys(folders))
-        self._most_files = most_files
-        self._tops: dict[str, list[_Top]] = {}
+        self._max_files = max_files
+        self._tops: dict[str, list[_TopLevel]] = {}
         """The modules and packages that can be imported, by name."""
         self._files: dict[str, tuple[str, str, str]] = {}
         """The path in the snapshot, the digest and the original path of each file. A file is included once, and once
@@ -347,7 +352,7 @@ class _Taking:
         """The entries with `MOVED`."""
         self._outside: dict[str, None] = {}
         """The names of the packages that are in none of the first roots, and the names that were looked up in them."""
-        self._added: list[_Part] = []
+        self._added: list[_Package] = []
         """The packages and modules whose data files are added after all modules."""
         self._packages: list[str] = []
         self._left_out: list[str] = []
@@ -356,19 +361,19 @@ class _Taking:
         self._has_skipped = False
         """Whether `walk` has skipped folders."""
 
-    def take(self, script: Path | None, loaded: Iterable[ModuleType], is_whole: bool) -> Snapshot:
+    def build(self, script: Path | None, loaded: Iterable[ModuleType], include_all: bool) -> Snapshot:
         """Find all files, and return the snapshot."""
         for root in self._roots:
             for name, top in _tops(root):
                 self._tops.setdefault(name, []).append(top)
-            for archive in _found(root):
-                self._put(root, archive)
+            for archive in _stat_file(root):
+                self._add_file(root, archive)
         wanted = dict.fromkeys(module.__name__ for module in loaded)
         if script is not None:
             root = next(root for root in self._roots if script.is_relative_to(root))
-            for found in _found(str(script)):
-                wanted |= self._put(root, found)
-        done: dict[str, list[_Part]] = {}
+            for found in _stat_file(str(script)):
+                wanted |= self._add_file(root, found)
+        done: dict[str, list[_Package]] = {}
         """For each package, the parts from which modules are also added by name."""
         while wanted:
             name = next(iter(wanted))
@@ -376,12 +381,12 @@ class _Taking:
             package, parts = _top_of(name), []
             if package not in done:
                 done[package] = []
-                self._tell_hidden(package)
-                parts = self._parts(package)
-            for part in (*parts, *self._parts_elsewhere(name)):
+                self._warn_if_shadowed(package)
+                parts = self._find_packages(package)
+            for part in (*parts, *self._mapped_packages(name)):
                 if not self._is_large(part):
                     wanted |= self._add(part)
-                if part not in self._added or not part.is_whole:
+                if part not in self._added or not part.is_complete:
                     done[package].append(part)
             for part in done[package]:
                 wanted |= self._add_module(part.top, name)
@@ -390,22 +395,22 @@ class _Taking:
                 wanted |= dict.fromkeys(module for module in plugins if _top_of(module) not in done)
         if tops := [top for name in done for top in self._tops.get(name, ())]:
             self._add_metadata(tops)
-        for path, held in self._held.items():  # They may be gone.
+        for path, pinned in self._pinned.items():  # They may be gone.
             for root in [root for root in self._roots if path.startswith(f"{root}/")][:1]:
-                self._put(root, held.found)
+                self._add_file(root, pinned.entry)
         places = [place for place, _, path in self._files.values() if path == str(script)]
         places += sorted(
             place for place, _, _ in self._files.values() if place.endswith(".py") and _module_at(place) in sys.modules
         )
-        others = [name for name in self._tops if name not in done] if is_whole else []
-        small = self._small(others)
+        others = [name for name in self._tops if name not in done] if include_all else []
+        small = self._small_packages(others)
         for part in small or []:
             self._add(part)
         for part in self._added:
             self._add_data(part)
         if small is None:
             self._left_out += [f"{root}/" for root in self._roots if not root.endswith(INSTALLED)]
-        names = [name for name in sorted(done) if not self._tops.get(name) and name not in _EVERYWHERE]
+        names = [name for name in sorted(done) if not self._tops.get(name) and name not in _ALWAYS_INSTALLED]
         versions = [(name, variable(sys.modules.get(name), "__version__")) for name in names]
         # As plain texts: that of torch is of a subclass.
         installed = tuple((name, "".join(text)) for name, text in versions if isinstance(text, str))
@@ -424,21 +429,21 @@ class _Taking:
             tuple(self._left_out),
             {inside: path for inside, _, path in ordered},
             installed,
-            self._held,
+            self._pinned,
             imported,
         )
 
-    def _tell_hidden(self, name: str) -> None:
+    def _warn_if_shadowed(self, name: str) -> None:
         for top in self._tops.get(name, ()) if name in sys.stdlib_module_names and not _is_own(name) else ():
-            if (told := hidden(name, top.path)) and told not in _told:
-                _told[told] = None
-                _log.warning("%s", told)
+            if (warning := shadowing_warning(name, top.path)) and warning not in _logged_warnings:
+                _logged_warnings[warning] = None
+                _log.warning("%s", warning)
 
-    def _is_large(self, part: _Part) -> bool:
-        count = len(part.modules) + len(part.others)
-        return self._most_files < MAX_FILES and (count > self._most_files or part.size > _FEW_BYTES)
+    def _is_large(self, part: _Package) -> bool:
+        count = len(part.modules) + len(part.data_files)
+        return self._max_files < MAX_FILES and (count > self._max_files or part.size > _FEW_BYTES)
 
-    def _add_module(self, top: _Top, name: str) -> dict[str, None]:
+    def _add_module(self, top: _TopLevel, name: str) -> dict[str, None]:
         """Add a module, if one with this name exists, and the packages that contain it. Returns the names that they
         import."""
         wanted: dict[str, None] = {}
@@ -446,9 +451,9 @@ class _Taking:
         for each in name.split("."):
             entry = f"{entry}/{each}".lstrip("/")
             for inside in (entry + suffix for suffix in (_PACKAGE, *_SUFFIXES)):
-                for found in _found(top.path + inside[len(top.entry) :]) if _is_within(inside, top.entry) else ():
+                for found in _stat_file(top.path + inside[len(top.entry) :]) if _is_within(inside, top.entry) else ():
                     if self._has_room([found]):
-                        wanted |= self._put(top, found)
+                        wanted |= self._add_file(top, found)
         return wanted
 
     @cached_property
@@ -459,27 +464,27 @@ class _Taking:
         """The distributions that are installed in editable mode, except MeshFlow, which every node has."""
         return [each for each in self._distributions if each.project and each.project != _CHECKOUT]
 
-    def _add_metadata(self, tops: Sequence[_Top]) -> None:
+    def _add_metadata(self, tops: Sequence[_TopLevel]) -> None:
         """Add the metadata of the distributions to which these modules and packages belong."""
         names = {_top_of(top.entry).lower() for top in tops}
         owners = [each for each in self._editable() if any(each.contains(top.path) for top in tops)]
         for each in dict.fromkeys([*owners, *(each for each in self._distributions if each.name in names)]):
             root = os.path.dirname(each.folder)
             self._roots += [root] if root not in self._roots else []
-            for found in chain.from_iterable(map(_found, each.files())):
-                self._put(root, found)
+            for found in chain.from_iterable(map(_stat_file, each.files())):
+                self._add_file(root, found)
 
-    def _small(self, names: Sequence[str]) -> list[_Part] | None:
+    def _small_packages(self, names: Sequence[str]) -> list[_Package] | None:
         """The modules and packages with these names; None: there are so many files that they may be anything."""
-        found: list[_Part] = []
+        found: list[_Package] = []
         key, now = tuple(self._roots), time.monotonic()
         if now < _large_until.get(key, 0.0):
             return None
         self._seen_count = file_count = size = 0
         for name in names:
             if all(_is_package(top.path) for top in self._tops[name] if top.is_folder):
-                found += (parts := self._parts(name))
-                file_count += sum(len(part.modules) + len(part.others) for part in parts)
+                found += (parts := self._find_packages(name))
+                file_count += sum(len(part.modules) + len(part.data_files) for part in parts)
                 size += sum(part.size for part in parts)
             self._seen_count += 1
             if self._seen_count > _MAX_ENTRIES or file_count > _SMALL_FILES or size > _SMALL_BYTES:
@@ -487,40 +492,40 @@ class _Taking:
                 return None
         return found
 
-    def _parts(self, name: str) -> list[_Part]:
+    def _find_packages(self, name: str) -> list[_Package]:
         """The modules and packages of that name."""
-        if name in _EVERYWHERE and not _is_own(name):
+        if name in _ALWAYS_INSTALLED and not _is_own(name):
             return []
         if name not in self._tops:
             self._tops[name] = self._tops_outside(name)
-        return [self._part(top) for top in self._tops[name]]
+        return [self._scan_package(top) for top in self._tops[name]]
 
-    def _tops_outside(self, name: str) -> list[_Top]:
+    def _tops_outside(self, name: str) -> list[_TopLevel]:
         """The places of a module that is in none of the folders, for example of an editable install. Empty if it is
         installed, or does not exist."""
         try:
             spec = spec_of(sys.modules.get(name)) or find_spec(name)
         except (ImportError, ValueError):
             return []
-        tops = self._placed(name, spec)
+        tops = self._locate(name, spec)
         if tops or (spec is not None and spec.origin is None):  # Editable installs may add to any namespace.
             self._outside[name] = None
         return tops
 
-    def _parts_elsewhere(self, name: str) -> list[_Part]:
+    def _mapped_packages(self, name: str) -> list[_Package]:
         """The modules and packages that lead to this name, and are not in the folder of the package around them."""
         package, *inner = name.split(".")
-        found: list[_Part] = []
+        found: list[_Package] = []
         for each in accumulate(inner, "{}.{}".format, initial=package) if package in self._outside else ():
             if each not in self._outside:
                 self._outside[each] = None
-                spec = spec_of(sys.modules.get(each)) or distributions.mapped(each)
-                tops = self._placed(each, spec) if spec is not None and spec.name == each else []
+                spec = spec_of(sys.modules.get(each)) or distributions.find_editable(each)
+                tops = self._locate(each, spec) if spec is not None and spec.name == each else []
                 self._tops[package] += tops
-                found += map(self._part, tops)
+                found += map(self._scan_package, tops)
         return found
 
-    def _placed(self, name: str, spec: ModuleSpec | None) -> list[_Top]:
+    def _locate(self, name: str, spec: ModuleSpec | None) -> list[_TopLevel]:
         """The places of the user's own module, unless they are known already. Their roots are added."""
         if spec is None:
             return []
@@ -537,79 +542,79 @@ class _Taking:
                 continue
             root = known[0].root if known else os.path.dirname(place)
             self._roots += [root] if root not in self._roots else []
-            tops.append(_Top(root, entry, is_folder, "" if place == f"{root}/{entry}" else place))
-            if tops[-1].elsewhere:
+            tops.append(_TopLevel(root, entry, is_folder, "" if place == f"{root}/{entry}" else place))
+            if tops[-1].mapped_path:
                 self._moved.append(f"{place}{MOVED}{self._roots.index(root)}/{entry}")
         return tops
 
-    def _part(self, top: _Top) -> _Part:
-        modules, others = list[Found](), list[Found]()
+    def _scan_package(self, top: _TopLevel) -> _Package:
+        modules, others = list[FileEntry](), list[FileEntry]()
         self._has_skipped = False
-        files = self.walk(top.path) if top.is_folder else _found(top.path)
-        for file in islice(files, self._most_files + 1):
+        files = self.walk(top.path) if top.is_folder else _stat_file(top.path)
+        for file in islice(files, self._max_files + 1):
             (modules if file.is_module else others).append(file)
-        return _Part(top, modules, others, not self._has_skipped and len(modules) + len(others) <= self._most_files)
+        return _Package(top, modules, others, not self._has_skipped and len(modules) + len(others) <= self._max_files)
 
-    def _add(self, part: _Part) -> dict[str, None]:
+    def _add(self, part: _Package) -> dict[str, None]:
         """Add its modules, all or none. Returns the names that they import."""
         wanted: dict[str, None] = {}
         if not self._has_room(part.modules):
             self._left_out.append(part.top.path)
             return wanted
         for file in part.modules:
-            wanted |= self._put(part.top, file)
+            wanted |= self._add_file(part.top, file)
         self._added.append(part)
         return wanted
 
-    def _add_data(self, part: _Part) -> None:
+    def _add_data(self, part: _Package) -> None:
         """Add data files as long as there is room, the small ones first."""
-        others = sorted(part.others, key=attrgetter("size"))
+        others = sorted(part.data_files, key=attrgetter("size"))
         left_out = []
         for file in others:
             if self._has_room([file]):
-                self._put(part.top, file)
+                self._add_file(part.top, file)
             else:
                 left_out.append(file.path)
-        self._left_out += left_out[:_MAX_NAMED]
-        if others and not left_out and part.is_whole:
+        self._left_out += left_out[:_MAX_REPORTED]
+        if others and not left_out and part.is_complete:
             self._packages.append(part.top.entry.partition("/")[0])
 
-    def _has_room(self, files: Sequence[Found]) -> bool:
+    def _has_room(self, files: Sequence[FileEntry]) -> bool:
         return self._size + sum(file.size for file in files) <= MAX_BYTES and len(self._files) + len(files) <= MAX_FILES
 
-    def _put(self, within: _Top | str, found: Found) -> dict[str, None]:
+    def _add_file(self, within: _TopLevel | str, found: FileEntry) -> dict[str, None]:
         """Add a file of a package or of a root, if it can be read. Returns the names that it imports."""
-        top = _Top(within, "", is_folder=True) if isinstance(within, str) else within
+        top = _TopLevel(within, "", is_folder=True) if isinstance(within, str) else within
         inside = (top.entry + found.path[len(top.path.rstrip("/")) :]).lstrip("/")
         place = f"{self._roots.index(top.root)}/{inside}"
-        key = place if top.elsewhere else found.path
-        held = self._held.get(found.path)
-        file = None if key in self._files else held.file if held else _file(found)
+        key = place if top.mapped_path else found.path
+        pinned = self._pinned.get(found.path)
+        file = None if key in self._files else pinned.file if pinned else _file_info(found)
         if file is None or not inside.isprintable():  # This also excludes names that are not texts.
             return {}
         self._files[key] = place, file.digest, found.path
         self._size += found.size
-        for library in chain.from_iterable(map(_found, file.libraries)):
-            self._put_library(library, os.path.join(place, os.path.relpath(library.path, found.path)))
+        for library in chain.from_iterable(map(_stat_file, file.libraries)):
+            self._add_library(library, os.path.join(place, os.path.relpath(library.path, found.path)))
         return dict.fromkeys(_absolute(name, inside) for name in file.imports)
 
-    def _put_library(self, found: Found, place: str) -> None:
+    def _add_library(self, found: FileEntry, place: str) -> None:
         """Add a shared library where a compiled module will look for it, which may be beside the roots."""
         place = os.path.normpath(place)
         if any(place == each for each, _, _ in self._files.values()):
             return
-        if not place.startswith("../") and self._has_room([found]) and (file := _file(found)):
+        if not place.startswith("../") and self._has_room([found]) and (file := _file_info(found)):
             self._files[place if found.path in self._files else found.path] = place, file.digest, found.path
             self._size += found.size
         else:
             self._left_out.append(found.path)
 
-    def walk(self, package: str) -> Iterator[Found]:
+    def walk(self, package: str) -> Iterator[FileEntry]:
         """The files of a package, modules first. Without `__init__.py`, only the modules."""
         others: list[str] = []
         seen_count = 0
-        ahead = [(package, False)]
-        for folder, has_data in ahead:
+        worklist = [(package, False)]
+        for folder, has_data in worklist:
             try:
                 entries = sorted(os.scandir(folder), key=attrgetter("name"))
             except OSError:
@@ -623,12 +628,12 @@ class _Taking:
             data: list[str] = []
             for entry in entries:
                 if entry.name.endswith(_SUFFIXES):
-                    yield from _found(entry.path)
+                    yield from _stat_file(entry.path)
                 elif not entry.is_dir():
                     data += [entry.path] if has_data else []
                 elif _is_visible(entry.name) and not _is_loop(entry):
-                    if seen_count <= _MAX_LOOKED_AT and (has_data or not _is_data(entry.path)):
-                        ahead.append((entry.path, has_data))
+                    if seen_count <= _MAX_SCANNED and (has_data or not _is_data(entry.path)):
+                        worklist.append((entry.path, has_data))
                     else:
                         self._has_skipped = True
             if len(data) <= MAX_FILES:
@@ -636,7 +641,7 @@ class _Taking:
             else:  # For example, they may be the frames of a film.
                 self._has_skipped = True
                 self._left_out.append(folder)
-        yield from chain.from_iterable(map(_found, others))
+        yield from chain.from_iterable(map(_stat_file, others))
 
 
 def _is_own(name: str) -> bool:
@@ -646,12 +651,12 @@ def _is_own(name: str) -> bool:
     return bool(file) and not is_installed(file)
 
 
-def _found(path: str) -> Iterator[Found]:
+def _stat_file(path: str) -> Iterator[FileEntry]:
     """The file at a path, if there is one."""
     with suppress(OSError):  # It may be a link to nowhere.
         state = os.stat(path)
         if stat.S_ISREG(state.st_mode):
-            yield Found(path, state)
+            yield FileEntry(path, state)
 
 
 def _is_loop(entry: os.DirEntry[str]) -> bool:
@@ -659,7 +664,7 @@ def _is_loop(entry: os.DirEntry[str]) -> bool:
     return entry.is_symlink() and f"{entry.path}/".startswith(f"{os.path.realpath(entry.path)}/")
 
 
-def _tops(root: str) -> Iterator[tuple[str, _Top]]:
+def _tops(root: str) -> Iterator[tuple[str, _TopLevel]]:
     """The modules and packages that can be imported from a folder, by name. For a folder with installed packages, there
     are none."""
     try:
@@ -670,38 +675,38 @@ def _tops(root: str) -> Iterator[tuple[str, _Top]]:
         return
     for entry in entries:
         name = entry.name
-        if name.endswith(_SUFFIXES) or shared_libraries.is_named_so(name):
-            yield name.partition(".")[0], _Top(root, name, is_folder=False)
-        elif name.isidentifier() and name not in _LEFT_OUT and entry.is_dir():
-            yield name, _Top(root, name, is_folder=True)
+        if name.endswith(_SUFFIXES) or shared_libraries.is_library_name(name):
+            yield name.partition(".")[0], _TopLevel(root, name, is_folder=False)
+        elif name.isidentifier() and name not in _EXCLUDED and entry.is_dir():
+            yield name, _TopLevel(root, name, is_folder=True)
 
 
-def _first_entries(folder: str) -> list[os.DirEntry[str]]:
+def _sample_entries(folder: str) -> list[os.DirEntry[str]]:
     try:
         with os.scandir(folder) as found:
-            return list(islice(found, _PEEKED))
+            return list(islice(found, _SAMPLED_ENTRIES))
     except OSError:
         return []
 
 
 def _is_data(folder: str) -> bool:
     """Whether a folder contains neither modules nor folders, judging by its first entries."""
-    return not any(entry.name.endswith(_SUFFIXES) or entry.is_dir() for entry in _first_entries(folder))
+    return not any(entry.name.endswith(_SUFFIXES) or entry.is_dir() for entry in _sample_entries(folder))
 
 
 def _is_package(folder: str, depth: int = 1) -> bool:
     """Whether a folder, or one of its folders, contains modules, judging by the first entries."""
-    entries = _first_entries(folder)
+    entries = _sample_entries(folder)
     if any(entry.name.endswith(_SUFFIXES) for entry in entries):
         return True
     return depth > 0 and any(
-        _is_package(entry.path, depth - 1) for entry in entries[:_PEEKED_INTO] if entry.name.isidentifier()
+        _is_package(entry.path, depth - 1) for entry in entries[:_SAMPLED_FOLDERS] if entry.name.isidentifier()
     )
 
 
 def _is_visible(folder: str) -> bool:
     """Whether a folder with this name belongs to the package around it."""
-    return folder == ".libs" or not (folder.startswith(".") or folder in _LEFT_OUT)
+    return folder == ".libs" or not (folder.startswith(".") or folder in _EXCLUDED)
 
 
 def _is_within(path: str, entry: str) -> bool:
@@ -713,32 +718,32 @@ def _suffix_of(path: str) -> str:
     return "".join(os.path.basename(path).partition(".")[1:])
 
 
-def _file(found: Found) -> _File | None:
+def _file_info(found: FileEntry) -> _FileInfo | None:
     """The information about a file; None if it cannot be read."""
     path, at = found.path, found.state.st_ctime_ns
     state = found.size, found.state.st_mtime_ns, at, found.state.st_ino
-    known = _known.get(path)
+    known = _file_cache.get(path)
     if known is None or known.state != state:
         is_settled = abs(time.time_ns() - at) > _SETTLED_NS
         try:
             data, _ = _read(path)
         except OSError:
             return None
-        imports = _imports(data) if path.endswith(".py") else {}
-        libraries = shared_libraries.needed(path) if data.startswith(shared_libraries.MAGIC) else []
-        known = _known[path] = _File(state if is_settled else (), _digest(data), imports, libraries)
+        imports = _parse_imports(data) if path.endswith(".py") else {}
+        libraries = shared_libraries.needed_libraries(path) if data.startswith(shared_libraries.MAGIC) else []
+        known = _file_cache[path] = _FileInfo(state if is_settled else (), _digest(data), imports, libraries)
     return known
 
 
-def _imports(data: bytes) -> dict[str, None]:
+def _parse_imports(data: bytes) -> dict[str, None]:
     names: dict[str, None] = {}
-    for of, several, modules in _IMPORT.findall(data):
+    for source, members, modules in _IMPORT.findall(data):
         for each in modules.split(b","):
             names[each.strip().partition(b" ")[0].decode()] = None
-        if of:
-            names[of.decode()] = None
-            inside = of if of.endswith(b".") else of + b"."
-            names |= dict.fromkeys((inside + each).decode() for each in _WORD.findall(several))
+        if source:
+            names[source.decode()] = None
+            inside = source if source.endswith(b".") else source + b"."
+            names |= dict.fromkeys((inside + each).decode() for each in _WORD.findall(members))
     if any(finder in data for finder in _FINDERS):
         names |= dict.fromkeys(map(bytes.decode, _TEXT.findall(data)))
     if b".so" in data:

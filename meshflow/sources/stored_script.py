@@ -32,45 +32,45 @@ class StoredScript(Script):
     def _source(self) -> bytes:
         return self._stored_source
 
-    def _neighbours(self) -> local_modules.Neighbours:
+    def _make_finder(self) -> local_modules.LocalModuleFinder:
         if self._stored is None:
-            return super()._neighbours()
-        return _StoredNeighbours(self.folders, self._stored, self._folder)
+            return super()._make_finder()
+        return _StoredModuleFinder(self.folders, self._stored, self._folder)
 
-    def _taken(self) -> Snapshot:
-        return self._stored or super()._taken()
+    def _take_snapshot(self) -> Snapshot:
+        return self._stored or super()._take_snapshot()
 
 
-class _StoredNeighbours(local_modules.Neighbours):
+class _StoredModuleFinder(local_modules.LocalModuleFinder):
     def __init__(self, folders: list[str], snapshot: Snapshot, folder: str) -> None:
         self._roots = [f"{folder}/{number}" for number in range(len(snapshot.roots))]
-        place = next((place for place, entry in enumerate(sys.path) if entry.endswith(INSTALLED)), len(sys.path))
-        sys.path[place:place] = self._roots
+        index = next((index for index, entry in enumerate(sys.path) if entry.endswith(INSTALLED)), len(sys.path))
+        sys.path[index:index] = self._roots
         super().__init__(folders)
         self._originals = {f"{folder}/{inside}": path for inside, path in snapshot.paths.items()}
-        user_code.stored = {original: copy for copy, original in self._originals.items()}
+        user_code.stored_copies = {original: copy for copy, original in self._originals.items()}
         self._with_data = snapshot.packages
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         """Called by `importlib`. Modules that the snapshot lacks are found as usual."""
-        *around, _ = parts = fullname.split(".")
+        *parents, _ = parts = fullname.split(".")
         is_foreign = parts[0] == "meshflow" or parts[0] in sys.stdlib_module_names
-        spec = None if is_foreign else PathFinder.find_spec(fullname, ["/".join([x, *around]) for x in self._roots])
+        spec = None if is_foreign else PathFinder.find_spec(fullname, ["/".join([x, *parents]) for x in self._roots])
         if spec is None or spec.loader is None:  # A folder without `__init__.py` counts only if there is nothing else.
             return super().find_spec(fullname, path, target)
         if type(spec.loader) is not SourceFileLoader:
             return spec
         stored = spec.loader.path
-        shown = stored if parts[0] in self._with_data else self._originals.get(stored, stored)
-        return spec_from_file_location(fullname, shown, loader=_Loader(fullname, shown, self, stored))
+        visible_path = stored if parts[0] in self._with_data else self._originals.get(stored, stored)
+        return spec_from_file_location(fullname, visible_path, loader=_Loader(fullname, visible_path, self, stored))
 
 
 class _Loader(local_modules._Loader):
     """Reads `stored` in place of `path`."""
 
-    def __init__(self, fullname: str, path: str, finder: local_modules.Neighbours, stored: str) -> None:
+    def __init__(self, fullname: str, path: str, finder: local_modules.LocalModuleFinder, stored: str) -> None:
         super().__init__(fullname, path, finder)
         self._stored = stored
 

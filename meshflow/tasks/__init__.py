@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["BashTask", "ChunkingTask", "ContainerTask", "FunctionTask", "NotebookTask", "PythonTask", "ShellTask"]
 
-_HOMES = {
+_MODULES = {
     "BashTask": "meshflow.tasks.bash_task",
     "ChunkingTask": "meshflow.tasks.chunking_task",
     "ContainerTask": "meshflow.containers.container_task",
@@ -29,8 +29,8 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(_HOMES[name]), name)
+    value: object = getattr(import_module(_MODULES[name]), name)
     globals()[name] = value
     return value

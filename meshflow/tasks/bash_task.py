@@ -26,7 +26,7 @@ from meshflow.models.task_parameters import TaskParameters
 from meshflow.system.credentials import resolve
 from meshflow.system.output_stream import Output, last_lines
 from meshflow.system.process_group import StopSignal, running
-from meshflow.tasks.options import Given, TaskOptions
+from meshflow.tasks.options import TaskOptions, ValueOrCallable
 
 ProcessCallback: TypeAlias = Callable[[int, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
 LineCallback: TypeAlias = Callable[[str, MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], object]
@@ -36,7 +36,7 @@ EndCallback: TypeAlias = Callable[
 
 _Arguments: TypeAlias = tuple[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext]
 
-_ACCEPTED: dict[str, tuple[type, ...]] = {
+_OPTION_TYPES: dict[str, tuple[type, ...]] = {
     "command": (str,),
     "cwd": (str, os.PathLike, type(None)),
     "env": (Mapping, type(None)),
@@ -87,21 +87,21 @@ class BashTask(BaseTask):
     def __init__(
         self,
         name: str,
-        command: Given[str],
-        cwd: Given[str | os.PathLike[str] | None] = None,
-        env: Given[Mapping[str, str] | None] = None,
-        user: Given[int | str | None] = None,
-        group: Given[int | str | None] = None,
-        stdin: Given[str | None] = None,
-        refresh_time: Given[float] = 0.1,
-        capture_stdout: Given[bool] = False,
-        capture_stderr: Given[bool] = False,
+        command: ValueOrCallable[str],
+        cwd: ValueOrCallable[str | os.PathLike[str] | None] = None,
+        env: ValueOrCallable[Mapping[str, str] | None] = None,
+        user: ValueOrCallable[int | str | None] = None,
+        group: ValueOrCallable[int | str | None] = None,
+        stdin: ValueOrCallable[str | None] = None,
+        refresh_time: ValueOrCallable[float] = 0.1,
+        capture_stdout: ValueOrCallable[bool] = False,
+        capture_stderr: ValueOrCallable[bool] = False,
         callback_process: ProcessCallback | None = None,
         callback_end: EndCallback | None = None,
         callback_stdout: LineCallback | None = None,
         callback_stderr: LineCallback | None = None,
         *,
-        ok_codes: Given[Sequence[int] | None] = None,
+        ok_codes: ValueOrCallable[Sequence[int] | None] = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         super().__init__(name, **options)
@@ -154,7 +154,7 @@ class BashTask(BaseTask):
     def _evaluate(self, data: MultiTaskData, store: DataStoreDocument) -> TaskParameters:
         params = self.params.eval(data, store, exclude=["command"])
         params["command"] = self.params.eval_single("command", data, store)
-        for key, accepted in _ACCEPTED.items():
+        for key, accepted in _OPTION_TYPES.items():
             if not isinstance(params[key], accepted):
                 expected = ", ".join(kind.__name__ for kind in accepted)
                 raise WorkflowError(f"{key} of task {self.name!r} is {params[key]!r:.80}, expected one of: {expected}")

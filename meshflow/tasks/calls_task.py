@@ -69,11 +69,11 @@ def calls_dag(
     calls = [dump_arguments(row, uses=[]) for row in rows]
     if calls_per_task is not None and calls_per_task < 1:
         raise UsageError(f"calls_per_task is {calls_per_task}; a task makes 1 call or more")
-    most = calls_per_task or min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
+    max_calls = calls_per_task or min(_MAX_CALLS, -(-len(calls) // _MAX_TASKS))
     tasks: list[BaseTask] = []
     first = 0
     while first < len(calls):
-        count = _count(calls[first : first + most])
+        count = _count(calls[first : first + max_calls])
         name = f"{first}-{first + count - 1}"
         tasks.append(CallsTask(name, function, pack_flat(calls[first : first + count]), **options))
         first += count

@@ -21,9 +21,9 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.models.task_parameters import TaskParameters
-from meshflow.tasks.options import Given, TaskOptions
+from meshflow.tasks.options import TaskOptions, ValueOrCallable
 
-_KEPT_KEY = "chunking_list"
+_PENDING_KEY = "chunking_list"
 
 
 class ChunkingTask(BaseTask):
@@ -52,14 +52,14 @@ class ChunkingTask(BaseTask):
     def __init__(
         self,
         name: str,
-        dag_name: Given[str],
-        match_pattern: Given[str],
-        in_key: Given[str],
-        out_key: Given[str | None] = None,
-        flush_string: Given[str] = "|",
-        flush_on_end: Given[bool] = True,
-        force_consecutive: Given[bool] = True,
-        decimate: Given[int] = 1,
+        dag_name: ValueOrCallable[str],
+        match_pattern: ValueOrCallable[str],
+        in_key: ValueOrCallable[str],
+        out_key: ValueOrCallable[str | None] = None,
+        flush_string: ValueOrCallable[str] = "|",
+        flush_on_end: ValueOrCallable[bool] = True,
+        force_consecutive: ValueOrCallable[bool] = True,
+        decimate: ValueOrCallable[int] = 1,
         **options: Unpack[TaskOptions],
     ) -> None:
         super().__init__(name, **options)
@@ -92,8 +92,8 @@ class ChunkingTask(BaseTask):
         if params.decimate < 1:
             raise WorkflowError(f"decimate of task {self.name!r} is {params.decimate!r}, expected at least 1")
         pattern = re.compile(params.match_pattern)
-        kept: list[str] = store.get(_KEPT_KEY, [])
-        items = kept + self._items(data, params.in_key)
+        pending: list[str] = store.get(_PENDING_KEY, [])
+        items = pending + self._items(data, params.in_key)
         unfinished: list[str] = []
         if params.force_consecutive:
             groups, is_last_open = _consecutive(items, pattern, params.flush_string)
@@ -106,8 +106,8 @@ class ChunkingTask(BaseTask):
             chunk[params.in_key if params.out_key is None else params.out_key] = group[:: params.decimate]
             signal.start_dag(params.dag_name, data=chunk)
         # Last, so that an attempt which was lost while it started dags is repeated with the same groups.
-        if unfinished != kept:
-            store.set(_KEPT_KEY, unfinished)
+        if unfinished != pending:
+            store.set(_PENDING_KEY, unfinished)
 
     def _items(self, data: MultiTaskData, key: str) -> list[str]:
         items = data.default_dataset.get(key)

@@ -28,7 +28,7 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import UnresolvedName, Variables
 
-_FILLED = (
+_BINDABLE_KINDS = (
     inspect.Parameter.POSITIONAL_ONLY,
     inspect.Parameter.POSITIONAL_OR_KEYWORD,
     inspect.Parameter.KEYWORD_ONLY,
@@ -77,7 +77,7 @@ class FunctionTask(Step):
             self._parameters(func)
 
     @property
-    def gives(self) -> tuple[str, ...]:
+    def result_names(self) -> tuple[str, ...]:
         """The name of the function's result in the data, if it is passed on."""
         return () if self._arg is None else (self._arg,)
 
@@ -121,7 +121,7 @@ class FunctionTask(Step):
 
         And the errors of `Step._staged`.
         """
-        func = self._imported()
+        func = self._resolve_function()
         parameters = self._parameters(func)
         bound = annotations.signature(func).bind_partial()
         variables = Variables(unspelled(self._vars), data, store)
@@ -132,12 +132,12 @@ class FunctionTask(Step):
                 if parameter.default is parameter.empty:
                     raise self._unresolved(parameter.name, source) from None
         with self._staged(data, store) as folder, chdir(folder) if folder else nullcontext():
-            value = self._called(func, bound)
+            value = self._call(func, bound)
         if self._arg is not None:
             data[self._arg] = value
         return Action(data)
 
-    def _called(self, func: Callable[..., Any], bound: inspect.BoundArguments) -> Any:
+    def _call(self, func: Callable[..., Any], bound: inspect.BoundArguments) -> Any:
         try:
             with _environment(self._env):
                 return func(*bound.args, **bound.kwargs)
@@ -147,15 +147,15 @@ class FunctionTask(Step):
             if not exc.code:
                 return None
             # This is what the interpreter does: a text is an error message.
-            code, said = (exc.code, "") if isinstance(exc.code, int) else (1, f"{exc.code}\n")
-            print(said, end="", file=sys.stderr)
-            raise StepFailed(self.name, StepResult(code, stderr=(said,))) from exc
+            code, message = (exc.code, "") if isinstance(exc.code, int) else (1, f"{exc.code}\n")
+            print(message, end="", file=sys.stderr)
+            raise StepFailed(self.name, StepResult(code, stderr=(message,))) from exc
         except Exception as exc:
             # The first frame is this one, which tells the user nothing.
             trace = traceback.format_exception(type(exc), exc, exc.__traceback__ and exc.__traceback__.tb_next)
             raise StepFailed(self.name, StepResult(1, stderr=("".join(trace),))) from exc
 
-    def _imported(self) -> Callable[..., Any]:
+    def _resolve_function(self) -> Callable[..., Any]:
         if not isinstance(self._func, str):
             return self._func
         try:
@@ -179,14 +179,14 @@ class FunctionTask(Step):
                 f"task {self.name!r} cannot call {func!r:.80}, which does not tell its parameters: {exc}; give a "
                 "function that is made by `def`"
             ) from None
-        filled = {name: parameter for name, parameter in parameters.items() if parameter.kind in _FILLED}
+        bindable = {name: parameter for name, parameter in parameters.items() if parameter.kind in _BINDABLE_KINDS}
         for name in self._varnames:
-            if name not in filled:
-                known = ", ".join(map(repr, filled)) or "none"
+            if name not in bindable:
+                known = ", ".join(map(repr, bindable)) or "none"
                 raise UsageError(
                     f"task {self.name!r} has varnames for {name!r}; the parameters of {func!r} are: {known}"
                 )
-        return [(parameter, self._varnames.get(name, name)) for name, parameter in filled.items()]
+        return [(parameter, self._varnames.get(name, name)) for name, parameter in bindable.items()]
 
     def _unresolved(self, parameter: str, source: str) -> UnresolvedName:
         return UnresolvedName(

@@ -20,7 +20,7 @@ from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.abort_watch import abort_watch
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.pipes import guarded, guarded_arguments
+from meshflow.tasks.pipes import guard_arguments, guard_pipes
 from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_result import StepFailed, StepResult
@@ -58,7 +58,7 @@ class CommandStep(Step, ABC):
         self._arg = arg
 
     @property
-    def gives(self) -> tuple[str, ...]:
+    def result_names(self) -> tuple[str, ...]:
         """The name under which successors find the output, if it is passed on."""
         return () if self._arg is None else (self._arg,)
 
@@ -100,13 +100,13 @@ class CommandStep(Step, ABC):
         And the errors of `Step._staged`.
         """
         variables = Variables(self._vars, data, store)
-        commands = [command.filled(self._values(command, variables)) for command in self._commands]
+        commands = [command.render(self._values(command, variables)) for command in self._commands]
         stdout: list[str] = []
         stderr: list[str] = []
         with self._staged(data, store) as staged, self._executing(staged, abort_watch(signal)) as execute:
             for command in commands:
                 outputs = RecordedOutput(1, MAX_RECORDED_BYTES if self._arg is None else None), RecordedOutput(2)
-                code = execute(guarded(command) if isinstance(command, str) else guarded_arguments(command), *outputs)
+                code = execute(guard_pipes(command) if isinstance(command, str) else guard_arguments(command), *outputs)
                 stdout.append(outputs[0].text)
                 stderr.append(outputs[1].text)
                 if code:

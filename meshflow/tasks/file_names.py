@@ -7,7 +7,7 @@ from typing import Any
 from meshflow.errors import UsageError
 from meshflow.tasks.variables import UnresolvedName, Variables
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, checked_key
+from meshflow.volumes.keys import ALL, validate_key
 
 
 class FileName:
@@ -51,18 +51,18 @@ class FileName:
                 raise self._unresolved(task, name) from None
         return found
 
-    def filled(self, task: str, variables: Variables) -> str:
+    def render(self, task: str, variables: Variables) -> str:
         """The name with its values filled in. Raises the exceptions of `values`."""
         return self._template.substitute(self.values(task, variables))
 
-    def known(self, values: Mapping[str, Any]) -> list[str]:
+    def static_keys(self, values: Mapping[str, Any]) -> list[str]:
         """The keys for which it stands, as far as `values` tell. Other placeholders stay, as `${name}`."""
-        filling = {name: values.get(name, f"${{{name}}}") for name in self.placeholders}
-        for name, value in filling.items():
+        substitutes = {name: values.get(name, f"${{{name}}}") for name in self.placeholders}
+        for name, value in substitutes.items():
             if self.text in (f"${name}", f"${{{name}}}"):  # A reference to a file needs no order.
                 listed = value if isinstance(value, list | tuple) else [value]
                 return [str(each) for each in listed if not isinstance(each, FileRef)]
-        return [self._template.substitute(filling)]
+        return [self._template.substitute(substitutes)]
 
     def _unresolved(self, task: str, name: str) -> UnresolvedName:
         return UnresolvedName(
@@ -80,7 +80,7 @@ class FileNames:
         """
         if isinstance(names, str):
             raise UsageError(f"files are declared by a list of names, not by the text {names!r:.80}")
-        self._names = tuple(FileName(checked_key(name)) for name in names)
+        self._names = tuple(FileName(validate_key(name)) for name in names)
 
     @property
     def placeholders(self) -> tuple[str, ...]:
@@ -95,11 +95,13 @@ class FileNames:
         for each in self._names:
             each.check(task, names)
 
-    def known(self, values: Mapping[str, Any], without: Collection[str] = ()) -> list[str]:
-        """The keys of `FileName.known`, except `./` and the names in `without`."""
-        return [key for each in self._names if each.text not in without for key in each.known(values) if key != ALL]
+    def static_keys(self, values: Mapping[str, Any], without: Collection[str] = ()) -> list[str]:
+        """The keys of `FileName.static_keys`, except `./` and the names in `without`."""
+        return [
+            key for each in self._names if each.text not in without for key in each.static_keys(values) if key != ALL
+        ]
 
-    def filled(self, task: str, variables: Variables) -> dict[str, list[str | FileRef]]:
+    def render(self, task: str, variables: Variables) -> dict[str, list[str | FileRef]]:
         """The files by the names as they are written. A name that consists only of a placeholder may represent a file,
         or a list of files.
 
@@ -109,10 +111,10 @@ class FileNames:
         """
         found: dict[str, list[str | FileRef]] = {}
         for each in self._names:
-            whole: object = each.filled(task, variables)
+            rendered: object = each.render(task, variables)
             for name, value in each.values(task, variables).items():
                 if each.text in (f"${name}", f"${{{name}}}"):
-                    whole = value
-            listed = whole if isinstance(whole, list | tuple) else [whole]
-            found[each.text] = [file if isinstance(file, FileRef) else checked_key(str(file)) for file in listed]
+                    rendered = value
+            listed = rendered if isinstance(rendered, list | tuple) else [rendered]
+            found[each.text] = [file if isinstance(file, FileRef) else validate_key(str(file)) for file in listed]
         return found

@@ -45,17 +45,17 @@ def check_file_order(workflow: str, dags: Mapping[Dag, Sequence[StepFiles | None
     Raises:
         WorkflowDefinitionError: the message names both steps and the file.
     """
-    files = _Files(
+    files = _OutputIndex(
         [_Output(dag, step, key) for dag, steps in dags.items() for step in steps if step for key in step.outputs]
     )
     for dag, steps in dags.items():
         for step, before in _with_files_before(dag, steps, files):
             for key in step.inputs:
                 if output := files.unordered(dag, step, key, before):
-                    raise WorkflowDefinitionError(workflow, dag.name, _refusal(dag, step, key, output))
+                    raise WorkflowDefinitionError(workflow, dag.name, _conflict_message(dag, step, key, output))
 
 
-class _Files:
+class _OutputIndex:
     """The outputs of all steps. The bit of an output belongs to its key, because a step gets the file of an earlier
     step from any volume."""
 
@@ -76,7 +76,7 @@ class _Files:
 
     def unordered(self, dag: Dag, step: StepFiles, key: str, before: int) -> _Output | None:
         """An output of another step that the input `key` overlaps, and that no earlier step has made."""
-        if step.volume is None or self._is_made(key, before):
+        if step.volume is None or self._is_produced(key, before):
             return None
         path = _path(step, key)
         outputs = [output for each in covering(path) for output in self._at.get(each, ())]
@@ -84,32 +84,34 @@ class _Files:
             if path not in self._masks_below:
                 self._masks_below[path] = self.mask([output.key for output in self._below[path]])
             if self._masks_below[path] & ~before:
-                outputs += [output for output in self._below[path] if not self._is_made(output.key, before)]
+                outputs += [output for output in self._below[path] if not self._is_produced(output.key, before)]
         return next(
             (each for each in outputs if each.step is not step and (each.dag is dag or not before & _MAY_WAIT)), None
         )
 
-    def _is_made(self, key: str, before: int) -> bool:
+    def _is_produced(self, key: str, before: int) -> bool:
         return any(before >> self._bits[each] & 1 for each in covering(key) if each in self._bits)
 
 
-def _with_files_before(dag: Dag, steps: Sequence[StepFiles | None], files: _Files) -> Iterator[tuple[StepFiles, int]]:
+def _with_files_before(
+    dag: Dag, steps: Sequence[StepFiles | None], files: _OutputIndex
+) -> Iterator[tuple[StepFiles, int]]:
     """The steps of a dag, each with the bits of all tasks before it."""
-    parents: dict[int, list[int]] = {place: [] for place in range(len(steps))}
+    parents: dict[int, list[int]] = {index: [] for index in range(len(steps))}
     for edge in dag.edges:
         parents[edge.child].append(edge.parent)
     waiting = Counter(edge.parent for edge in dag.edges)
     after: dict[int, int] = {}
-    for place in TopologicalSorter(parents).static_order():
-        step = steps[place]
+    for index in TopologicalSorter(parents).static_order():
+        step = steps[index]
         bits = 0 if dag.autostart and step and not step.may_wait else _MAY_WAIT
-        for parent in parents[place]:
+        for parent in parents[index]:
             waiting[parent] -= 1
             bits |= after[parent] if waiting[parent] else after.pop(parent)
         if step:
             yield step, bits
-        if waiting[place]:
-            after[place] = bits | files.mask(step.outputs if step else ())
+        if waiting[index]:
+            after[index] = bits | files.mask(step.outputs if step else ())
 
 
 def _path(step: StepFiles, key: str) -> str:
@@ -117,7 +119,7 @@ def _path(step: StepFiles, key: str) -> str:
     return key if step.volume is None else f"{step.volume.url.removeprefix('file://').rstrip('/')}/{key}"
 
 
-def _refusal(dag: Dag, step: StepFiles, key: str, output: _Output) -> str:
+def _conflict_message(dag: Dag, step: StepFiles, key: str, output: _Output) -> str:
     writer = output.step.name
     where = "" if output.dag is dag else f" of dag {output.dag.name!r}"
     edge = f"add an edge from {writer!r} to {step.name!r}"

@@ -25,24 +25,24 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
-from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, current, replaced
+from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, current_wiring, map_leaves
 from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
-from meshflow.pickling.buffers import Returned, load
+from meshflow.pickling.buffers import BorrowedValue, load
 from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, dumps
 from meshflow.system.memory_file import MemoryFile
 from meshflow.tasks.options import TaskOptions
 
 T = TypeVar("T")
 
-_GIVEN = ("store", "signal", "context")
+_INJECTED = ("store", "signal", "context")
 """Keyword-only parameters with these names get their values where the task runs."""
 
 MAX_ROWS = 100_000
 """The maximum number of elements over which a task can be mapped. Each takes about 1 KB at the owner of the run."""
 
 _LISTS = (list, tuple, range)
-_CHUNKS = "map over chunks of them instead"
+_CHUNKS_HINT = "map over chunks of them instead"
 
 
 class DecoratedTask(BaseTask):
@@ -76,39 +76,39 @@ class DecoratedTask(BaseTask):
     @property
     def has_free_name(self) -> bool:
         """A function only knows the name of its task if it uses the context."""
-        return "context" not in _given(self._function)
+        return "context" not in _injected(self._function)
 
-    def made_of(self) -> dict[str, object]:
+    def fingerprint_parts(self) -> dict[str, object]:
         """The same as for all tasks, except that parents are described by their positions, because their names may
         change."""
-        places = {parent: ValueOf(str(place)) for place, parent in enumerate(self._parents)}
+        positions = {parent: ValueOf(str(index)) for index, parent in enumerate(self._parents)}
 
-        def placed(leaf: Any) -> Any:
-            return places[leaf.task] if isinstance(leaf, ValueOf) else leaf
+        def by_position(leaf: Any) -> Any:
+            return positions[leaf.task] if isinstance(leaf, ValueOf) else leaf
 
-        found = super().made_of()
+        found = super().fingerprint_parts()
         for name in ("_parents", "_splits", "_shared"):  # The edges of the dag already describe the parents.
             found.pop(name, None)
-        return {name: replaced(value, placed) if places else value for name, value in found.items()}
+        return {name: map_leaves(value, by_position) if positions else value for name, value in found.items()}
 
-    def share(self, parents: Sequence[str]) -> None:
+    def mark_shared(self, parents: Sequence[str]) -> None:
         """The random generators in their results give this task its own streams."""
         self._shared = tuple(parents)
 
-    def named(self, content: Mapping[str, Any]) -> dict[str, object]:
+    def label_parts(self, content: Mapping[str, Any]) -> dict[str, object]:
         """As for all tasks, with each argument by its name."""
         bound = _signature(self._function).bind(*content["_arguments"], **content["_keywords"]).arguments
         others = {name: value for name, value in content.items() if name not in ("_arguments", "_keywords")}
-        return super().named(others) | {f"argument {name}": value for name, value in bound.items()}
+        return super().label_parts(others) | {f"argument {name}": value for name, value in bound.items()}
 
-    def inputs_of(self, data: MultiTaskData, store: DataStoreDocument) -> object:
+    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """The results of its parents. Their names make no difference."""
         values = [data(each).get(RETURNED) if data.has_alias(each) else None for each in self._parents]
         shared = {*self._shared}
         named = zip(self._parents, values, strict=True)
         if streamed := [at for at, (name, value) in enumerate(named) if name in shared and _has_generators(value)]:
             values.append(streamed)  # It does not draw what a task would draw that gets them alone.
-        return values, None if self.has_free_name and not self._has_callbacks else super().inputs_of(data, store)
+        return values, None if self.has_free_name and not self._has_callbacks else super().cache_inputs(data, store)
 
     def run(
         self,
@@ -123,16 +123,16 @@ class DecoratedTask(BaseTask):
         Raises:
             TaskReturnActionInvalid: it returned an Action that was not made by `Action.of`.
         """
-        values = _taken(data, self._parents)
+        values = _pop_parent_results(data, self._parents)
         if self._shared:
-            random_streams.share(map(values.get, self._shared))
+            random_streams.reseed_shared(map(values.get, self._shared))
         present = {"store": store, "signal": signal, "context": context}
-        given = {name: present[name] for name in _given_names(self._function)}
+        injected = {name: present[name] for name in _injected_names(self._function)}
 
         def fill(leaf: Any) -> Any:
-            return self._filled(leaf, values)
+            return self._substitute(leaf, values)
 
-        value = self._function(*replaced(self._arguments, fill), **replaced(self._keywords, fill), **given)
+        value = self._function(*map_leaves(self._arguments, fill), **map_leaves(self._keywords, fill), **injected)
         if not isinstance(value, Action):
             return Action.of(value)
         if RETURNED not in value.data:
@@ -142,7 +142,7 @@ class DecoratedTask(BaseTask):
             )
         return value
 
-    def _filled(self, leaf: Any, values: Mapping[str, Any]) -> Any:
+    def _substitute(self, leaf: Any, values: Mapping[str, Any]) -> Any:
         """A part of the arguments, with the values of the parents filled in."""
         return values.get(leaf.task) if isinstance(leaf, ValueOf) else leaf
 
@@ -183,7 +183,7 @@ class MappedTask(DecoratedTask):
         inside: set[str] = set()
         for each in self._lists if self._splits else ():
             if isinstance(each, list | tuple):
-                replaced(each, lambda leaf: inside.add(leaf.task) if isinstance(leaf, ValueOf) else None)
+                map_leaves(each, lambda leaf: inside.add(leaf.task) if isinstance(leaf, ValueOf) else None)
         return tuple(parent for parent in self._splits if parent not in inside)
 
     @property
@@ -191,13 +191,13 @@ class MappedTask(DecoratedTask):
         """The elements that this instance gets."""
         return self._row
 
-    def inputs_of(self, data: MultiTaskData, store: DataStoreDocument) -> object:
+    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """For an instance: its row, and the results of the other parents."""
-        return self._row, super().inputs_of(data, store)
+        return self._row, super().cache_inputs(data, store)
 
     def split(self, data: MultiTaskData) -> list[bytes]:
-        """The rows, each pickled. Raises the exceptions of `rows` and `pickled`."""
-        return self.pickled(self.rows(data, {}))
+        """The rows, each pickled. Raises the exceptions of `rows` and `dump_rows`."""
+        return self.dump_rows(self.rows(data, {}))
 
     def rows(self, data: MultiTaskData, counts: Mapping[str, int]) -> list[tuple[Any, ...]]:
         """The rows. `counts` are the lengths of the lists of parents whose elements come later; `Element` stands for
@@ -206,13 +206,15 @@ class MappedTask(DecoratedTask):
         Raises:
             UsageError: an argument of `map` is not a list, the lists have different lengths, or they are too long.
         """
-        values = _taken(data, self._parents) | {parent: [Element] * count for parent, count in counts.items()}
-        random_streams.share(map(values.get, self._shared))
-        lists = [replaced(each, lambda leaf: self._filled(leaf, values)) for each in self._lists]
-        for place, each in enumerate(lists, 1):
+        values = _pop_parent_results(data, self._parents) | {
+            parent: [Element] * count for parent, count in counts.items()
+        }
+        random_streams.reseed_shared(map(values.get, self._shared))
+        lists = [map_leaves(each, lambda leaf: self._substitute(leaf, values)) for each in self._lists]
+        for index, each in enumerate(lists, 1):
             if not isinstance(each, _LISTS):
                 raise UsageError(
-                    f"task {self.name!r} is mapped over {type(each).__name__} {each!r:.80} (argument {place}), which "
+                    f"task {self.name!r} is mapped over {type(each).__name__} {each!r:.80} (argument {index}), which "
                     "is no list; let the task that it comes from return a list or a tuple"
                 )
         lengths = [len(each) for each in lists]
@@ -222,12 +224,12 @@ class MappedTask(DecoratedTask):
             )
         if lengths[0] > MAX_ROWS:
             raise UsageError(
-                f"task {self.name!r} is mapped over {lengths[0]} elements, more than {MAX_ROWS}; {_CHUNKS}"
+                f"task {self.name!r} is mapped over {lengths[0]} elements, more than {MAX_ROWS}; {_CHUNKS_HINT}"
             )
         rows = list(zip(*lists, strict=True))
         if all(map(random_streams.are_leaves, lists)):
             return rows
-        return [*map(functools.partial(_with_own_streams, random_streams.Uses()), rows)]
+        return [*map(functools.partial(_with_own_streams, random_streams.UseCounter()), rows)]
 
     def labels(self, rows: Sequence[tuple[Any, ...]]) -> list[str]:
         """A short text for each row, with the names of the function's parameters; none if all elements come later."""
@@ -236,36 +238,36 @@ class MappedTask(DecoratedTask):
         parameters = _signature(self._function).parameters.values()
         names = [each.name for each in parameters if each.kind <= each.VAR_POSITIONAL]
         columns = {
-            names[place] if place < len(names) else f"{names[-1]}{place}": [row[place] for row in rows]
-            for place, cell in enumerate(rows[0] if rows else ())
+            names[index] if index < len(names) else f"{names[-1]}{index}": [row[index] for row in rows]
+            for index, cell in enumerate(rows[0] if rows else ())
             if cell is not Element
         }
         return labels_of(columns)
 
     @staticmethod
-    def pickled(rows: Iterable[tuple[Any, ...]], max_bytes: int | None = None) -> list[bytes]:
+    def dump_rows(rows: Iterable[tuple[Any, ...]], max_bytes: int | None = None) -> list[bytes]:
         """Each of these rows as bytes.
 
         Raises:
             PickleFailed: an element cannot be pickled, or all rows together are too large.
         """
-        made: list[bytes] = []
-        room, last = max_bytes or MAX_PAYLOAD_BYTES, None
+        pickles: list[bytes] = []
+        remaining_bytes, last = max_bytes or MAX_PAYLOAD_BYTES, None
         for row in rows:
             # In a map of a map, all rows are the same.
             is_same = last is not None and row[0] is Element and all(map(operator.is_, row, last))
-            made.append(made[-1] if is_same else dumps(row, max_bytes=room))
-            room, last = room - len(made[-1]), row
-        return made
+            pickles.append(pickles[-1] if is_same else dumps(row, max_bytes=remaining_bytes))
+            remaining_bytes, last = remaining_bytes - len(pickles[-1]), row
+        return pickles
 
     def for_instances(self) -> "MappedTask":
         """A copy without the lists that were known at the submission, of which each instance needs only its row."""
-        lean = copy.copy(self)
-        lean._lists = tuple(each if isinstance(each, ValueOf) else () for each in self._lists)
-        return lean
+        slim = copy.copy(self)
+        slim._lists = tuple(each if isinstance(each, ValueOf) else () for each in self._lists)
+        return slim
 
-    def become(
-        self, instance: str, row: bytes | MemoryFile | Returned, elements: Mapping[str | None, Any] | None = None
+    def bind_instance(
+        self, instance: str, row: bytes | MemoryFile | BorrowedValue, elements: Mapping[str | None, Any] | None = None
     ) -> None:
         """Turn this copy into the instance with that name. `elements` are the results of the instances that it follows,
         by the names of their mapped tasks.
@@ -278,32 +280,32 @@ class MappedTask(DecoratedTask):
             parent: Any = self._lists[column]
             if elements is None or parent.task not in elements:
                 raise UsageError(
-                    f"task {instance!r} has not got its element of {parent.task!r}, because an older build of MeshFlow "
-                    "has taken over its run; retry the run with this build"
+                    f"task {instance!r} has not got its element of {parent.task!r}, because a node of MeshFlow 0.1.0 "
+                    "has taken over its run; retry the run on nodes of this version"
                 )
             cells[column] = elements[parent.task]
         self._name, self._row, self._lists = instance, tuple(cells), ()
         self._shared = tuple([parent for parent in self._parents if parent not in self._splits])
 
-    def _filled(self, leaf: Any, values: Mapping[str, Any]) -> Any:
-        return self._row[leaf.column] if isinstance(leaf, Cell) else super()._filled(leaf, values)
+    def _substitute(self, leaf: Any, values: Mapping[str, Any]) -> Any:
+        return self._row[leaf.column] if isinstance(leaf, Cell) else super()._substitute(leaf, values)
 
 
 def _has_generators(returned: Sequence[object] | None) -> bool:
-    return returned is not None and any(random_streams.within(returned[0]))
+    return returned is not None and any(random_streams.generators_in(returned[0]))
 
 
-def _with_own_streams(uses: random_streams.Uses, row: tuple[Any, ...]) -> tuple[Any, ...]:
+def _with_own_streams(uses: random_streams.UseCounter, row: tuple[Any, ...]) -> tuple[Any, ...]:
     """The row, with other streams of the random generators that earlier rows have."""
-    if not (found := [each for cell in row for each in random_streams.within(cell)]):
+    if not (found := [each for cell in row for each in random_streams.generators_in(cell)]):
         return row
-    earlier = uses.counted(found)
-    copies = {id(each): random_streams.for_use(each, earlier[id(each)]) for each in found if earlier[id(each)]}
+    earlier = uses.count_uses(found)
+    copies = {id(each): random_streams.copy_for_use(each, earlier[id(each)]) for each in found if earlier[id(each)]}
 
     def own(leaf: object) -> object:
-        return copy.deepcopy(leaf, copies) if any(random_streams.within(leaf)) else leaf
+        return copy.deepcopy(leaf, copies) if any(random_streams.generators_in(leaf)) else leaf
 
-    return tuple(replaced(row, own)) if copies else row
+    return tuple(map_leaves(row, own)) if copies else row
 
 
 class TaskFunction(Generic[T]):
@@ -350,8 +352,8 @@ class TaskFunction(Generic[T]):
             PickleFailed: an argument cannot be pickled.
         """
         wiring = self._current_wiring()
-        name = wiring.free_name(self.name)
-        bound, parents = self._wired_call(wiring, name, arguments, keywords)
+        name = wiring.unique_name(self.name)
+        bound, parents = self._wire_call(wiring, name, arguments, keywords)
         task = DecoratedTask(
             name, self.function, bound.args, bound.kwargs, tuple(wiring.ordered(parents)), **self._options
         )
@@ -368,20 +370,20 @@ class TaskFunction(Generic[T]):
             PickleFailed: an argument cannot be pickled.
         """
         wiring = self._current_wiring()
-        name = wiring.free_name(self.name)
+        name = wiring.unique_name(self.name)
         if not lists:
             raise UsageError(f"{self.name}.map() needs something to map over; give it a list or a task as an argument")
-        for place, each in enumerate(lists, 1):
+        for index, each in enumerate(lists, 1):
             if not isinstance(each, (Handle, *_LISTS)):
                 raise UsageError(
-                    f"argument {place} of {self.name}.map() is {each!r:.80}, which is no list to map over; give it as "
+                    f"argument {index} of {self.name}.map() is {each!r:.80}, which is no list to map over; give it as "
                     "a keyword argument if all calls are to get the same"
                 )
         splits: dict[str, None] = {}
-        wire = _wire(wiring, name, splits)
-        columns = [_wired(each, wire, str(place), name) for place, each in enumerate(lists, 1)]
+        wire = _handle_replacer(wiring, name, splits)
+        columns = [_wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)]
         cells = tuple(Cell(column) for column in range(len(lists)))
-        bound, shared = self._wired_call(wiring, name, cells, keywords)
+        bound, shared = self._wire_call(wiring, name, cells, keywords)
         parents = splits | shared
         only_split = [parent for parent in splits if parent not in shared]
         task = MappedTask(
@@ -397,7 +399,7 @@ class TaskFunction(Generic[T]):
         return wiring.add(task, parents)
 
     def _current_wiring(self) -> Wiring:
-        wiring = current()
+        wiring = current_wiring()
         if wiring is None:
             raise UsageError(
                 f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
@@ -405,22 +407,22 @@ class TaskFunction(Generic[T]):
             )
         return wiring
 
-    def _wired_call(
+    def _wire_call(
         self, wiring: Wiring, name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]
     ) -> tuple[inspect.BoundArguments, dict[str, None]]:
         """A call with its handles replaced by placeholders, and the tasks to which the handles belong."""
-        bound = self._bound(arguments, keywords)
-        wiring.note_call(self.name, cast(FunctionType, self.function))
+        bound = self._bind(arguments, keywords)
+        wiring.record_call(self.name, cast(FunctionType, self.function))
         parents: dict[str, None] = {}
-        wire = _wire(wiring, name, parents)
+        wire = _handle_replacer(wiring, name, parents)
         for parameter, value in bound.arguments.items():
-            bound.arguments[parameter] = _wired(value, wire, parameter, name)
+            bound.arguments[parameter] = _wire_argument(value, wire, parameter, name)
         return bound, parents
 
-    def _bound(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> inspect.BoundArguments:
-        given = _given(self.function)
+    def _bind(self, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> inspect.BoundArguments:
+        injected = _injected(self.function)
         signature = _signature(self.function)
-        for name in given:
+        for name in injected:
             if name in keywords:
                 raise UsageError(f"task {self.name!r} is given {name!r} where it runs; leave it out of the call")
         try:
@@ -457,35 +459,37 @@ def task(function: Any = None, /, *, name: str | None = None, **options: Unpack[
     return lambda decorated: TaskFunction(decorated, name, **options)
 
 
-def _given_names(function: Callable[..., object]) -> list[str]:
+def _injected_names(function: Callable[..., object]) -> list[str]:
     """The parameters of the function that get their values where the task runs."""
     parameters = annotations.signature(function).parameters
-    return [name for name in _GIVEN if name in parameters and parameters[name].kind is inspect.Parameter.KEYWORD_ONLY]
+    return [
+        name for name in _INJECTED if name in parameters and parameters[name].kind is inspect.Parameter.KEYWORD_ONLY
+    ]
 
 
-def _remembered(find: Callable[[Callable[..., object]], T]) -> Callable[[Callable[..., object]], T]:
+def _weak_cache(find: Callable[[Callable[..., object]], T]) -> Callable[[Callable[..., object]], T]:
     """A cache that does not keep functions alive, because their closures may hold large data."""
     known: WeakKeyDictionary[Callable[..., object], T] = WeakKeyDictionary()
 
-    def remembered(function: Callable[..., object]) -> T:
+    def cached(function: Callable[..., object]) -> T:
         if function not in known:
             known[function] = find(function)
         return known[function]
 
-    return remembered
+    return cached
 
 
-def _open_signature(function: Callable[..., object]) -> inspect.Signature:
+def _public_signature(function: Callable[..., object]) -> inspect.Signature:
     """The parameters that a call of the task may give."""
-    whole, given = annotations.signature(function), _given(function)
-    return whole.replace(parameters=[each for each in whole.parameters.values() if each.name not in given])
+    signature, injected = annotations.signature(function), _injected(function)
+    return signature.replace(parameters=[each for each in signature.parameters.values() if each.name not in injected])
 
 
-_given = _remembered(_given_names)
-_signature = _remembered(_open_signature)
+_injected = _weak_cache(_injected_names)
+_signature = _weak_cache(_public_signature)
 
 
-def _taken(data: MultiTaskData, parents: Sequence[str]) -> dict[str, Any]:
+def _pop_parent_results(data: MultiTaskData, parents: Sequence[str]) -> dict[str, Any]:
     """The results of the parents, by name. They are removed from the data, so that a stopped task does not pass on the
     result of a parent as its own."""
     values = {}
@@ -496,7 +500,7 @@ def _taken(data: MultiTaskData, parents: Sequence[str]) -> dict[str, Any]:
     return values
 
 
-def _wire(wiring: Wiring, name: str, parents: dict[str, None]) -> Callable[[Any], Any]:
+def _handle_replacer(wiring: Wiring, name: str, parents: dict[str, None]) -> Callable[[Any], Any]:
     """The function that replaces handles in the arguments of the task `name`, and adds their tasks to `parents`."""
 
     def wire(leaf: Any) -> Any:
@@ -509,10 +513,10 @@ def _wire(wiring: Wiring, name: str, parents: dict[str, None]) -> Callable[[Any]
     return wire
 
 
-def _wired(value: Any, wire: Callable[[Any], Any], parameter: str, task: str) -> Any:
+def _wire_argument(value: Any, wire: Callable[[Any], Any], parameter: str, task: str) -> Any:
     """An argument in which handles were replaced by placeholders. It was checked that it can be sent."""
     try:
-        wired = replaced(value, wire)
+        wired = map_leaves(value, wire)
         dumps(wired)
     except RecursionError:
         raise UsageError(f"argument {parameter!r} of task {task!r} is nested too deep, or contains itself") from None

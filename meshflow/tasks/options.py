@@ -13,7 +13,7 @@ from meshflow.volumes.volume import Volume
 
 T = TypeVar("T")
 
-Given: TypeAlias = T | Callable[[MultiTaskData, DataStoreDocument], T]
+ValueOrCallable: TypeAlias = T | Callable[[MultiTaskData, DataStoreDocument], T]
 """A value, or a function of `(data, store)`, which is called once when the task runs and returns the value."""
 
 TaskCallback: TypeAlias = Callable[[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], Action | None]

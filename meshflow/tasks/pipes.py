@@ -17,13 +17,13 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
-from meshflow.tasks.shell_syntax import Outline, Part, Span, Unreadable, outline
+from meshflow.tasks.shell_syntax import Outline, Part, ShellSyntaxError, Span, outline
 
-_ANSWERING = re.compile(r"(z|bz|xz|zstd)?([ef]?grep|diff|cmp)|rg|pgrep")
+_QUERY_PROGRAMS = re.compile(r"(z|bz|xz|zstd)?([ef]?grep|diff|cmp)|rg|pgrep")
 """Programs for which the code 1 is an answer: nothing was found, or the files differ."""
 
 _SHELLS = ("sh", "bash", "dash", "ash")
-_TAKES_TEXT = re.compile(r"-[a-z]*c")
+_COMMAND_OPTION = re.compile(r"-[a-z]*c")
 
 _FUNCTIONS = """
 _meshflow_save() { _meshflow_code=$? _meshflow_options=$-; set +ex; };
@@ -64,7 +64,7 @@ trap '_code=$?; exit $((_code && _code != 151 ? _code : 1))' URG;
 line, so that the shell's messages have the right line numbers. 151 is the code of a `wait` that SIGURG interrupts."""
 
 
-def guarded(text: str) -> str:
+def guard_pipes(text: str) -> str:
     """The text for the shell, with pipes that fail if one of their parts does."""
     if "|" not in text or "PIPESTATUS" in text or "+o pipefail" in text:
         return text
@@ -73,40 +73,40 @@ def guarded(text: str) -> str:
         return text
     try:
         found = outline(text)
-    except Unreadable:
+    except ShellSyntaxError:
         return text
     reports, output = free[:2]
-    tested = _tested(found)
+    tested = _tested_spans(found)
     # A signal to `$!` must reach the program, and a program that is killed on purpose has not failed.
-    left_alone = found.background if any("kill" in program for program, _ in found.calls) else []
-    pipes = [pipe for pipe in found.pipes if not _is_within(pipe[0].span, left_alone)]
-    edits = [*_inner_texts(text, found)]
+    exempt = found.background if any("kill" in program for program, _ in found.calls) else []
+    pipes = [pipe for pipe in found.pipes if not _is_within(pipe[0].span, exempt)]
+    edits = [*_nested_edits(text, found)]
     for pipe in pipes:
         edits += _edits(text, pipe, reports, output, "go" if _is_within(pipe[0].span, tested) else "end")
     functions = " ".join(_FUNCTIONS.split()).replace("REPORTS", reports).replace("OUTPUT", output)
-    return f"{functions} {_edited(text, edits)}" if pipes else _edited(text, edits)
+    return f"{functions} {_apply_edits(text, edits)}" if pipes else _apply_edits(text, edits)
 
 
-def guarded_arguments(words: Sequence[str]) -> tuple[str, ...]:
+def guard_arguments(words: Sequence[str]) -> tuple[str, ...]:
     """A program and its arguments. If it is a shell with a text, this is guarded."""
-    at = _place_of_text(words)
-    return tuple(guarded(word) if place == at else word for place, word in enumerate(words))
+    at = _script_index(words)
+    return tuple(guard_pipes(word) if index == at else word for index, word in enumerate(words))
 
 
-def _place_of_text(words: Sequence[str]) -> int | None:
-    is_shell = len(words) > 2 and words[0].rpartition("/")[2] in _SHELLS and _TAKES_TEXT.fullmatch(words[1])
+def _script_index(words: Sequence[str]) -> int | None:
+    is_shell = len(words) > 2 and words[0].rpartition("/")[2] in _SHELLS and _COMMAND_OPTION.fullmatch(words[1])
     return 2 if is_shell else None
 
 
-def _inner_texts(text: str, found: Outline) -> Iterator[tuple[Span, str]]:
+def _nested_edits(text: str, found: Outline) -> Iterator[tuple[Span, str]]:
     """The edits for commands such as `bash -c 'a | b'`. A text in double quotes is only known when it runs."""
     for _, spans in found.calls:
         words = [text[slice(*span)] for span in spans[:3]]
-        if (at := _place_of_text(words)) and re.fullmatch(r"'[^']*'", words[at]) and "`" not in text:
-            yield spans[at], shlex.quote(guarded(words[at][1:-1]))
+        if (at := _script_index(words)) and re.fullmatch(r"'[^']*'", words[at]) and "`" not in text:
+            yield spans[at], shlex.quote(guard_pipes(words[at][1:-1]))
 
 
-def _tested(found: Outline) -> list[Span]:
+def _tested_spans(found: Outline) -> list[Span]:
     """The pieces whose exit codes the text looks at, with the functions that are called there."""
     tested, functions = [*found.tested], dict(found.functions)
     while called := {name for name, words in found.calls if name in functions and _is_within(words[0], tested)}:
@@ -142,11 +142,11 @@ def _name(text: str, part: Part) -> str:
     if variable and len(texts := re.findall(rf"\b{variable[1]}=('[^']*'|[^\s;]*)", text)) == 1:  # As of a placeholder.
         program = texts[0].rpartition("/")[2]
     name = re.sub(r"[^\w.-]", "", program, flags=re.ASCII)
-    is_answering = _ANSWERING.fullmatch(name) or (name == "ls" and "2>" in text[slice(*part.span)])
-    return f"+{name}" if is_answering else name or "-"
+    is_query = _QUERY_PROGRAMS.fullmatch(name) or (name == "ls" and "2>" in text[slice(*part.span)])
+    return f"+{name}" if is_query else name or "-"
 
 
-def _edited(text: str, edits: Iterable[tuple[Span, str]]) -> str:
+def _apply_edits(text: str, edits: Iterable[tuple[Span, str]]) -> str:
     pieces, at = [], 0
     for (start, end), new in sorted(edits, key=lambda edit: edit[0]):
         pieces += [text[at:start], new]

@@ -17,7 +17,7 @@ _FUNCTION = re.compile(r"(?:function[ \t]+([\w.:-]+)(?:[ \t]*\(\))?|([\w.:-]+)[ 
 _ENDS_OF_LISTS = ("", ")", "`", "}", ";;", ";&", ";;&", "then", "elif", "else", "fi", "do", "done", "esac")
 
 
-class Unreadable(Exception):
+class ShellSyntaxError(Exception):
     """The text has a syntax error, or a syntax that is not known here."""
 
 
@@ -34,7 +34,7 @@ class Part(NamedTuple):
     span: Span
     program: str
     """Its program without the folder; for a group or a loop, the last one in it. Empty if there is none."""
-    joining: Span | None = None
+    stderr_join: Span | None = None
     """The `&` of a `|&` behind it, by which its standard error goes into the pipe too."""
 
 
@@ -59,21 +59,21 @@ def outline(text: str) -> Outline:
     """
     found = Outline()
     try:
-        _Reader(text, found).commands("")
+        _Parser(text, found).commands("")
     except RecursionError:
-        raise Unreadable from None
+        raise ShellSyntaxError from None
     return found
 
 
-class _Reader:
+class _Parser:
     """Reads by recursive descent. Each method begins at `at`, and moves it behind what it has read."""
 
     def __init__(self, text: str, found: Outline) -> None:
         self._text = text
-        self._found = found
-        self._at = 0
+        self._outline = found
+        self._position = 0
         self._program = ""
-        self._documents: list[tuple[str, str]] = []
+        self._here_documents: list[tuple[str, str]] = []
         """The operators and delimiters of the here-documents that begin on the next line."""
         self._is_in_backquotes = False
 
@@ -83,50 +83,50 @@ class _Reader:
         while (token := self._next_after_lines()) not in _ENDS_OF_LISTS or (
             token == "`" and not self._is_in_backquotes
         ):
-            start = self._at
+            start = self._position
             self._alternatives()
-            if before is not None and "$?" in self._text[start : self._at]:
-                self._found.tested.append(before)
-            before = Span(start, self._at)
+            if before is not None and "$?" in self._text[start : self._position]:
+                self._outline.tested.append(before)
+            before = Span(start, self._position)
             if self._accept(";", "&") == "&":
-                self._found.background.append(before)
+                self._outline.background.append(before)
         if token not in ends:
-            raise Unreadable
-        self._at += len(token)
+            raise ShellSyntaxError
+        self._position += len(token)
         return token
 
     def _alternatives(self) -> None:
-        start = self._at
+        start = self._position
         self._pipe()
         while operator := self._accept("&&", "||"):
             if operator == "||":
-                self._found.tested.append(Span(start, self._at))
+                self._outline.tested.append(Span(start, self._position))
             self._next_after_lines()
             self._pipe()
 
     def _pipe(self) -> None:
-        start, is_negated = self._at, self._accept("!")
+        start, is_negated = self._position, self._accept("!")
         parts = [self._part()]
         while operator := self._accept("|", "|&"):
             if operator == "|&":
-                parts[-1] = parts[-1]._replace(joining=Span(self._at - 1, self._at))
+                parts[-1] = parts[-1]._replace(stderr_join=Span(self._position - 1, self._position))
             self._next_after_lines()
             parts.append(self._part())
         if len(parts) > 1:
-            self._found.pipes.append(parts)
+            self._outline.pipes.append(parts)
         if is_negated:
-            self._found.tested.append(Span(start, self._at))
+            self._outline.tested.append(Span(start, self._position))
 
     def _part(self) -> Part:
         token = self._next()
-        start = self._at
+        start = self._position
         if function := _FUNCTION.match(self._text, start):
-            self._at = function.end()
+            self._position = function.end()
             self._next_after_lines()
-            body = self._found.functions[function[1] or function[2]] = self._part().span
+            body = self._outline.functions[function[1] or function[2]] = self._part().span
             return Part(Span(start, body.end), "")
         is_compound = self._compound(token)
-        end = self._at
+        end = self._position
         words: list[Span] = []
         while True:
             self._next()
@@ -136,22 +136,22 @@ class _Reader:
                     break
                 if words or not _ASSIGNMENT.match(self._text, word.start):
                     words.append(word)
-            end = self._at
+            end = self._position
         if end == start or (is_compound and words):
-            raise Unreadable
+            raise ShellSyntaxError
         if not is_compound:
             self._program = self._text[slice(*words[0])].rpartition("/")[2].strip("'\"\\") if words else ""
-            self._found.calls.append((self._program, words))
+            self._outline.calls.append((self._program, words))
         return Part(Span(start, end), self._program)
 
     def _compound(self, token: str) -> bool:
         """Read a group, a condition or a loop, if `token` begins one."""
         if token not in ("(", "{", "if", "while", "until", "for", "case", "[["):
             return False
-        if self._text.startswith("((", self._at) and re.match(r"\(\([^()]*\)\)", self._text[self._at :]):
+        if self._text.startswith("((", self._position) and re.match(r"\(\([^()]*\)\)", self._text[self._position :]):
             self._arithmetic()
             return True
-        self._at += len(token)
+        self._position += len(token)
         match token:
             case "(" | "{":
                 self.commands(")" if token == "(" else "}")
@@ -175,9 +175,9 @@ class _Reader:
         return True
 
     def _condition(self, end: str) -> None:
-        start = self._at
+        start = self._position
         self.commands(end)
-        self._found.tested.append(Span(start, self._at))
+        self._outline.tested.append(Span(start, self._position))
 
     def _cases(self) -> None:
         while self._next_after_lines() != "esac":
@@ -190,46 +190,46 @@ class _Reader:
         """Read words and operators that form no command, and their end."""
         while (token := self._next_after_lines()) != end:
             if not token:
-                raise Unreadable
+                raise ShellSyntaxError
             word = self._word()
-            self._at += word.start == word.end
-        self._at += len(end)
+            self._position += word.start == word.end
+        self._position += len(end)
 
     def _redirection(self) -> bool:
-        found = _REDIRECTION.match(self._text, self._at)
+        found = _REDIRECTION.match(self._text, self._position)
         if found is None:
             return False
-        self._at = found.end()
+        self._position = found.end()
         self._next()
         target = self._word()
         if found[1] in ("<<", "<<-"):
-            self._documents.append((found[1], self._text[slice(*target)]))
+            self._here_documents.append((found[1], self._text[slice(*target)]))
         return True
 
     def _word(self) -> Span:
-        start = self._at
-        while sign := self._text[self._at : self._at + 1]:
-            if self._text.startswith(("<(", ">("), self._at):
-                self._at += 2
+        start = self._position
+        while sign := self._text[self._position : self._position + 1]:
+            if self._text.startswith(("<(", ">("), self._position):
+                self._position += 2
                 self.commands(")")
-            elif sign == "(" and _ASSIGNMENT.fullmatch(self._text, start, self._at):
+            elif sign == "(" and _ASSIGNMENT.fullmatch(self._text, start, self._position):
                 self._words_before(")")
             elif sign in " \t\n;&|()<>" or (sign == "`" and self._is_in_backquotes):
                 break
             else:
                 self._piece(is_quoted=False)
-        return Span(start, self._at)
+        return Span(start, self._position)
 
     def _piece(self, *, is_quoted: bool) -> None:
         """Read a character of a word, or all that it opens."""
-        opened = self._text[self._at : self._at + 3]
-        self._at += 1
+        opened = self._text[self._position : self._position + 3]
+        self._position += 1
         if opened.startswith("\\"):
-            self._at += 1
+            self._position += 1
         elif opened == "$((":
             self._arithmetic()
         elif opened.startswith("$("):
-            self._at += 1
+            self._position += 1
             self.commands(")")
         elif opened.startswith("${"):
             self._pieces_before("}", is_quoted=is_quoted)
@@ -238,71 +238,71 @@ class _Reader:
         elif opened.startswith('"'):
             self._pieces_before('"', is_quoted=True)
         elif opened.startswith("'") and not is_quoted:
-            self._at = self._matched(r"[^']*'").end()
+            self._position = self._match(r"[^']*'").end()
 
     def _pieces_before(self, end: str, *, is_quoted: bool) -> None:
-        while not self._text.startswith(end, self._at):
-            if self._at >= len(self._text):
-                raise Unreadable
+        while not self._text.startswith(end, self._position):
+            if self._position >= len(self._text):
+                raise ShellSyntaxError
             self._piece(is_quoted=is_quoted)
-        self._at += 1
+        self._position += 1
 
     def _arithmetic(self) -> None:
         depth = 0
-        while sign := self._text[self._at : self._at + 1]:
+        while sign := self._text[self._position : self._position + 1]:
             depth += (sign == "(") - (sign == ")")
             self._piece(is_quoted=True)
             if not depth:
                 return
-        raise Unreadable
+        raise ShellSyntaxError
 
     def _backquotes(self) -> None:
-        inside = self._matched(r"(?:[^`\\]|\\.)*`")
+        inside = self._match(r"(?:[^`\\]|\\.)*`")
         if not re.search(r'\\[`$\\"]', inside[0]):  # The shell removes these backslashes before it reads the rest.
             self._is_in_backquotes = True
             self.commands("`")
             self._is_in_backquotes = False
-        self._at = inside.end()
+        self._position = inside.end()
 
-    def _matched(self, pattern: str) -> re.Match[str]:
-        found = re.compile(pattern, re.DOTALL).match(self._text, self._at)
+    def _match(self, pattern: str) -> re.Match[str]:
+        found = re.compile(pattern, re.DOTALL).match(self._text, self._position)
         if found is None:
-            raise Unreadable
+            raise ShellSyntaxError
         return found
 
     def _next(self) -> str:
         """Skip blanks and a comment. Returns the operator or the unquoted word that follows, else one character."""
-        self._at = self._matched(_BLANKS).end()
-        found = _OPERATOR.match(self._text, self._at) or _PLAIN_WORD.match(self._text, self._at)
-        return found[0] if found else self._text[self._at : self._at + 1]
+        self._position = self._match(_BLANKS).end()
+        found = _OPERATOR.match(self._text, self._position) or _PLAIN_WORD.match(self._text, self._position)
+        return found[0] if found else self._text[self._position : self._position + 1]
 
     def _accept(self, *tokens: str) -> str:
         """Read the next token if it is one of these, and return it."""
         token = self._next()
         if token not in tokens:
             return ""
-        self._at += len(token)
+        self._position += len(token)
         return token
 
     def _next_after_lines(self) -> str:
         """As `_next`, after all ends of lines and their here-documents."""
         while self._accept("\n"):
-            documents, self._documents = self._documents, []
+            documents, self._here_documents = self._here_documents, []
             for operator, delimiter in documents:
-                self._document(operator, delimiter)
+                self._here_document(operator, delimiter)
         return self._next()
 
-    def _document(self, operator: str, delimiter: str) -> None:
+    def _here_document(self, operator: str, delimiter: str) -> None:
         plain = re.sub(r"['\"\\]", "", delimiter)
         is_over = False
-        while not is_over and self._at < len(self._text):
-            line = self._matched(r"[^\n]*")[0]
+        while not is_over and self._position < len(self._text):
+            line = self._match(r"[^\n]*")[0]
             is_over = (line.lstrip("\t") if operator == "<<-" else line) == plain
             if is_over or plain != delimiter:
-                self._at += len(line)
-            while (sign := self._text[self._at : self._at + 1]) not in ("\n", ""):
+                self._position += len(line)
+            while (sign := self._text[self._position : self._position + 1]) not in ("\n", ""):
                 if sign == '"':
-                    self._at += 1
+                    self._position += 1
                 else:
                     self._piece(is_quoted=True)
-            self._at = min(self._at + 1, len(self._text))
+            self._position = min(self._position + 1, len(self._text))

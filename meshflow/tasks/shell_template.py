@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from meshflow.errors import UsageError
 
 _DOLLAR = re.compile(r"\$(?:(?P<escaped>\$)|(?P<named>[A-Za-z_]\w*)|\{(?P<braced>[A-Za-z_]\w*)\})", re.ASCII)
-_WORD_BORDERS = " \t\n;&|("
+_WORD_SEPARATORS = " \t\n;&|("
 
 
 class Place(NamedTuple):
@@ -34,7 +34,7 @@ class _Context(NamedTuple):
     quote: str
 
 
-_BARE = _Context("", "")
+_UNQUOTED = _Context("", "")
 
 
 class ShellTemplate:
@@ -48,7 +48,7 @@ class ShellTemplate:
         self._parts = tuple(_Scanner(text).parts())
         self.names = tuple(dict.fromkeys(part.name for part in self._parts if isinstance(part, Place)))
 
-    def filled(self, values: Mapping[str, Any]) -> str:
+    def render(self, values: Mapping[str, Any]) -> str:
         """The text for the shell. A list becomes several arguments; within quotes, it becomes one text with blanks."""
         assignments: list[str] = []
 
@@ -56,18 +56,18 @@ class ShellTemplate:
             assignments.append(f"_meshflow_{len(assignments)}={shlex.quote(text)}; ")
             return f"${{_meshflow_{len(assignments) - 1}}}"
 
-        def filling(place: Place) -> str:
+        def expand_placeholder(place: Place) -> str:
             value = values[place.name]
             match place.quote:
                 case "":
                     items = value if isinstance(value, list | tuple) else [value]
                     return " ".join(f'"{expansion(str(item))}"' for item in items)
                 case "'":
-                    return f"""'"{expansion(_joined(value))}"'"""
+                    return f"""'"{expansion(_join(value))}"'"""
                 case _:
-                    return expansion(_joined(value))
+                    return expansion(_join(value))
 
-        command = "".join(filling(part) if isinstance(part, Place) else part for part in self._parts)
+        command = "".join(expand_placeholder(part) if isinstance(part, Place) else part for part in self._parts)
         return "".join(assignments) + command
 
 
@@ -85,7 +85,7 @@ class ArgumentsTemplate:
         places = [part for word in self._words for part in word if isinstance(part, Place)]
         self.names = tuple(dict.fromkeys(place.name for place in places))
 
-    def filled(self, values: Mapping[str, Any]) -> tuple[str, ...]:
+    def render(self, values: Mapping[str, Any]) -> tuple[str, ...]:
         """The program and its arguments. A word that consists only of a placeholder for a list becomes several
         arguments."""
         words: list[str] = []
@@ -94,11 +94,11 @@ class ArgumentsTemplate:
             if len(filled) == 1 and isinstance(filled[0], list | tuple):
                 words += map(str, filled[0])
             else:
-                words.append("".join(map(_joined, filled)))
+                words.append("".join(map(_join, filled)))
         return tuple(words)
 
 
-def _joined(value: object) -> str:
+def _join(value: object) -> str:
     """The text of a value that is only a part of an argument."""
     return " ".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
 
@@ -130,77 +130,81 @@ class _Scanner:
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._at = 0
-        self._around = [_BARE]
-        self._has_document = False
-        self._is_in_document = False
+        self._position = 0
+        self._contexts = [_UNQUOTED]
+        self._has_here_document = False
+        self._is_in_here_document = False
 
     def parts(self) -> Iterator[str | Place]:
         """The text for the shell, and the placeholders in it."""
-        while self._at < len(self._text):
-            if self._text[self._at] == "$":
+        while self._position < len(self._text):
+            if self._text[self._position] == "$":
                 yield self._after_dollar()
             else:
                 yield self._literal()
 
-    def _take(self, count: int) -> str:
-        taken = self._text[self._at : self._at + count]
-        self._at += count
-        return taken
+    def _consume(self, count: int) -> str:
+        text = self._text[self._position : self._position + count]
+        self._position += count
+        return text
 
     def _after_dollar(self) -> str | Place:
-        found = _dollar(self._text, self._at)
-        self._at = found.end()
-        quote = self._around[-1].quote
+        found = _dollar(self._text, self._position)
+        self._position = found.end()
+        quote = self._contexts[-1].quote
         if not found["escaped"]:
-            if self._is_in_document:
+            if self._is_in_here_document:
                 raise UsageError(
                     f"command {self._text!r} has the placeholder {found[0]!r} behind a here-document, where it cannot "
                     "be quoted; use printf, or a command of its own"
                 )
             return Place(found["named"] or found["braced"], quote)
-        if quote == "'" or not self._text.startswith("(", self._at):
+        if quote == "'" or not self._text.startswith("(", self._position):
             return "$"
-        if self._text.startswith("((", self._at):
-            self._around += [_Context(")", '"')] * 2
-            return "$" + self._take(2)
-        self._around.append(_Context(")", ""))
-        return "$" + self._take(1)
+        if self._text.startswith("((", self._position):
+            self._contexts += [_Context(")", '"')] * 2
+            return "$" + self._consume(2)
+        self._contexts.append(_Context(")", ""))
+        return "$" + self._consume(1)
 
     def _literal(self) -> str:
         """The next character that is not a dollar sign, with the characters that belong to it."""
-        closing, quote = self._around[-1]
-        sign = self._text[self._at]
+        closing, quote = self._contexts[-1]
+        sign = self._text[self._position]
         if sign == closing:
-            self._around.pop()
+            self._contexts.pop()
         elif closing == "'":
             pass
         elif sign == "\\":
             return self._escaped()
         elif sign == "`":
-            self._around.append(_Context("`", ""))
+            self._contexts.append(_Context("`", ""))
         elif closing != '"':
             if sign == "(":
-                self._around.append(_Context(")", quote))
+                self._contexts.append(_Context(")", quote))
             elif sign in "'\"" and not quote:
-                self._around.append(_Context(sign, sign))
-            elif sign == "#" and not quote and (self._at == 0 or self._text[self._at - 1] in _WORD_BORDERS):
+                self._contexts.append(_Context(sign, sign))
+            elif (
+                sign == "#"
+                and not quote
+                and (self._position == 0 or self._text[self._position - 1] in _WORD_SEPARATORS)
+            ):
                 return self._comment()
-            elif not quote and self._text.startswith("<<", self._at):
-                self._has_document = True
-        self._is_in_document = self._is_in_document or (sign == "\n" and self._has_document)
-        return self._take(1)
+            elif not quote and self._text.startswith("<<", self._position):
+                self._has_here_document = True
+        self._is_in_here_document = self._is_in_here_document or (sign == "\n" and self._has_here_document)
+        return self._consume(1)
 
     def _escaped(self) -> str:
-        if self._text.startswith("\\$$", self._at):
-            self._at += 3
+        if self._text.startswith("\\$$", self._position):
+            self._position += 3
             return "\\$"
-        if self._text.startswith("\\$", self._at):
+        if self._text.startswith("\\$", self._position):
             raise UsageError(
                 f"command {self._text!r} has a backslash before a placeholder; write \\$$ for a plain dollar"
             )
-        return self._take(2)
+        return self._consume(2)
 
     def _comment(self) -> str:
-        end = self._text.find("\n", self._at)
-        return self._take((len(self._text) if end < 0 else end) - self._at)
+        end = self._text.find("\n", self._position)
+        return self._consume((len(self._text) if end < 0 else end) - self._position)

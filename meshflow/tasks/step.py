@@ -21,14 +21,16 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
+from meshflow.moved import former_names
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileNames
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.variables import Variables
-from meshflow.volumes.made_files import MADE, note_made, own_files
+from meshflow.volumes.made_files import OUTPUTS_KEY, outputs_by_name, record_outputs
 from meshflow.volumes.volume import Volume
 
 
+@former_names(gives="result_names")
 class Step(BaseTask):
     """A task with an executor. Derive from it, set `KINDS`, and implement `run`."""
 
@@ -73,7 +75,7 @@ class Step(BaseTask):
             UsageError: the executor is of another kind, a file name is invalid, or an option is out of its range.
         """
         super().__init__(name, **options)
-        self._executor = None if executor is None else self._accepted(executor)
+        self._executor = None if executor is None else self._validate_executor(executor)
         self._own_env = {key: str(value) for key, value in (env or {}).items()}
         if inputs:
             self._inputs = FileNames(inputs)
@@ -104,7 +106,7 @@ class Step(BaseTask):
         return bool(self._inputs or self._outputs)
 
     @property
-    def gives(self) -> tuple[str, ...]:
+    def result_names(self) -> tuple[str, ...]:
         """The names of the values that it adds to the data."""
         return ()
 
@@ -113,12 +115,12 @@ class Step(BaseTask):
         """Raises: as `check_file_order`."""
         from meshflow.tasks.file_order import StepFiles, check_file_order  # Few workflows need it.
 
-        given = {name for dag in dags for task in dag.tasks if isinstance(task, Step) for name in task.gives}
+        given = {name for dag in dags for task in dag.tasks if isinstance(task, Step) for name in task.result_names}
         known = {name: value for name, value in arguments.items() if name not in given}  # Results take precedence.
 
         def files(step: Step) -> StepFiles:
             values = known | step._vars
-            inputs, outputs = step._inputs.known(values, step.implied_inputs), step._outputs.known(values)
+            inputs, outputs = step._inputs.static_keys(values, step.implied_inputs), step._outputs.static_keys(values)
             may_wait = step._callback_init is not None or step._callback_finally is not None
             return StepFiles(step.name, step._volume, inputs, outputs, may_wait)
 
@@ -132,11 +134,11 @@ class Step(BaseTask):
         Raises:
             UsageError: the executor is of a kind that cannot run it.
         """
-        placed = copy(self)
-        placed._executor = self._accepted(executor)
+        step = copy(self)
+        step._executor = self._validate_executor(executor)
         if volume is not None:
-            placed._volume = volume
-        return placed
+            step._volume = volume
+        return step
 
     def check(self, names: Collection[str]) -> None:
         """Refuse a step that needs a value which is neither among `names` nor a variable of its executor, or that has
@@ -162,9 +164,11 @@ class Step(BaseTask):
             )
 
     @contextmanager
-    def _staged(self, data: MultiTaskData, store: DataStoreDocument, kept: str | None = None) -> Iterator[Path | None]:
+    def _staged(
+        self, data: MultiTaskData, store: DataStoreDocument, report: str | None = None
+    ) -> Iterator[Path | None]:
         """The working folder with the inputs; None if there are no files. The outputs are copied from it when the block
-        has ended without an error. `kept` names an output that is copied even after an error.
+        has ended without an error. `report` names an output that is copied even after an error.
 
         Raises: as `Staging.folder`, and:
             UnresolvedName: the name of a file has a placeholder for which there is no value.
@@ -175,10 +179,12 @@ class Step(BaseTask):
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
         variables = Variables(self._vars, data, store)
-        inputs = self._inputs.filled(self.name, variables)
-        outputs = self._outputs.filled(self.name, variables)
+        inputs = self._inputs.render(self.name, variables)
+        outputs = self._outputs.render(self.name, variables)
         staging = Staging(self.name, self._volume, data)
-        with staging.folder([*chain(*inputs.values())], [str(key) for key in chain(*outputs.values())], kept) as folder:
+        with staging.folder(
+            [*chain(*inputs.values())], [str(key) for key in chain(*outputs.values())], report
+        ) as folder:
             yield folder
         self.staged_bytes = {
             name: sum(staging.sizes[str(each)] for each in files) for name, files in (inputs | outputs).items()
@@ -194,39 +200,45 @@ class Step(BaseTask):
         return self._inputs.placeholders + self._outputs.placeholders
 
     @property
-    def has_own_inputs(self) -> bool:
+    def has_declared_inputs_only(self) -> bool:
         """Whether it only uses the values and files that it names, and passes on all other data unchanged."""
         is_known = self.value_names is not None and type(self).__module__.startswith("meshflow.")
         return is_known and not self._has_callbacks
 
-    def inputs_of(self, data: MultiTaskData, store: DataStoreDocument) -> object:
+    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """The values that it names, and the checksums of its input files.
 
         Raises: as `_staged`.
         """
         variables = Variables(self._vars, data, store)
         files = self._checksums(data, variables)
-        if not self.has_own_inputs:
-            return super().inputs_of(data, store), files
+        if not self.has_declared_inputs_only:
+            return super().cache_inputs(data, store), files
         return [variables.get(name) for name in self.value_names or () if name not in self._vars], files
 
-    def with_result(self, data: MultiTaskData, earlier: MultiTaskData) -> MultiTaskData:
-        """The result for this data of a step that `has_own_inputs`, from its result for the same inputs."""
-        for name in self.gives:
-            data[name] = earlier[name]
-        if made := own_files(earlier.default_dataset.get(MADE, {}), earlier.default_dataset.task_history[-1]):
-            note_made(data, self.name, {key: of if isinstance(of, tuple) else (of,) for key, of in made.items()})
+    def from_cached_result(self, data: MultiTaskData, cached: MultiTaskData) -> MultiTaskData:
+        """The result for this data of a step that `has_declared_inputs_only`, from its result for the same inputs."""
+        for name in self.result_names:
+            data[name] = cached[name]
+        if outputs := outputs_by_name(
+            cached.default_dataset.get(OUTPUTS_KEY, {}), cached.default_dataset.task_history[-1]
+        ):
+            record_outputs(
+                data,
+                self.name,
+                {key: files if isinstance(files, tuple) else (files,) for key, files in outputs.items()},
+            )
             from meshflow.volumes import old_files  # Few steps need it.
 
-            old_files.name_in_outputs(data, self.name)
-        return self._handed_on(Action(data)).data
+            old_files.warn_of_outputs(data, self.name)
+        return self._finalize_result(Action(data)).data
 
     def _checksums(self, data: MultiTaskData, variables: Variables) -> list[tuple[str, object]]:
         if not self._inputs:
             return []
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
-        inputs = self._inputs.filled(self.name, variables)
+        inputs = self._inputs.render(self.name, variables)
         return sorted(Staging(self.name, self._volume, data).checksums([*chain(*inputs.values())]).items())
 
     @property
@@ -239,7 +251,7 @@ class Step(BaseTask):
         """Values that no variable of a run replaces. They may be `Spelled`."""
         return {**self.spellings, **({} if self._executor is None else self._executor.vars)}
 
-    def _accepted(self, executor: StepExecutor) -> StepExecutor:
+    def _validate_executor(self, executor: StepExecutor) -> StepExecutor:
         if executor.kind not in self.kinds:
             raise UsageError(
                 f"task {self.name!r} cannot run on executor {executor.name!r}, which is of the kind {executor.kind!r}; "

@@ -26,9 +26,9 @@ class StepFailed(WorkflowError):
 
     def __init__(self, task: str, result: StepResult, why: str = "") -> None:
         last = "\n".join("".join(result.stderr[-1:]).splitlines()[-_REPORTED_LINES:])
-        said = f": {why}" if why else f"; its last lines on stderr:\n{last}" if last else ""
+        detail = f": {why}" if why else f"; its last lines on stderr:\n{last}" if last else ""
         cause = f" ({strsignal(-result.code)})" if result.code < 0 else ""
-        super().__init__(f"task {task!r} ended with code {result.code}{cause}{said}")
+        super().__init__(f"task {task!r} ended with code {result.code}{cause}{detail}")
         self.task = task
         self.result = result
         self._why = why

@@ -37,7 +37,7 @@ __all__ = [
     "save_file",
 ]
 
-_HOMES = {
+_MODULES = {
     "BadKey": "keys",
     "BadVolume": "volume",
     "FileChanged": "storage",
@@ -54,8 +54,8 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)
+    value: object = getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
     globals()[name] = value
     return value

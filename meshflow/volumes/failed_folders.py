@@ -1,7 +1,7 @@
 """Keeps the working folders of steps that failed or were killed, because their logs and parts of results show why.
 
 Invariants:
-1. A folder stays for `KEPT_DAYS`. The next step on this host removes it then.
+1. A folder stays for `RETENTION_DAYS`. The next step on this host removes it then.
 2. Beside the newest one, there are at most `_MAX_COUNT`, which use at most a tenth of the free disk space. Newer ones
    take precedence.
 """
@@ -14,49 +14,49 @@ from pathlib import Path
 
 from meshflow.volumes.kept_files import private_folder
 
-KEPT_DAYS = 7
+RETENTION_DAYS = 7
 
 _KIND = "failed"
 _MAX_COUNT = 500
-_PART_OF_FREE = 10
+_FREE_SPACE_DIVISOR = 10
 
 
-def keep(folder: Path) -> Path:
+def retain(folder: Path) -> Path:
     """Move a working folder among them, and return its new path.
 
     Raises:
         OSError: it cannot be moved.
     """
     top = private_folder(_KIND)
-    kept = folder.rename(top / folder.name.rpartition("-")[2])
-    os.utime(kept)
-    room = _room_bytes(top)
-    for count, other in enumerate(path for _, path in _newest_first() if path != kept):
-        if count < _MAX_COUNT and (size := _size_bytes(other)) <= room:
-            room -= size
+    retained = folder.rename(top / folder.name.rpartition("-")[2])
+    os.utime(retained)
+    budget_bytes = _budget_bytes(top)
+    for count, other in enumerate(path for _, path in _newest_first() if path != retained):
+        if count < _MAX_COUNT and (size := _size_bytes(other)) <= budget_bytes:
+            budget_bytes -= size
         else:
             shutil.rmtree(other, ignore_errors=True)
-    return kept
+    return retained
 
 
 def remove_old() -> None:
     """Remove those whose time is over."""
-    for kept_at, path in _newest_first():
-        if time.time() - kept_at > KEPT_DAYS * 86400:
+    for retained_at, path in _newest_first():
+        if time.time() - retained_at > RETENTION_DAYS * 86400:
             shutil.rmtree(path, ignore_errors=True)
 
 
 def _newest_first() -> list[tuple[float, Path]]:
     found = []
     with suppress(OSError):
-        for path in private_folder(_KIND, may_make=False).iterdir():
+        for path in private_folder(_KIND, may_create=False).iterdir():
             with suppress(OSError):  # Other processes also remove them.
                 found.append((path.lstat().st_mtime, path))
     return sorted(found, reverse=True)
 
 
-def _room_bytes(top: Path) -> int:
-    return shutil.disk_usage(top).free // _PART_OF_FREE
+def _budget_bytes(top: Path) -> int:
+    return shutil.disk_usage(top).free // _FREE_SPACE_DIVISOR
 
 
 def _size_bytes(folder: Path) -> int:

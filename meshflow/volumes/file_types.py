@@ -21,7 +21,7 @@ GROUP = "meshflow.file_types"
 PLAIN = "bytes"
 """The type of a file without a known type."""
 
-_REMEDY = ", or name its code page, such as cp1252, cp1250, cp850 or cp932: load_file(file, encoding=...)"
+_ENCODING_HINT = ", or name its code page, such as cp1252, cp1250, cp850 or cp932: load_file(file, encoding=...)"
 _WIDE_LINE = re.compile(rb"[ -~]\0+[\r\n]\0|\0[ -~]\0+[\r\n]|\A(?:(?:\0[\t -~]){2,}+|(?:[\t -~]\0){4,}+)\Z")
 """The end of a line in UTF-16, or its only line. Without a byte order mark, such a text may be valid UTF-8 too."""
 
@@ -94,7 +94,7 @@ def _load_yaml(file: BinaryIO) -> Any:
     return parse_yaml(_text_of(file), "it", "data")
 
 
-def load_first_yaml(file: BinaryIO) -> Any:
+def load_legacy_yaml(file: BinaryIO) -> Any:
     """The first release, like PyYAML, wrote texts such as `12e3` without quotes."""
     import yaml
 
@@ -121,11 +121,11 @@ def _load_text(file: BinaryIO) -> str:
     with suppress(UnicodeDecodeError):
         if not _is_other_encoding(data):
             return data.decode("utf-8-sig")  # As all texts here are saved, with any characters.
-    return to_text(data, "it", _REMEDY)
+    return to_text(data, "it", _ENCODING_HINT)
 
 
 def _text_of(file: BinaryIO) -> str:
-    return to_text(file.read(), "it", _REMEDY)
+    return to_text(file.read(), "it", _ENCODING_HINT)
 
 
 def _save_array(value: Any, file: BinaryIO) -> None:

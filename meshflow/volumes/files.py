@@ -10,8 +10,8 @@ from meshflow.config.document import naming
 from meshflow.config.texts import BadText, lookalike
 from meshflow.errors import UsageError
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.file_types import PLAIN, FileType, find_file_type, load_first_yaml, type_of_name
-from meshflow.volumes.keys import checked_key, is_tree
+from meshflow.volumes.file_types import PLAIN, FileType, find_file_type, load_legacy_yaml, type_of_name
+from meshflow.volumes.keys import is_tree, validate_key
 from meshflow.volumes.storage import Storage
 from meshflow.volumes.volume import Volume
 
@@ -32,9 +32,9 @@ def save_file(value: Any, key: str, volume: Volume, type: str | FileType | None 
         UsageError: the type cannot write this value.
         VolumeFailed: the volume cannot be reached, or is full.
     """
-    if is_tree(checked_key(key)):
+    if is_tree(validate_key(key)):
         raise UsageError(f"a value cannot be saved as {key!r}, which stands for a directory; leave out the last slash")
-    file_type = _found(type_of_name(key) if type is None else type)
+    file_type = _resolve_type(type_of_name(key) if type is None else type)
     if type is None and file_type.name == PLAIN and not isinstance(value, bytes) and _is_array(value):
         raise UsageError(
             f"an array cannot be saved as {key!r}, because the type of this name is not known; name another type, such "
@@ -67,21 +67,21 @@ def load_file(ref: FileRef, type: str | FileType | None = None, *, encoding: str
     """
     if not isinstance(ref, FileRef):
         raise UsageError(f"{ref!r:.80} is no file on a volume; give what save_file has returned")
-    file_type = _found(ref.type if type is None else type)
-    is_of_first_release = getattr(ref, "mode", None) is None  # All later references have one.
-    load = load_first_yaml if file_type.name == "yaml" and is_of_first_release else file_type.load
+    file_type = _resolve_type(ref.type if type is None else type)
+    is_legacy = getattr(ref, "mode", None) is None  # All later references have one.
+    load = load_legacy_yaml if file_type.name == "yaml" and is_legacy else file_type.load
     with Storage(ref.volume).opened(ref) as file, naming(ref.key, Exception):
         return load(file if encoding is None else _in_utf8(file.read(), encoding))
 
 
 def _in_utf8(data: bytes, encoding: str) -> BytesIO:
     try:
-        return _marked(data.decode(encoding).encode())
+        return _mark_utf8(data.decode(encoding).encode())
     except (LookupError, UnicodeError) as problem:
         raise BadText(f"it cannot be read as {encoding}: {problem}") from None
 
 
-def _marked(data: bytes) -> BytesIO:
+def _mark_utf8(data: bytes) -> BytesIO:
     """UTF-8 in which no other encoding is guessed."""
     return BytesIO(BOM_UTF8 + data if lookalike(data) else data)
 
@@ -95,5 +95,5 @@ def _is_array(value: Any) -> bool:
     return view.ndim != 1 or view.format not in (("B",) if hasattr(value, "dtype") else ("B", "b", "c"))
 
 
-def _found(given: str | FileType) -> FileType:
+def _resolve_type(given: str | FileType) -> FileType:
     return given if isinstance(given, FileType) else find_file_type(given)

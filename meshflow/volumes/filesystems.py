@@ -27,7 +27,7 @@ _SSH = ("sftp", "ssh")
 _SFTP = {"timeout": 30.0}
 """The seconds within which a server must accept the login."""
 
-_SILENCE_S = 60.0
+_SSH_TIMEOUT_S = 60.0
 """The maximum silence of an SSH file server after a request, in seconds."""
 
 _DEFAULTS: dict[str, dict[str, Any]] = {"s3": _S3, "s3a": _S3, "sftp": _SFTP, "ssh": _SFTP}
@@ -41,11 +41,13 @@ def open_filesystem(volume: Volume) -> tuple[Any, str]:
     """
     from fsspec.core import url_to_fs
 
-    options = _DEFAULTS.get(volume.url.partition("://")[0], {}) | volume.options_here()
-    for place, link in enumerate(re.split(r"::(?=\w+://)", volume.url)):  # fsspec chains filesystems so.
+    options = _DEFAULTS.get(volume.url.partition("://")[0], {}) | volume.resolved_options()
+    for index, link in enumerate(re.split(r"::(?=\w+://)", volume.url)):  # fsspec chains filesystems so.
         if (protocol := link.partition("://")[0]) in _SSH:
             options = (
-                options | {protocol: _checking(link, options.get(protocol, {}))} if place else _checking(link, options)
+                options | {protocol: _with_host_key_check(link, options.get(protocol, {}))}
+                if index
+                else _with_host_key_check(link, options)
             )
     fs, top = url_to_fs(volume.url, **options)
     if "sftp" in fs.protocol:
@@ -53,11 +55,11 @@ def open_filesystem(volume: Volume) -> tuple[Any, str]:
         if transport is None or not transport.is_active():  # Otherwise, fsspec would keep it.
             fs.clear_instance_cache()
             fs, top = url_to_fs(volume.url, **options)
-        fs.ftp.get_channel().settimeout(_SILENCE_S)
+        fs.ftp.get_channel().settimeout(_SSH_TIMEOUT_S)
     return fs, top.rstrip("/")
 
 
-def _checking(url: str, options: Mapping[str, Any]) -> dict[str, Any]:
+def _with_host_key_check(url: str, options: Mapping[str, Any]) -> dict[str, Any]:
     """The options of an SSH server with the check of its key."""
     own, parts = dict(options), urlsplit(url)
     host, port = own.get("host") or parts.hostname or "", int(own.get("port") or parts.port or 22)
@@ -67,7 +69,7 @@ def _checking(url: str, options: Mapping[str, Any]) -> dict[str, Any]:
     return own | {"transport_factory": KnownHost(host, port, file, accepts_new)}
 
 
-def give_up(fs: Any) -> None:
+def close_filesystem(fs: Any) -> None:
     """Forget a failed filesystem, so that no other user gets its connection, which may be half dead."""
     if "sftp" in fs.protocol:
         fs.client.close()

@@ -18,14 +18,14 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-_PART_OF_FREE = 10
+_FREE_SPACE_DIVISOR = 10
 _MAX_COUNT = 10_000
 """The maximum number of files and links. All of them are checked when one is added."""
 
 _BLOCK_BYTES = 1 << 20
 
 
-def note(state: str, sha256: str) -> None:
+def record_checksum(state: str, sha256: str) -> None:
     """Store the checksum of the file with this `state`, a digest of the information of the volume about it."""
     with suppress(OSError):
         link = _folder() / f"@{state}"
@@ -33,8 +33,8 @@ def note(state: str, sha256: str) -> None:
         link.symlink_to(sha256)
 
 
-def take(state: str, target: Path, changed_at: float = 0.0) -> tuple[int, str] | None:
-    """Copy the file with this `state` (see `note`) into a new one. Returns its size and checksum, or None if it is not
+def fetch(state: str, target: Path, changed_at: float = 0.0) -> tuple[int, str] | None:
+    """Copy the file with this `state` (see `record_checksum`) into a new one. Returns its size and checksum, or None if it is not
     here. Notes count only if they are later than `changed_at`, in seconds since the epoch."""
     with suppress(OSError):
         folder = _folder()
@@ -42,20 +42,20 @@ def take(state: str, target: Path, changed_at: float = 0.0) -> tuple[int, str] |
         if link.lstat().st_mtime <= changed_at:
             return None
         sha256 = os.readlink(link)
-        kept = folder / sha256
+        cached = folder / sha256
         digest, size = hashlib.sha256(), 0
-        with kept.open("rb") as source, target.open("wb") as copy:
+        with cached.open("rb") as source, target.open("wb") as copy:
             while block := source.read(_BLOCK_BYTES):
                 digest.update(block)
                 size += copy.write(block)
         if digest.hexdigest() == sha256:
-            os.utime(kept)
+            os.utime(cached)
             return size, sha256
-        kept.unlink()
+        cached.unlink()
     return None
 
 
-def keep(files: Iterable[tuple[Path, str]]) -> None:
+def add(files: Iterable[tuple[Path, str]]) -> None:
     """Keep files that their step no longer needs, with their checksums."""
     with suppress(OSError):
         folder = None
@@ -65,21 +65,21 @@ def keep(files: Iterable[tuple[Path, str]]) -> None:
                 path.replace(folder / sha256)
                 os.utime(folder / sha256)
         if folder:
-            _make_room(folder)
+            _evict(folder)
 
 
 def _folder() -> Path:
     return private_folder("files")
 
 
-def private_folder(kind: str, *, may_make: bool = True) -> Path:
+def private_folder(kind: str, *, may_create: bool = True) -> Path:
     """A lasting folder of this user below `TMPDIR`.
 
     Raises:
         OSError: it is missing, or others can use it.
     """
     folder = Path(tempfile.gettempdir(), f"meshflow-{kind}-{os.getuid()}")
-    if may_make:
+    if may_create:
         folder.mkdir(mode=0o700, exist_ok=True)
     found = folder.lstat()
     if found.st_uid != os.getuid() or found.st_mode & 0o77 or folder.is_symlink():
@@ -87,13 +87,13 @@ def private_folder(kind: str, *, may_make: bool = True) -> Path:
     return folder
 
 
-def _make_room(folder: Path) -> None:
+def _evict(folder: Path) -> None:
     disk = os.statvfs(folder)
-    room = disk.f_bavail * disk.f_frsize // _PART_OF_FREE
+    budget_bytes = disk.f_bavail * disk.f_frsize // _FREE_SPACE_DIVISOR
     found = sorted(((each.stat(follow_symlinks=False), each.path) for each in os.scandir(folder)), key=_newest_first)
     for count, (status, path) in enumerate(found):
-        if status.st_size <= room and count < _MAX_COUNT:
-            room -= status.st_size
+        if status.st_size <= budget_bytes and count < _MAX_COUNT:
+            budget_bytes -= status.st_size
         else:
             with suppress(FileNotFoundError):  # Other processes also make room.
                 os.unlink(path)

@@ -18,7 +18,7 @@ class BadKey(UsageError):
     """A text cannot be the name of a file on a volume."""
 
 
-def checked_key(key: object) -> str:
+def validate_key(key: object) -> str:
     """The unchanged key, which may also be the key of a tree.
 
     Raises:
@@ -54,7 +54,7 @@ def covering(key: str) -> list[str]:
     return [key, *(key[: at + 1] for at in range(len(key) - 2, -1, -1) if key[at] == "/")]
 
 
-def listed(keys: Collection[str]) -> str:
+def format_keys(keys: Collection[str]) -> str:
     """Keys for a message: the first ones, and the number of the others."""
     more = f" and {len(keys) - _MAX_LISTED} more" if len(keys) > _MAX_LISTED else ""
     return ", ".join(sorted(keys)[:_MAX_LISTED]) + more

@@ -109,15 +109,17 @@ class KnownHost:
     def _is_known(self, kind: str, key: str) -> bool:
         entries = list(self._entries())
         digest = b64encode(hashlib.sha256(b64decode(key)).digest()).decode().rstrip("=")
-        shown = f"the host key of {self.name} ({kind} SHA256:{digest})"
+        description = f"the host key of {self.name} ({kind} SHA256:{digest})"
         for each in entries:
             if each.marker == _REVOKED and each.key == key:
-                raise HostKeyRefused(f"{shown} is revoked in {each.file}, line {each.line}; ask its administrator")
+                raise HostKeyRefused(
+                    f"{description} is revoked in {each.file}, line {each.line}; ask its administrator"
+                )
         known = [each for each in entries if not each.marker]
         if known and key not in (each.key for each in known):
             old = next((each for each in known if each.kind == kind), known[0])
             raise HostKeyRefused(
-                f"{shown} has changed: it is not the one in {old.file}, line {old.line}. Somebody may pose as the "
+                f"{description} has changed: it is not the one in {old.file}, line {old.line}. Somebody may pose as the "
                 f"server. If its administrator confirms the new key, run this on {os.uname().nodename}: "
                 f"{shlex.join(['ssh-keygen', '-f', old.file, '-R', self.name])}"
             )
@@ -150,11 +152,11 @@ def _matches(hosts: str, name: str) -> bool:
         with suppress(ValueError):
             return hosts == _hashed(name, b64decode(hosts.split("|")[2]))
         return False
-    found = [each for each in hosts.lower().split(",") if _fits(each.removeprefix("!"), name)]
+    found = [each for each in hosts.lower().split(",") if _matches_pattern(each.removeprefix("!"), name)]
     return bool(found) and not any(each.startswith("!") for each in found)
 
 
-def _fits(pattern: str, name: str) -> bool:
+def _matches_pattern(pattern: str, name: str) -> bool:
     if "*" not in pattern and "?" not in pattern:
         return pattern == name
     return fnmatchcase(name, pattern.replace("[", "[[]"))

@@ -16,25 +16,25 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, covering, is_tree
 
-MADE = "meshflow.files"
+OUTPUTS_KEY = "meshflow.files"
 """The key in the data for the files that steps have made."""
 
-HAD = "meshflow.inputs"
+LEGACY_INPUTS_KEY = "meshflow.inputs"
 """A key in the data of builds of format 1 and 2."""
 
 Entries = dict[tuple[int, str, str], tuple[FileRef, ...]]
 """Files by number, task, and the key that the task has declared."""
 
 
-def note_made(data: MultiTaskData, task: str, made: dict[str, tuple[FileRef, ...]]) -> None:
+def record_outputs(data: MultiTaskData, task: str, outputs: dict[str, tuple[FileRef, ...]]) -> None:
     """Add the files that a task has made, by their declared keys."""
     entries = _entries(data)
     number = 1 + max((number for number, _, _ in entries), default=0)
-    kept = {entry: files for entry, files in entries.items() if made.keys().isdisjoint(covering(entry[2]))}
-    data[MADE] = kept | {(number, task, key): files for key, files in made.items()}
+    remaining = {entry: files for entry, files in entries.items() if outputs.keys().isdisjoint(covering(entry[2]))}
+    data[OUTPUTS_KEY] = remaining | {(number, task, key): files for key, files in outputs.items()}
 
 
-class MadeFiles:
+class OutputFiles:
     """The files in the data of a task. A search only looks at the entries that overlap its key."""
 
     def __init__(self, data: MultiTaskData) -> None:
@@ -42,11 +42,11 @@ class MadeFiles:
         """The place of the latest entry for each declared key."""
         self._below: dict[str, list[tuple[int, FileRef]]] = defaultdict(list)
         """The files that each key includes, with the places of their entries, in this order."""
-        for place, ((_, _, declared), files) in enumerate(sorted(_entries(data).items(), key=lambda item: item[0])):
-            self._declared[declared] = place
+        for index, ((_, _, declared), files) in enumerate(sorted(_entries(data).items(), key=lambda item: item[0])):
+            self._declared[declared] = index
             for file in files:
                 for key in (*covering(file.key), ALL):
-                    self._below[key].append((place, file))
+                    self._below[key].append((index, file))
 
     def find(self, key: str) -> tuple[dict[str, FileRef], bool]:
         """The latest version of each file that `key` includes, by its own key. Also returns whether these are all
@@ -59,31 +59,31 @@ class MadeFiles:
         return max(self._declared.get(each, -1) for each in covering(key))
 
 
-def made_files(data: MultiTaskData, key: str) -> tuple[dict[str, FileRef], bool]:
-    """`MadeFiles.find` for one key."""
-    return MadeFiles(data).find(key)
+def find_outputs(data: MultiTaskData, key: str) -> tuple[dict[str, FileRef], bool]:
+    """`OutputFiles.find` for one key."""
+    return OutputFiles(data).find(key)
 
 
-def own_files(entries: Entries, task: str) -> dict[str, FileRef | tuple[FileRef, ...]]:
+def outputs_by_name(entries: Entries, task: str) -> dict[str, FileRef | tuple[FileRef, ...]]:
     """The files that this task has made, by their declared names: a file, or all files of a tree."""
     return {key: files if is_tree(key) else files[0] for (_, name, key), files in entries.items() if name == task}
 
 
-def made_by(data: MultiTaskData, task: str) -> Iterator[FileRef]:
+def outputs_of(data: MultiTaskData, task: str) -> Iterator[FileRef]:
     """All files that this task has made."""
     for dataset in data:
-        for files in own_files(dataset.get(MADE, {}), task).values():
+        for files in outputs_by_name(dataset.get(OUTPUTS_KEY, {}), task).values():
             yield from files if isinstance(files, tuple) else (files,)
 
 
 def without_files(data: MultiTaskData) -> dict[object, object]:
     """The values of the default dataset that users have put there."""
     values = data.default_dataset.data if list(data) else {}
-    return {key: each for key, each in values.items() if key not in (MADE, HAD)}
+    return {key: each for key, each in values.items() if key not in (OUTPUTS_KEY, LEGACY_INPUTS_KEY)}
 
 
 def _entries(data: MultiTaskData) -> Entries:
     entries: Entries = {}
     for dataset in data:
-        entries |= dataset.get(MADE, {})
+        entries |= dataset.get(OUTPUTS_KEY, {})
     return entries

@@ -28,19 +28,19 @@ class Volumes:
         except WorkflowError as problem:
             return f"?{problem}"
 
-    def put_back(self, saved: Dependency) -> bool:
+    def restore(self, saved: Dependency) -> bool:
         """Restore this version of a saved file under its key. False: it no longer exists.
 
         Raises:
             VolumeFailed: the volume cannot be reached, or refuses a request.
         """
         ref = FileRef(_volume(saved.detail), saved.name, type_of_name(saved.name), 0, saved.state)
-        return self._storage(saved.detail).put_back(ref)
+        return self._storage(saved.detail).restore(ref)
 
 
-def put_back(saved: Iterable[Dependency]) -> bool:
-    """`Volumes.put_back` for all these files."""
-    return all(map(Volumes().put_back, saved))
+def restore(saved: Iterable[Dependency]) -> bool:
+    """`Volumes.restore` for all these files."""
+    return all(map(Volumes().restore, saved))
 
 
 def _volume(detail: str) -> Volume:

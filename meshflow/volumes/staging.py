@@ -22,10 +22,10 @@ from meshflow.volumes import kept_files, old_files
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
 from meshflow.volumes.keys import ALL, covering, covers, is_tree
-from meshflow.volumes.made_files import MadeFiles, note_made
+from meshflow.volumes.made_files import OutputFiles, record_outputs
 from meshflow.volumes.storage import Draft, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
-from meshflow.volumes.working_folder import kept_on_failure, working_folder
+from meshflow.volumes.working_folder import retain_on_failure, working_folder
 
 _log = logging.getLogger(__name__)
 
@@ -42,21 +42,21 @@ class Staging:
         self._volume = volume
         self._data = data
         self._storages: list[tuple[Volume, Storage]] = []
-        self._had: list[tuple[Path, str, _Stamp]] = []
+        self._cacheable: list[tuple[Path, str, _Stamp]] = []
         """Files that may stay on this node after the step, with their checksums and stamps."""
         self._inputs: dict[Path, _Stamp] = {}
         """The inputs, with their stamps."""
-        self._measured: dict[str, None] = {}
+        self._external_inputs: dict[str, None] = {}
         """The keys of the inputs that no step has made."""
         self.sizes: dict[str, int] = {}
         """The sizes of the inputs and outputs in bytes, by their names, as soon as they exist."""
 
     @contextmanager
     def folder(
-        self, inputs: Sequence[str | FileRef], outputs: Sequence[str], kept: str | None = None
+        self, inputs: Sequence[str | FileRef], outputs: Sequence[str], report: str | None = None
     ) -> Iterator[Path]:
         """A new folder with the inputs. If the block ends without an error, the outputs are taken from there and noted
-        in the data. `kept` is a file that is saved on the volume even if the block has failed, because it shows the
+        in the data. `report` is a file that is saved on the volume even if the block has failed, because it shows the
         reason. If it is not an output, an error while it is saved is ignored.
 
         Raises:
@@ -65,86 +65,92 @@ class Staging:
             UsageError: the volume is missing, or a file would be replaced that no step has made.
             VolumeFailed: a volume cannot be reached.
         """
-        with working_folder() as folder, kept_on_failure(self._task, folder, self._is_input), self._kept():
+        with working_folder() as folder, retain_on_failure(self._task, folder, self._is_input), self._caching():
             if outputs:
-                self._own_storage("its outputs").try_writing()  # An error now is better than one after hours of work.
+                self._own_storage(
+                    "its outputs"
+                ).check_writable()  # An error now is better than one after hours of work.
             declared = set(outputs)
             for each in inputs:
-                self._bring(each, declared, folder)
+                self._stage_input(each, declared, folder)
             for key in outputs:
                 path = folder / key
                 (path if is_tree(key) else path.parent).mkdir(parents=True, exist_ok=True)
             try:
                 yield folder
             except Exception as exc:
-                if problem := self._keep_apart(kept, folder):
+                if problem := self._save_report(report, folder):
                     exc.add_note(problem)
                 raise
-            made = self._published(outputs, folder) if outputs else {}
-            if not any(covers(key, kept or key) for key in outputs) and (problem := self._keep_apart(kept, folder)):
+            produced = self._publish_outputs(outputs, folder) if outputs else {}
+            if not any(covers(key, report or key) for key in outputs) and (
+                problem := self._save_report(report, folder)
+            ):
                 _log.warning(problem)
-            if made:
-                note_made(self._data, self._task, made)
-                old_files.name_in_outputs(self._data, self._task)
+            if produced:
+                record_outputs(self._data, self._task, produced)
+                old_files.warn_of_outputs(self._data, self._task)
 
-    def _keep_apart(self, kept: str | None, folder: Path) -> str:
+    def _save_report(self, report: str | None, folder: Path) -> str:
         """Save one file on the volume. If this fails, return the reason."""
-        if kept is None or self._volume is None or not (folder / kept).is_file():
+        if report is None or self._volume is None or not (folder / report).is_file():
             return ""
         try:
-            self._publish({kept: [kept]}, folder)
+            self._publish({report: [report]}, folder)
         except MeshflowError as problem:
-            return f"{kept!r} of task {self._task!r} was not kept: {problem}"
+            return f"{report!r} of task {self._task!r} was not kept: {problem}"
         return ""
 
     @contextmanager
-    def _kept(self) -> Iterator[None]:
+    def _caching(self) -> Iterator[None]:
         """After the block, this node keeps the files that it would have to copy again, except those that the step has
         changed."""
         try:
             yield
         finally:
-            kept_files.keep([(path, sha256) for path, sha256, stamp in self._had if _stamp(path) == stamp])
+            kept_files.add([(path, sha256) for path, sha256, stamp in self._cacheable if _stamp(path) == stamp])
 
     @cached_property
-    def _made(self) -> MadeFiles:
-        return MadeFiles(self._data)
+    def _earlier_outputs(self) -> OutputFiles:
+        return OutputFiles(self._data)
 
     def _is_input(self, path: Path) -> bool:
         """Whether the file is an input that the step has not changed, or one that did not arrive."""
         return path in self._inputs and self._inputs[path] in (None, _stamp(path))
 
-    def _bring(self, wanted: str | FileRef, outputs: set[str], folder: Path) -> None:
+    def _stage_input(self, wanted: str | FileRef, outputs: set[str], folder: Path) -> None:
         name = str(wanted)
         self.sizes[name] = 0
         if isinstance(wanted, FileRef):
             self._fetch(name, wanted, folder)
             return
-        found, is_whole = self._made.find(wanted)
+        found, is_complete = self._earlier_outputs.find(wanted)
         for key, ref in found.items():
             if wanted != ALL or folder / key not in self._inputs:
                 self._fetch(name, ref, folder)
-        others = [*self._others(wanted, found, is_whole=is_whole)]
+        others = [*self._external_files(wanted, found, is_complete=is_complete)]
         if is_tree(wanted) and others and (links := others[0][0].ignored_links):
             more = f" and {len(links) - 1} more" if len(links) > 1 else ""
             _log.warning("the input %r lacks links that lead to no file: %r%s", name, links[0], more)
         if found and others:
-            old_files.name_in_input(self._task, wanted, [key for _, key in others])
+            old_files.warn_of_input(self._task, wanted, [key for _, key in others])
         for storage, key in others:
             if not outputs.isdisjoint(covering(key)):
                 raise UsageError(
                     f"task {self._task!r} has {key!r} as input and output, but no task before it has made that file: "
                     "if the task ran twice, it would start from its own output; give the output another name"
                 )
-            place = self._place(folder, key)
-            size, sha256 = storage.fetch(key, place)
-            self._came(name, storage, place, size, sha256)
-            self._measured[key] = None
+            path = self._input_path(folder, key)
+            size, sha256 = storage.fetch(key, path)
+            self._record_input(name, storage, path, size, sha256)
+            self._external_inputs[key] = None
             storage.record(Kind.INPUT, key, sha256)
 
-    def _others(self, wanted: str, found: Collection[str], *, is_whole: bool) -> Iterator[tuple[Storage, str]]:
+    def _external_files(
+        self, wanted: str, found: Collection[str], *, is_complete: bool
+    ) -> Iterator[tuple[Storage, str]]:
         """The files that an input includes in addition to the files of earlier steps."""
-        if wanted == ALL or is_whole or (found and (self._volume is None or not is_tree(wanted))):
+        if wanted == ALL or is_complete or (found and (self._volume is None or not is_tree(wanted))):
             return
         storage = self._own_storage(f"the input {wanted!r}")
         keys = storage.keys_below(wanted) if is_tree(wanted) else [wanted]
@@ -162,25 +168,27 @@ class Staging:
         """
         found: dict[str, tuple[str | None, int | None]] = {}
         for each in inputs:
-            made, is_whole = ({each.key: each}, True) if isinstance(each, FileRef) else self._made.find(each)
-            found |= {key: (ref.sha256, getattr(ref, "mode", None)) for key, ref in made.items()}
-            for storage, key in self._others(str(each), made, is_whole=is_whole):
+            produced, is_complete = (
+                ({each.key: each}, True) if isinstance(each, FileRef) else self._earlier_outputs.find(each)
+            )
+            found |= {key: (ref.sha256, getattr(ref, "mode", None)) for key, ref in produced.items()}
+            for storage, key in self._external_files(str(each), produced, is_complete=is_complete):
                 found[key] = (sha256 := storage.checksum(key)), None
                 storage.record(Kind.INPUT, key, sha256 or "")
         return found
 
     def _fetch(self, name: str, ref: FileRef, folder: Path) -> None:
-        storage, place = self._storage(ref.volume), self._place(folder, ref.key)
-        storage.fetch_version(ref, place)
-        self._came(name, storage, place, ref.size, ref.sha256)
+        storage, path = self._storage(ref.volume), self._input_path(folder, ref.key)
+        storage.fetch_version(ref, path)
+        self._record_input(name, storage, path, ref.size, ref.sha256)
 
-    def _came(self, name: str, storage: Storage, place: Path, size: int, sha256: str) -> None:
+    def _record_input(self, name: str, storage: Storage, path: Path, size: int, sha256: str) -> None:
         self.sizes[name] += size
-        self._inputs[place] = _stamp(place)
-        if storage.is_far:
-            self._had.append((place, sha256, self._inputs[place]))
+        self._inputs[path] = _stamp(path)
+        if storage.is_remote:
+            self._cacheable.append((path, sha256, self._inputs[path]))
 
-    def _written(self, key: str, folder: Path) -> list[str]:
+    def _output_keys(self, key: str, folder: Path) -> list[str]:
         """The files of an output, by their keys."""
         if key == ALL:
             return self._new_files(folder)
@@ -205,20 +213,20 @@ class Staging:
         """All files that the step has written, by their keys."""
         paths = [path for path in sorted(folder.rglob("*")) if path.is_file()]
         files = [path.relative_to(folder).as_posix() for path in paths if not self._is_input(path)]
-        if changed := self._measured.keys() & set(files):
+        if changed := self._external_inputs.keys() & set(files):
             raise UsageError(
                 f"task {self._task!r} has changed its input {min(changed)!r}, which no task before it has made: if the "
                 "task ran twice, it would start from its own output; write it under another name"
             )
         return files
 
-    def _published(self, outputs: Sequence[str], folder: Path) -> dict[str, tuple[FileRef, ...]]:
+    def _publish_outputs(self, outputs: Sequence[str], folder: Path) -> dict[str, tuple[FileRef, ...]]:
         """Save the outputs on the volume. If the volume refuses them, the files of the step stay on this node for
         good, because they are right, and their computation may have taken days."""
         try:
-            files = {key: self._written(key, folder) for key in outputs}
+            files = {key: self._output_keys(key, folder) for key in outputs}
             new = files.pop(ALL, [])  # Each file is separate, in addition to the files of other steps.
-            made = self._publish(files | {key: [key] for key in new}, folder)
+            produced = self._publish(files | {key: [key] for key in new}, folder)
             if ALL in outputs:
                 self.sizes[ALL] = sum(self.sizes[key] for key in new)
         except VolumeFailed as exc:
@@ -227,7 +235,7 @@ class Staging:
                 f"{exc}; what task {self._task!r} has written is in {saved} on {os.uname().nodename}, where nobody but "
                 "you removes it"
             ) from exc
-        return made
+        return produced
 
     def _publish(self, files: dict[str, list[str]], folder: Path) -> dict[str, tuple[FileRef, ...]]:
         storage = self._own_storage("its outputs")
@@ -241,23 +249,23 @@ class Staging:
             for draft in drafts.values():
                 storage.discard(draft)
             raise
-        made = {output: tuple(refs[key] for key in keys) for output, keys in files.items()}
-        self.sizes |= {output: sum(ref.size for ref in of) for output, of in made.items()}
-        if storage.is_far:
-            self._had += [(folder / key, ref.sha256, _stamp(folder / key)) for key, ref in refs.items()]
-        return made
+        produced = {output: tuple(refs[key] for key in keys) for output, keys in files.items()}
+        self.sizes |= {output: sum(ref.size for ref in of) for output, of in produced.items()}
+        if storage.is_remote:
+            self._cacheable += [(folder / key, ref.sha256, _stamp(folder / key)) for key, ref in refs.items()]
+        return produced
 
-    def _place(self, folder: Path, key: str) -> Path:
-        place = folder / key
+    def _input_path(self, folder: Path, key: str) -> Path:
+        path = folder / key
         try:
-            place.parent.mkdir(parents=True, exist_ok=True)
+            path.parent.mkdir(parents=True, exist_ok=True)
         except (FileExistsError, NotADirectoryError):
             raise UsageError(
                 f"task {self._task!r} cannot have the input {key!r}, for another input is a file with the name of one "
                 "of its folders"
             ) from None
-        self._inputs[place] = None
-        return place
+        self._inputs[path] = None
+        return path
 
     def _own_storage(self, purpose: str) -> Storage:
         if self._volume is None:

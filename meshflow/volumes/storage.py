@@ -29,7 +29,7 @@ from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.volumes import kept_files
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.filesystems import give_up, is_link, open_filesystem, put_file
+from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem, put_file
 from meshflow.volumes.keys import RESERVED
 from meshflow.volumes.known_hosts import HostKeyRefused
 from meshflow.volumes.volume import Volume
@@ -37,7 +37,7 @@ from meshflow.volumes.volume import Volume
 _TRIES = 3
 """The number of attempts to read a file that changes meanwhile."""
 
-_MODE, _OWN = 0o777, 0o600
+_MODE, _OWNER_MODE = 0o777, 0o600
 """The permissions to read, write and run a file; and the permissions that its owner needs to work on a copy."""
 
 _COARSE_S = 2.0
@@ -52,7 +52,7 @@ class FileChanged(WorkflowError):
     """The file under a key differs from the one that was written, and no copy of that version was kept."""
 
 
-class NoRoom(WorkflowError):
+class DiskFull(WorkflowError):
     """The disk with the working folders of steps is full."""
 
 
@@ -80,7 +80,7 @@ class Storage:
         self._fs: Any = None
         self.ignored_links: list[str] = []
         """The links that the last `keys_below` has left out, because they lead to no file."""
-        with self._told("opened"):
+        with self._translate_errors("opened"):
             try:
                 self._fs, self._top = open_filesystem(volume)
             except HostKeyRefused as exc:
@@ -92,13 +92,13 @@ class Storage:
                 ) from exc
         self._is_local = bool(getattr(self._fs, "local_file", False))
         self._check_folder()
-        self.is_far = self._is_on_another_disk()
+        self.is_remote = self._is_on_another_disk()
         """Whether copies of its files on this node save time."""
 
     def keys_below(self, tree: str) -> list[str]:
         """The files below a directory whose name ends in a slash, at any depth; none if it does not exist."""
         top = self._path(tree)
-        with self._told(f"searched for {tree!r}"):
+        with self._translate_errors(f"searched for {tree!r}"):
             self._fs.invalidate_cache()
             try:
                 found = self._fs.find(top, detail=True)
@@ -124,15 +124,15 @@ class Storage:
         found = self._info(path, key)
         for _ in range(_TRIES):
             state = self._state(path, found)
-            if self.is_far and (kept := kept_files.take(state, target, _settled_at(found))):
-                self._give_properties(found, target)
-                return kept
+            if self.is_remote and (cached := kept_files.fetch(state, target, _settled_at(found))):
+                self._copy_metadata(found, target)
+                return cached
             self._get(path, target, key)
-            size, sha256 = digest_of(target)
+            size, sha256 = size_and_checksum(target)
             found = self._info(path, key)
             if self._state(path, found) == state:
-                self._note(state, sha256)
-                self._give_properties(found, target)
+                self._cache_checksum(state, sha256)
+                self._copy_metadata(found, target)
                 return size, sha256
         raise FileChanged(
             f"file {key!r} on volume {self._volume.name!r} was written to each time that it was read; start the run "
@@ -147,23 +147,23 @@ class Storage:
             FileChanged: there is another version, and no copy of this one was kept.
             VolumeFailed: the file cannot be read.
         """
-        is_there = False
-        for path in (self._path(ref.key), self._old(ref.sha256)):
+        exists = False
+        for path in (self._path(ref.key), self._version_path(ref.sha256)):
             with suppress(MissingFile):
                 found = self._info(path, ref.key)
-                is_there = True
+                exists = True
                 if found["size"] != ref.size:
                     continue
                 state = self._state(path, found, ref.sha256)
-                if self.is_far and kept_files.take(state, target) == (ref.size, ref.sha256):
-                    self._give_properties(found, target, ref)
+                if self.is_remote and kept_files.fetch(state, target) == (ref.size, ref.sha256):
+                    self._copy_metadata(found, target, ref)
                     return
                 self._get(path, target, ref.key)
-                if digest_of(target) == (ref.size, ref.sha256):
-                    self._note(state, ref.sha256)
-                    self._give_properties(found, target, ref)
+                if size_and_checksum(target) == (ref.size, ref.sha256):
+                    self._cache_checksum(state, ref.sha256)
+                    self._copy_metadata(found, target, ref)
                     return
-        if not is_there:
+        if not exists:
             raise self._missing(ref.key)
         raise FileChanged(
             f"file {ref.key!r} on volume {self._volume.name!r} is not the one that was written: its size or checksum "
@@ -176,8 +176,8 @@ class Storage:
         Raises:
             VolumeFailed: the file cannot be read, or is a directory.
         """
-        with self._told(f"read for {key!r}"):
-            return self._digest_there(key)
+        with self._translate_errors(f"read for {key!r}"):
+            return self._current_checksum(key)
 
     def record(self, kind: Kind, key: str, state: str) -> None:
         """Make a file or folder a dependency of the running task."""
@@ -188,19 +188,19 @@ class Storage:
         volume = self._volume
         return pickler.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
 
-    def put_back(self, ref: FileRef) -> bool:
+    def restore(self, ref: FileRef) -> bool:
         """Restore this version of the file under its key. False: it no longer exists.
 
         Raises: as `publish`.
         """
-        with self._told(f"written to for {ref.key!r}"):
-            if self._digest_there(ref.key) == ref.sha256:
+        with self._translate_errors(f"written to for {ref.key!r}"):
+            if self._current_checksum(ref.key) == ref.sha256:
                 return True
-            if not self._fs.exists(self._old(ref.sha256)):
+            if not self._fs.exists(self._version_path(ref.sha256)):
                 return False
-            draft = Draft(ref, self._new())
+            draft = Draft(ref, self._draft_path())
             self._make_folder(draft.path)
-            self._fs.cp_file(self._old(ref.sha256), draft.path)
+            self._fs.cp_file(self._version_path(ref.sha256), draft.path)
         self.publish(draft)
         return True
 
@@ -210,7 +210,7 @@ class Storage:
 
         Raises: as `fetch_version`.
         """
-        for path in (self._path(ref.key), self._old(ref.sha256)) if self._is_local else ():
+        for path in (self._path(ref.key), self._version_path(ref.sha256)) if self._is_local else ():
             with ExitStack() as stack:
                 try:
                     file = stack.enter_context(open(path, "rb"))
@@ -227,14 +227,14 @@ class Storage:
             with copied.open("rb") as file:
                 yield file
 
-    def try_writing(self) -> None:
+    def check_writable(self) -> None:
         """Check whether files can be written to the volume.
 
         Raises:
             VolumeFailed: files cannot be written.
         """
-        path = self._new()
-        with self._told("written to"):
+        path = self._draft_path()
+        with self._translate_errors("written to"):
             self._make_folder(path)
             self._fs.pipe_file(path, b"")
             with suppress(Exception):
@@ -246,12 +246,12 @@ class Storage:
         Raises:
             VolumeFailed: the file cannot be written, or did not arrive completely.
         """
-        size, sha256 = digest_of(source)
+        size, sha256 = size_and_checksum(source)
         ref = FileRef(self._volume, key, type_name, size, sha256, source.stat().st_mode & _MODE)
-        with self._told(f"written to for {key!r}"):
-            if self._has_mode_of(source, key) and self._digest_there(key, size) == sha256:
+        with self._translate_errors(f"written to for {key!r}"):
+            if self._has_mode_of(source, key) and self._current_checksum(key, size) == sha256:
                 return Draft(ref, "")  # A retry or a doubled execution makes it again.
-            draft = Draft(ref, self._new())
+            draft = Draft(ref, self._draft_path())
             try:
                 self._make_folder(draft.path)
                 put_file(self._fs, source, draft.path)
@@ -261,10 +261,10 @@ class Storage:
                     with suppress(PermissionError):
                         os.utime(draft.path, ns=(time.time_ns(), source.stat().st_mtime_ns))
                     _sync(draft.path)
-                arrived = self._fs.info(draft.path)["size"]
-                if arrived != size:
+                uploaded_bytes = self._fs.info(draft.path)["size"]
+                if uploaded_bytes != size:
                     raise VolumeFailed(
-                        f"file {key!r} has {size} bytes, of which {arrived} arrived on volume {self._volume.name!r}; "
+                        f"file {key!r} has {size} bytes, of which {uploaded_bytes} arrived on volume {self._volume.name!r}; "
                         "check that there is room on it"
                     )
             except BaseException:
@@ -280,15 +280,17 @@ class Storage:
         """
         if draft.path:
             key = draft.ref.key
-            with self._told(f"written to for {key!r}"):
+            with self._translate_errors(f"written to for {key!r}"):
                 self._make_folder(self._path(key))
-                if (sha256 := self._digest_there(key)) is not None:
-                    self._keep(self._path(key), self._old(sha256))
+                if (sha256 := self._current_checksum(key)) is not None:
+                    self._archive(self._path(key), self._version_path(sha256))
                 self._move(draft.path, self._path(key))
-        if self.is_far:
+        if self.is_remote:
             path = self._path(draft.ref.key)
             with suppress(WorkflowError):  # Another process may replace it at the same time.
-                self._note(self._state(path, self._info(path, draft.ref.key), draft.ref.sha256), draft.ref.sha256)
+                self._cache_checksum(
+                    self._state(path, self._info(path, draft.ref.key), draft.ref.sha256), draft.ref.sha256
+                )
         self.record(Kind.SAVED, draft.ref.key, draft.ref.sha256)
         return draft.ref
 
@@ -303,9 +305,9 @@ class Storage:
         on another disk, where nobody looks."""
         if not self._top or not (self._is_local or "sftp" in self._fs.protocol):
             return
-        with self._told("opened"):
-            is_there = self._fs.isdir(self._top)
-        if not is_there:
+        with self._translate_errors("opened"):
+            exists = self._fs.isdir(self._top)
+        if not exists:
             raise VolumeFailed(
                 f"volume {self._volume.name!r} has the folder {self._top!r}, which is not there, as seen from "
                 f"{os.uname().nodename}; see that it is spelt so and its disk is mounted, or make it if it is new"
@@ -317,7 +319,7 @@ class Storage:
             return not self._is_local or (os.stat(self._path(key)).st_mode ^ source.stat().st_mode) & _MODE == 0
         return True
 
-    def _give_properties(self, found: Mapping[str, Any], target: Path, ref: FileRef | None = None) -> None:
+    def _copy_metadata(self, found: Mapping[str, Any], target: Path, ref: FileRef | None = None) -> None:
         """Give a copy the time and the permissions of its original, and permission to write. Only local folders have
         permissions and owners."""
         changed_at = found.get("mtime") or found.get("LastModified") or found.get("created")
@@ -328,7 +330,7 @@ class Storage:
         os.utime(target, ns=(time.time_ns(), round(seconds * 1e6) * 1000 + 1))
         mode = found["mode"] if self._is_local else getattr(ref, "mode", None)  # Older references have no permissions.
         if mode is not None:
-            target.chmod(mode & _MODE | _OWN)
+            target.chmod(mode & _MODE | _OWNER_MODE)
 
     def _is_on_another_disk(self) -> bool:
         if not self._is_local:
@@ -340,15 +342,15 @@ class Storage:
     def _path(self, key: str) -> str:
         return f"{self._top}/{key}"
 
-    def _new(self) -> str:
+    def _draft_path(self) -> str:
         return f"{self._top}/{RESERVED}/new/{uuid4().hex}"
 
-    def _old(self, sha256: str) -> str:
+    def _version_path(self, sha256: str) -> str:
         return f"{self._top}/{RESERVED}/old/{sha256}"
 
     def _info(self, path: str, key: str) -> dict[str, Any]:
         """The information of the volume about a file."""
-        with self._told(f"read for {key!r}"):
+        with self._translate_errors(f"read for {key!r}"):
             self._fs.invalidate_cache()
             try:
                 found: dict[str, Any] = self._fs.info(path)
@@ -362,7 +364,7 @@ class Storage:
         return found
 
     def _get(self, path: str, target: Path, key: str) -> None:
-        with self._told(f"read for {key!r}"):
+        with self._translate_errors(f"read for {key!r}"):
             try:
                 self._fs.get_file(path, str(target))
             except FileNotFoundError:
@@ -370,7 +372,7 @@ class Storage:
             except OSError as exc:
                 if exc.errno != errno.ENOSPC:
                     raise
-                raise NoRoom(
+                raise DiskFull(
                     f"file {key!r} of volume {self._volume.name!r} does not fit on the disk of this node; make room in "
                     f"{gettempdir()}, or start the node with another TMPDIR"
                 ) from None
@@ -379,17 +381,21 @@ class Storage:
         """A digest of the known properties of a file, without reading it. It changes whenever the file changes.
         `sha256` is the checksum of the requested version, if there is one; so a note about this version is not used for
         another file."""
-        told = sorted((name, each) for name, each in found.items() if name != "time")  # SFTP: time of the last read.
-        return hashlib.sha256(repr((self._volume.url, self._volume.options, path, told, sha256)).encode()).hexdigest()
+        properties = sorted(
+            (name, each) for name, each in found.items() if name != "time"
+        )  # SFTP: time of the last read.
+        return hashlib.sha256(
+            repr((self._volume.url, self._volume.options, path, properties, sha256)).encode()
+        ).hexdigest()
 
-    def _note(self, state: str, sha256: str) -> None:
-        if self.is_far:
-            kept_files.note(state, sha256)
+    def _cache_checksum(self, state: str, sha256: str) -> None:
+        if self.is_remote:
+            kept_files.record_checksum(state, sha256)
 
     def _missing(self, key: str) -> MissingFile:
         return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url})")
 
-    def _digest_there(self, key: str, size: int | None = None) -> str | None:
+    def _current_checksum(self, key: str, size: int | None = None) -> str | None:
         """The checksum of the file under `key`; None if there is none, or it does not have this size."""
         path = self._path(key)
         self._fs.invalidate_cache()
@@ -409,7 +415,7 @@ class Storage:
         except FileNotFoundError:  # Another process has moved it.
             return None
 
-    def _keep(self, path: str, old: str) -> None:
+    def _archive(self, path: str, old: str) -> None:
         """Also keep a file under a second name. If the filesystem cannot copy it, it is moved there: its first name is
         missing until the new file replaces it, and in the meantime a search by its checksum finds it."""
         if self._fs.exists(old):
@@ -442,7 +448,7 @@ class Storage:
             self._fs.makedirs(folder, exist_ok=True)
 
     @contextmanager
-    def _told(self, action: str) -> Iterator[None]:
+    def _translate_errors(self, action: str) -> Iterator[None]:
         """Convert all exceptions of filesystem libraries to `VolumeFailed`."""
         try:
             yield
@@ -450,7 +456,7 @@ class Storage:
             raise
         except Exception as exc:
             if self._fs is not None:
-                give_up(self._fs)
+                close_filesystem(self._fs)
             raise VolumeFailed(
                 f"volume {self._volume.name!r} ({self._volume.url}) cannot be {action}: {type(exc).__name__}: {exc}; "
                 "see that it is there, has room, and lets this node in"
@@ -464,7 +470,7 @@ def _settled_at(found: Mapping[str, Any]) -> float:
     return changed_at.timestamp() + _COARSE_S if isinstance(changed_at, datetime) else 0.0
 
 
-def digest_of(path: Path) -> tuple[int, str]:
+def size_and_checksum(path: Path) -> tuple[int, str]:
     """The size and the checksum of a file of this node."""
     with path.open("rb") as file:
         return _digest(file)

@@ -8,11 +8,12 @@ from typing import Any, Self
 
 from meshflow.config.document import read_entry
 from meshflow.errors import UsageError, WorkflowError
+from meshflow.moved import former_names
 
 ALIASES = {"id": "name"}
 """Keys in documents of flowserv, and the names here."""
 
-_FROM_NODE = re.compile(r"\$([A-Za-z_]\w*)", re.ASCII)
+_VARIABLE = re.compile(r"\$([A-Za-z_]\w*)", re.ASCII)
 
 
 _PASSWORD = re.compile(r"://[^/?#]*:[^/?#]*@")
@@ -22,6 +23,7 @@ class BadVolume(UsageError):
     """The declaration of a volume is wrong."""
 
 
+@former_names(options_here="resolved_options")
 @dataclass(frozen=True, slots=True)
 class Volume:
     """A place for files. Its URL must have the same meaning on every node."""
@@ -65,23 +67,23 @@ class Volume:
         """
         return cls(**read_entry(document, "a volume", ("name", "url"), ("options",), ALIASES, BadVolume))
 
-    def options_here(self) -> dict[str, Any]:
+    def resolved_options(self) -> dict[str, Any]:
         """The options with the values of this node.
 
         Raises:
             WorkflowError: an option needs an environment variable that the node does not have.
         """
-        found: dict[str, Any] = _filled(self.options, self.name)
+        found: dict[str, Any] = _expand_variables(self.options, self.name)
         return found
 
 
-def _filled(value: Any, volume: str) -> Any:
+def _expand_variables(value: Any, volume: str) -> Any:
     """`value` with the environment variables of this process."""
     if isinstance(value, Mapping):
-        return {key: _filled(below, volume) for key, below in value.items()}
+        return {key: _expand_variables(item, volume) for key, item in value.items()}
     if isinstance(value, list):
-        return [_filled(below, volume) for below in value]
-    if not isinstance(value, str) or (name := _FROM_NODE.fullmatch(value)) is None:
+        return [_expand_variables(item, volume) for item in value]
+    if not isinstance(value, str) or (name := _VARIABLE.fullmatch(value)) is None:
         return value
     if name[1] not in os.environ:
         raise WorkflowError(

@@ -15,20 +15,20 @@ from tempfile import TemporaryDirectory, gettempdir
 
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.volumes import failed_folders
-from meshflow.volumes.keys import listed
+from meshflow.volumes.keys import format_keys
 
 _PREFIX = "meshflow-step-"
 
-_YOUNG_S = 60.0
+_MIN_AGE_S = 60.0
 """The minimum age of an abandoned folder, because a folder exists before its lock."""
 
 
 @contextmanager
 def working_folder() -> Iterator[Path]:
     """A new folder, which is removed afterwards unless it was renamed."""
-    for left in Path(gettempdir()).glob(f"{_PREFIX}*"):
+    for orphan in Path(gettempdir()).glob(f"{_PREFIX}*"):
         with suppress(OSError):
-            _keep_if_left(left)
+            _retain_if_orphaned(orphan)
     failed_folders.remove_old()
     with TemporaryDirectory(prefix=_PREFIX, ignore_cleanup_errors=True) as folder:
         lock = os.open(folder, os.O_RDONLY)
@@ -41,21 +41,21 @@ def working_folder() -> Iterator[Path]:
 
 
 @contextmanager
-def kept_on_failure(task: str, folder: Path, is_input: Callable[[Path], bool] = lambda _: False) -> Iterator[None]:
+def retain_on_failure(task: str, folder: Path, is_input: Callable[[Path], bool] = lambda _: False) -> Iterator[None]:
     """If the block fails, keep what the task has written to its working folder, and say where: in the error, or else
     in the output of the task, which is all that remains of a task that is killed."""
     try:
         yield
     except BaseException as exc:
         with suppress(OSError):
-            if told := _keep_written(task, folder, is_input):
-                exc.add_note(told)
+            if note := _retain_outputs(task, folder, is_input):
+                exc.add_note(note)
                 if isinstance(exc, StopTask) or not isinstance(exc, MeshflowError):
-                    print(told, file=sys.stderr, flush=True)
+                    print(note, file=sys.stderr, flush=True)
         raise
 
 
-def _keep_written(task: str, folder: Path, is_input: Callable[[Path], bool]) -> str:
+def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool]) -> str:
     written = []
     for path in [path for path in folder.rglob("*") if not path.is_dir()]:
         if is_input(path):
@@ -66,18 +66,18 @@ def _keep_written(task: str, folder: Path, is_input: Callable[[Path], bool]) -> 
     if not written:
         return ""
     return (
-        f"what task {task!r} has written is in {failed_folders.keep(folder)} on {os.uname().nodename} for up to "
-        f"{failed_folders.KEPT_DAYS} days: {listed(written)}"
+        f"what task {task!r} has written is in {failed_folders.retain(folder)} on {os.uname().nodename} for up to "
+        f"{failed_folders.RETENTION_DAYS} days: {format_keys(written)}"
     )
 
 
-def _keep_if_left(folder: Path) -> None:
+def _retain_if_orphaned(folder: Path) -> None:
     found = folder.lstat()
-    if found.st_uid != os.getuid() or time.time() - found.st_mtime < _YOUNG_S:
+    if found.st_uid != os.getuid() or time.time() - found.st_mtime < _MIN_AGE_S:
         return
     lock = os.open(folder, os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        failed_folders.keep(folder)
+        failed_folders.retain(folder)
     finally:
         os.close(lock)

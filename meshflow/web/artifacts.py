@@ -23,7 +23,7 @@ from meshflow.ids import RunId
 from meshflow.jsonable import jsonable
 from meshflow.labels import without_secrets
 from meshflow.models.datastore import decode
-from meshflow.models.task_data import MultiTaskData, add_item, no_items, value_of
+from meshflow.models.task_data import MultiTaskData, append_instance_result, empty_map_result, value_of
 from meshflow.packing.datasets import load_data
 from meshflow.passwords import hide_passwords, is_secret_name
 from meshflow.protocol.graph import Tasks
@@ -35,7 +35,7 @@ from meshflow.session.runs.return_values import load_result, size_bytes, split_t
 from meshflow.strict_json import dumps
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.made_files import made_by, without_files
+from meshflow.volumes.made_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
 from meshflow.web.parts import MOST_BYTES, Part, inner_value, parts_of, parts_of_file, text_part
 
@@ -283,9 +283,9 @@ class _Reader:
         if task.instances is None:
             value = _plain(loaded[0])
             return [] if value is None else parts_of(value, "", links)
-        items = no_items()
+        items = empty_map_result()
         for data in loaded:
-            add_item(items, data)
+            append_instance_result(items, data)
         parts = parts_of(_plain(items), "", links)
         if is_cut:
             parts[0]["name"] = f"the first {len(loaded)} of {len(task.instances)}{parts[0]['name']}"
@@ -348,7 +348,7 @@ def _files(data: MultiTaskData, task: str) -> dict[str, FileRef]:
     dictionary."""
     value = value_of(data) if list(data) else None
     found = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else [value]
-    return {each.key: each for each in (*made_by(data, task), *found) if isinstance(each, FileRef)}
+    return {each.key: each for each in (*outputs_of(data, task), *found) if isinstance(each, FileRef)}
 
 
 def _document(client: "Client", run: RunId) -> Any:

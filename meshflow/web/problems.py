@@ -1,7 +1,7 @@
 """The errors of the API, as documents and with their HTTP status."""
 
 from meshflow.client.documents import Document, document
-from meshflow.client.exit_codes import ExitCode, of_error
+from meshflow.client.exit_codes import ExitCode, exit_code_for_error
 from meshflow.errors import MeshflowError, StoreError
 from meshflow.passwords import hide_passwords
 
@@ -23,6 +23,6 @@ def described(problem: BaseException) -> tuple[Document, int]:
     """The document and the status for an error. 409: the run is not as the request needs it; it has failed, say."""
     if not isinstance(problem, MeshflowError):
         return error_document("failure", 1, f"the request has failed with {type(problem).__name__}: {problem}"), 500
-    code = of_error(problem)
+    code = exit_code_for_error(problem)
     status = _STATUSES.get(code, 503 if isinstance(problem, StoreError) else 409)
     return error_document(code.name.lower(), int(code), str(problem), problem.hint or None), status

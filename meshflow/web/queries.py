@@ -19,8 +19,8 @@ from meshflow.client.documents import (
     listing,
     node_document,
     reason_document,
+    redacted_arguments,
     run_document,
-    shown_arguments,
     summary_document,
     task_document,
     view_document,
@@ -188,7 +188,7 @@ def _listed(site: Site, record: RunRecord, summary: RunSummary) -> Document:
 
 def _written(record: RunRecord) -> str:
     """The reason and the arguments as the page shows them, so that people find what they see, and no secret."""
-    arguments = shown_arguments(record.arguments)
+    arguments = redacted_arguments(record.arguments)
     return " ".join([hide_passwords(record.reason), *(f"{name}={value}" for name, value in arguments.items())])
 
 

@@ -14,7 +14,7 @@ import pytest
 
 from meshflow.cli import _shown
 from meshflow.cli.app import COMMANDS
-from meshflow.client.exit_codes import MEANINGS, ExitCode, of_error, of_state
+from meshflow.client.exit_codes import MEANINGS, ExitCode, exit_code_for_error, exit_code_for_state
 from meshflow.config.settings import Settings
 from meshflow.errors import (
     ConfigLoadError,
@@ -143,11 +143,11 @@ def test_with_json_errors_are_json_too(run: Run, mesh: FakeMesh) -> None:
     ],
 )
 def test_each_error_has_its_exit_code(error: Exception, code: int) -> None:
-    assert of_error(error) == code
+    assert exit_code_for_error(error) == code
 
 
 def test_the_exit_code_of_a_run_is_zero_only_if_it_completed() -> None:
-    assert {state: int(of_state(state)) for state in State if state.is_final} == {
+    assert {state: int(exit_code_for_state(state)) for state in State if state.is_final} == {
         State.COMPLETED: 0,
         State.SKIPPED: 3,
         State.STOPPED: 7,

@@ -24,7 +24,7 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import Append, AskStop, UpdateRun
-from meshflow.volumes.made_files import MADE
+from meshflow.volumes.made_files import OUTPUTS_KEY
 from tests.cli.conftest import Run, as_terminal, document
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch, creation, printed, whole_run
@@ -372,7 +372,7 @@ def test_result_takes_the_task_as_a_second_argument(run: Run) -> None:
 
 
 def test_the_data_that_a_task_has_passed_on_is_printed_by_its_keys(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
-    data = MultiTaskData(dataset=TaskData({"peak": 7.1, MADE: {}}), aliases=["put"])
+    data = MultiTaskData(dataset=TaskData({"peak": 7.1, OUTPUTS_KEY: {}}), aliases=["put"])
     monkeypatch.setattr("meshflow.session.runs.handle.RunHandle.result", lambda *_: data)
     assert run("result", "simple", "put").stdout == "peak  7.1\n"
     assert document(run("result", "simple", "put", "-o", "json"))["value"] == {"peak": 7.1}

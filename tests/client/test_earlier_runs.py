@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from meshflow.client.retry import submitted_as
+from meshflow.client.retry import infer_origin
 from meshflow.models.workflow import Workflow
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.graph import Submitted
@@ -43,8 +43,8 @@ def packed(path: Path, text: str) -> Submission:
 def test_where_a_workflow_came_from_is_found_out(tmp_path: Path) -> None:
     survey, commands = tmp_path / "survey.py", tmp_path / "commands.py"
     submission = packed(survey, SCRIPT)
-    found = submitted_as(submission.spec, submission.dags.values(), ["size"], [])
+    found = infer_origin(submission.spec, submission.dags.values(), ["size"], [])
     assert found == Submitted(str(survey), "", ("size",))
     submission = packed(commands, COMMANDS)
-    assert submitted_as(submission.spec, submission.dags.values(), [], []) is None
-    assert submitted_as(submission.spec, submission.dags.values(), [], [tmp_path]) == Submitted(str(commands))
+    assert infer_origin(submission.spec, submission.dags.values(), [], []) is None
+    assert infer_origin(submission.spec, submission.dags.values(), [], [tmp_path]) == Submitted(str(commands))

@@ -11,7 +11,7 @@ from meshflow.client.offline import OfflineMesh
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.flows.shipped_flow import ShippedFlow
-from meshflow.interpreter.variable_reads import read_variables
+from meshflow.interpreter.variable_reads import record_variable_reads
 from meshflow.models.workflow import Workflow
 from meshflow.packing.bundles import load_task
 from meshflow.packing.submission import Submission, pack
@@ -82,7 +82,7 @@ def test_only_variables_that_the_script_asks_for_are_kept(tmp_path: Path, monkey
     for name in ("BEAM", "SAMPLE", "SECRET"):
         monkeypatch.setenv(name, name.lower())
     plain = type(os.environ).__getitem__
-    with read_variables() as variables:
+    with record_variable_reads() as variables:
         pack(loaded(tmp_path))
     assert variables == {"BEAM": "beam", "ABSENT": None, "SAMPLE": "sample"}
     assert type(os.environ).__getitem__ is plain

@@ -7,7 +7,7 @@ from datetime import datetime
 import pytest
 
 from meshflow.client.client import Client
-from meshflow.client.run_search import RunSearch, all_runs, value_fits
+from meshflow.client.run_search import RunSearch, all_runs, value_matches
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from tests.client.fake_mesh import FakeMesh
@@ -30,7 +30,7 @@ from tests.client.run_stories import RECORD, creation
     ],
 )
 def test_what_fits_a_value(value, fitting, others):
-    assert [each for each in fitting + others if value_fits(each, value)] == fitting
+    assert [each for each in fitting + others if value_matches(each, value)] == fitting
 
 
 def test_a_state_is_the_word_that_lists_show():

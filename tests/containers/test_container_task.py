@@ -12,8 +12,8 @@ import cloudpickle
 import pytest
 
 from meshflow.containers import ContainerTask, Mount
-from meshflow.containers.order import Order
-from meshflow.containers.running import suited
+from meshflow.containers.order import ContainerSpec
+from meshflow.containers.running import adapt_spec
 from meshflow.containers.runtimes import Runtime
 from meshflow.errors import StopTask, UsageError, WorkflowError
 from meshflow.executors import Executor
@@ -51,7 +51,9 @@ Contain = Callable[..., Action | None]
 def limits(node: Node) -> None:
     """The node is one that can limit memory."""
     try:
-        suited(Runtime(node.runtime), Order(node.image, (), (), {}, os.geteuid(), os.getegid(), memory_bytes=1))
+        adapt_spec(
+            Runtime(node.runtime), ContainerSpec(node.image, (), (), {}, os.geteuid(), os.getegid(), memory_bytes=1)
+        )
     except WorkflowError as exc:
         pytest.skip(str(exc))
 
@@ -287,7 +289,7 @@ def test_nothing_runs_without_the_workspace_or_a_value(run: Run, bare_path: Path
 
 def test_it_can_be_sent_to_another_node() -> None:
     task = cloudpickle.loads(cloudpickle.dumps(ContainerTask("task", "box", ["true"], arg="text", retries=2)))
-    assert (task.gives, task.retries) == (("text",), 2)
+    assert (task.result_names, task.retries) == (("text",), 2)
 
 
 def test_24_files_of_a_volume_are_in_the_workspace(contain: Contain, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from unittest.mock import Mock
 import pytest
 
 from meshflow.containers import ContainerTask
-from meshflow.containers.running import abandoned, new_name
+from meshflow.containers.running import new_container_name, orphan_names
 from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.system.process_tree import children_by_parent, descendants
 from tests.containers.conftest import Node
@@ -104,7 +104,7 @@ def is_of_container(pid: int) -> bool:
 
 
 def test_only_what_has_lost_its_own_process_is_removed() -> None:
-    mine = new_name()
+    mine = new_container_name()
     place, pid, birth, _ = mine.removeprefix("meshflow-").split("-")
     reborn, foreign = f"meshflow-{place}-{pid}-{int(birth) - 1}-a", f"meshflow-0-{pid}-{int(birth) - 1}-a"
-    assert abandoned([mine, reborn, foreign, "meshflow-of-somebody", "meshflow-a-b-c-d"]) == [reborn]
+    assert orphan_names([mine, reborn, foreign, "meshflow-of-somebody", "meshflow-a-b-c-d"]) == [reborn]

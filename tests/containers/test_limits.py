@@ -5,25 +5,25 @@ from pathlib import Path
 import pytest
 
 from meshflow.containers import running
-from meshflow.containers.order import Order
+from meshflow.containers.order import ContainerSpec
 from meshflow.containers.runtimes import Runtime
 from meshflow.errors import WorkflowError
 
 
-def order(user_id: int, memory_bytes: int | None, cpus: float | None = None) -> Order:
-    return Order("box", ("true",), (), {}, user_id, user_id, memory_bytes, cpus)
+def order(user_id: int, memory_bytes: int | None, cpus: float | None = None) -> ContainerSpec:
+    return ContainerSpec("box", ("true",), (), {}, user_id, user_id, memory_bytes, cpus)
 
 
 def test_podman_without_rights_refuses_limits_that_it_would_ignore(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    monkeypatch.setattr(running, "_NEW_CONTROL_GROUPS", tmp_path / "missing")
+    monkeypatch.setattr(running, "_CGROUP_V2", tmp_path / "missing")
     with pytest.raises(WorkflowError, match="podman cannot limit memory on this node"):
-        running.suited(Runtime.PODMAN, order(1000, 1))
+        running.adapt_spec(Runtime.PODMAN, order(1000, 1))
     for fine in (order(1000, None), order(0, 1)):
-        assert running.suited(Runtime.PODMAN, fine) == fine
-    monkeypatch.setattr(running, "_NEW_CONTROL_GROUPS", tmp_path)
-    running.suited(Runtime.PODMAN, order(1000, 1))
+        assert running.adapt_spec(Runtime.PODMAN, fine) == fine
+    monkeypatch.setattr(running, "_CGROUP_V2", tmp_path)
+    running.adapt_spec(Runtime.PODMAN, order(1000, 1))
 
 
 def docker_lacks(folder: Path, lacks: str, code: int = 0) -> None:
@@ -35,15 +35,15 @@ def docker_lacks(folder: Path, lacks: str, code: int = 0) -> None:
 
 def test_docker_without_rights_has_its_user_as_root(bare_path: Path) -> None:
     docker_lacks(bare_path, "root")
-    assert running.suited(Runtime.DOCKER, order(1000, 1)) == order(0, 1)
+    assert running.adapt_spec(Runtime.DOCKER, order(1000, 1)) == order(0, 1)
     docker_lacks(bare_path, "")
-    assert running.suited(Runtime.DOCKER, order(1000, 1)) == order(1000, 1)
+    assert running.adapt_spec(Runtime.DOCKER, order(1000, 1)) == order(1000, 1)
 
 
 def test_docker_refuses_the_limits_that_it_would_ignore(bare_path: Path) -> None:
     docker_lacks(bare_path, "memory")
     with pytest.raises(WorkflowError, match="docker cannot limit memory on this node"):
-        running.suited(Runtime.DOCKER, order(0, 1, 1.5))
-    running.suited(Runtime.DOCKER, order(1000, None, 1.5))
+        running.adapt_spec(Runtime.DOCKER, order(0, 1, 1.5))
+    running.adapt_spec(Runtime.DOCKER, order(1000, None, 1.5))
     docker_lacks(bare_path, "memory processors", code=1)  # No daemon answers, which is what the task is to say.
-    running.suited(Runtime.DOCKER, order(0, 1, 1.5))
+    running.adapt_spec(Runtime.DOCKER, order(0, 1, 1.5))

@@ -4,13 +4,13 @@ from typing import Any
 
 import pytest
 
-from meshflow.containers.order import Mount, Order
-from meshflow.containers.runtimes import Runtime, inspect_call, names_call, remove_call, run_call
+from meshflow.containers.order import ContainerSpec, Mount
+from meshflow.containers.runtimes import Runtime, inspect_command, list_command, remove_command, run_command
 
 WORKSPACE = Mount("/scratch/a b", "/workspace", is_writable=True)
 
 
-def order(**options: Any) -> Order:
+def order(**options: Any) -> ContainerSpec:
     given: dict[str, Any] = {
         "image": "python:3.12",
         "command": ("/bin/sh", "-c", "make $IT"),
@@ -18,7 +18,7 @@ def order(**options: Any) -> Order:
         "env": {},
     }
     given.update({"user_id": 1000, "group_id": 100}, **options)
-    return Order(**given)
+    return ContainerSpec(**given)
 
 
 LIMITED = order(
@@ -31,7 +31,7 @@ LIMITED = order(
 
 
 def test_podman_without_rights() -> None:
-    call = run_call(Runtime.PODMAN, LIMITED, "c1")
+    call = run_command(Runtime.PODMAN, LIMITED, "c1")
     assert call.arguments == (
         *("podman", "run", "--name=c1", "--workdir=/workspace", "--log-driver=none", "--user=1000:100"),
         *("--security-opt=label=disable", "--quiet", "--userns=keep-id"),
@@ -45,14 +45,14 @@ def test_podman_without_rights() -> None:
 
 
 def test_podman_of_root_maps_no_users() -> None:
-    call = run_call(Runtime.PODMAN, order(user_id=0, group_id=0), "c1")
+    call = run_command(Runtime.PODMAN, order(user_id=0, group_id=0), "c1")
     assert "--user=0:0" in call.arguments
     assert "--userns=keep-id" not in call.arguments
     assert "--env=HOME=/tmp" not in call.arguments
 
 
 def test_docker() -> None:
-    assert run_call(Runtime.DOCKER, order(), "c1").arguments == (
+    assert run_command(Runtime.DOCKER, order(), "c1").arguments == (
         *("docker", "run", "--name=c1", "--workdir=/workspace", "--log-driver=none", "--user=1000:100"),
         *("--security-opt=label=disable", "--userns=host"),
         "--mount=type=bind,source=/scratch/a b,target=/workspace",
@@ -61,7 +61,7 @@ def test_docker() -> None:
 
 
 def test_apptainer() -> None:
-    call = run_call(Runtime.APPTAINER, LIMITED, "c1")
+    call = run_command(Runtime.APPTAINER, LIMITED, "c1")
     assert call.arguments == (
         *("apptainer", "--silent", "exec", "--containall", "--cleanenv", "--no-home", "--pwd=/workspace"),
         *("--bind=/scratch/a b:/workspace:rw", "--bind=/data:/in:ro"),
@@ -73,18 +73,18 @@ def test_apptainer() -> None:
 
 @pytest.mark.parametrize("image", ["/images/fit.sif", "fit.sif", "./folder", "oras://host/fit:1"])
 def test_apptainer_takes_a_file_or_an_address_as_it_is(image: str) -> None:
-    assert image in run_call(Runtime.APPTAINER, order(image=image), "c1").arguments
+    assert image in run_command(Runtime.APPTAINER, order(image=image), "c1").arguments
 
 
 def test_a_container_is_asked_for_and_removed_by_its_name() -> None:
-    assert inspect_call(Runtime.APPTAINER, "c1") is None
-    assert remove_call(Runtime.APPTAINER, "c1") is None
-    shell, _, script, *names = remove_call(Runtime.PODMAN, "c1", "c2")
+    assert inspect_command(Runtime.APPTAINER, "c1") is None
+    assert remove_command(Runtime.APPTAINER, "c1") is None
+    shell, _, script, *names = remove_command(Runtime.PODMAN, "c1", "c2")
     assert (shell, names) == ("/bin/sh", ["sh", "c1", "c2"])
     assert script.startswith('podman rm --force --time=0 --volumes "$@" || ')
-    assert remove_call(Runtime.DOCKER, "c1") == ("docker", "rm", "--force", "--volumes", "c1")
+    assert remove_command(Runtime.DOCKER, "c1") == ("docker", "rm", "--force", "--volumes", "c1")
     for runtime in (Runtime.PODMAN, Runtime.DOCKER):
         asked = (runtime, "container", "inspect", "--format", "{{.State.OOMKilled}} {{.State.Status}}", "c1")
-        assert inspect_call(runtime, "c1") == asked
-        assert names_call(runtime, "c") == (runtime, "ps", "--all", "--filter=name=c", "--format={{.Names}}")
-    assert names_call(Runtime.APPTAINER, "c") is None
+        assert inspect_command(runtime, "c1") == asked
+        assert list_command(runtime, "c") == (runtime, "ps", "--all", "--filter=name=c", "--format={{.Names}}")
+    assert list_command(Runtime.APPTAINER, "c") is None

@@ -98,7 +98,7 @@ class Camera:
 DEEPER = "BASE = 10\n"
 
 
-def made_of(folder: Path, script: str = SCRIPT, helpers: str = HELPERS, deeper: str = DEEPER) -> dict[str, str]:
+def fingerprints_in(folder: Path, script: str = SCRIPT, helpers: str = HELPERS, deeper: str = DEEPER) -> dict[str, str]:
     """The fingerprints of all tasks of a script in this folder."""
     for name, text in (("survey", script), ("helpers", helpers), ("helpers_of_helpers", deeper)):
         (folder / f"{name}.py").write_text(text)
@@ -110,12 +110,12 @@ def made_of(folder: Path, script: str = SCRIPT, helpers: str = HELPERS, deeper: 
 
 
 def test_what_the_same_code_makes_is_the_same_in_every_process(tmp_path: Path) -> None:
-    found = made_of(tmp_path)
+    found = fingerprints_in(tmp_path)
     assert all(found.values())
     assert found["one"] == found["two"]
     program = (
-        "from pathlib import Path; from tests.fingerprints.test_fingerprint import made_of; import sys;"
-        "print(made_of(Path(sys.argv[1])))"
+        "from pathlib import Path; from tests.fingerprints.test_fingerprint import fingerprints_in; import sys;"
+        "print(fingerprints_in(Path(sys.argv[1])))"
     )
     for seed in ("1", "2"):
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "PYTHONHASHSEED": seed}
@@ -162,10 +162,10 @@ def test_a_change_counts_for_the_tasks_that_make_use_of_it(
 ) -> None:
     texts = [SCRIPT, HELPERS, DEEPER]
     assert any(before in text for text in texts)
-    first = made_of(tmp_path)
+    first = fingerprints_in(tmp_path)
     # In the same folder Python might take the byte code of the same second.
     (elsewhere := tmp_path / "elsewhere").mkdir()
-    second = made_of(elsewhere, *(text.replace(before, after) for text in texts))
+    second = fingerprints_in(elsewhere, *(text.replace(before, after) for text in texts))
     assert " ".join(name for name in first if first[name] != second[name]) == changed
 
 
@@ -202,10 +202,10 @@ def test_a_module_that_was_compiled_anew_counts(tmp_path: Path, monkeypatch: pyt
         (tmp_path / "new").replace(tmp_path / folder / compiled.name)  # It may be in use.
 
     def changed() -> list[str]:
-        return [name for name, text in made_of(tmp_path, COMPILED).items() if text != first.get(name)]
+        return [name for name, text in fingerprints_in(tmp_path, COMPILED).items() if text != first.get(name)]
 
     put(".", compiled.read_bytes())
-    first = made_of(tmp_path, COMPILED)
+    first = fingerprints_in(tmp_path, COMPILED)
     put(".", compiled.read_bytes() + b"anew")
     assert changed() == ["by_module", "by_name"]
     del sys.modules["xxlimited"]
@@ -235,8 +235,8 @@ def main():
 
 
 def test_models_of_pydantic_are_known_by_their_fields(tmp_path: Path) -> None:
-    assert made_of(tmp_path, MODELS) == made_of(tmp_path, MODELS)
-    assert made_of(tmp_path, MODELS) != made_of(tmp_path, MODELS.replace("x: int", "x: float"))
+    assert fingerprints_in(tmp_path, MODELS) == fingerprints_in(tmp_path, MODELS)
+    assert fingerprints_in(tmp_path, MODELS) != fingerprints_in(tmp_path, MODELS.replace("x: int", "x: float"))
 
 
 PAIRS = """
@@ -259,7 +259,7 @@ def main():
 
 def test_parents_count_by_their_order_and_not_by_their_names(tmp_path: Path) -> None:
     def pair(before: str = "", after: str = "") -> str:
-        return made_of(tmp_path, PAIRS.replace(before, after))["pair"]
+        return fingerprints_in(tmp_path, PAIRS.replace(before, after))["pair"]
 
     assert pair("    first, second", "    one(3)\n    first, second") == pair()
     assert pair("pair(first, second)", "pair(second, first)") != pair()

@@ -12,7 +12,7 @@ from meshflow.client.client import Client
 from meshflow.core.upkeep.cleaner import ORPHAN_S, Rule
 from meshflow.errors import UsageError
 from meshflow.flows import ResultRef, load_result, remove_results, save_result, saved_results
-from meshflow.flows.result_removal import take_out_results
+from meshflow.flows.result_removal import remove_result_records
 from meshflow.flows.saved_result import CONTENTS
 from meshflow.ids import RunId
 from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
@@ -132,9 +132,9 @@ def test_a_result_that_is_saved_again_is_not_lost(mesh: FakeMesh, store_client: 
             save_result("fit", inputs={}, outputs=outputs, client=store_client)
         return answers
 
-    assert take_out_results(save_meanwhile, None, None, 0, time.time()) == []
+    assert remove_result_records(save_meanwhile, None, None, 0, time.time()) == []
     assert load_result(ref, client=store_client).outputs == outputs
-    assert len(take_out_results(perform, None, None, 0, time.time())) == 1
+    assert len(remove_result_records(perform, None, None, 0, time.time())) == 1
     assert save_result("fit", inputs={}, outputs=outputs, client=store_client) == ref
     sweep(mesh.store)
     assert load_result(ref, client=store_client).outputs == outputs
@@ -153,9 +153,9 @@ def test_a_removal_that_was_cut_short_leaves_nothing_for_good(mesh: FakeMesh, st
     ref = save_result("fit", inputs={}, outputs={}, client=store_client)
     mesh.store.perform([RemoveRun(RunId(ref.id))])
     assert len(contents(mesh)) == 1
-    take_out_results(mesh.store.perform, None, None, 0, time.time())
+    remove_result_records(mesh.store.perform, None, None, 0, time.time())
     assert len(contents(mesh)) == 1, "it may be one that is just being saved"
-    take_out_results(mesh.store.perform, None, None, 0, time.time() + 2 * ORPHAN_S)
+    remove_result_records(mesh.store.perform, None, None, 0, time.time() + 2 * ORPHAN_S)
     assert contents(mesh) == ()
 
 

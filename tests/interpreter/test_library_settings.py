@@ -40,19 +40,19 @@ def installed(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> Ite
     settings.apply({})
     sys.modules.pop("starlib", None)
     logging.root.manager.loggerDict.pop("starlib")
-    library_settings._levels_of_imports.pop("starlib", None)
+    library_settings._import_levels.pop("starlib", None)
 
 
 def test_a_package_gets_its_own_kind_of_logger_and_then_the_settings_of_the_script() -> None:
     handlers = (("stderr", 0, "%(message)s", None, "%"),), True
-    settings.apply(settings.dumped({"logging.level starlib": logging.ERROR, "logging.handlers starlib": handlers}))
+    settings.apply(settings.dump({"logging.level starlib": logging.ERROR, "logging.handlers starlib": handlers}))
     log = import_module("starlib").log
     assert (log.colour, log.level, len(log.handlers), log.parent) == ("red", logging.ERROR, 1, logging.root)
     settings.apply({})
     assert (log.level, log.handlers) == (logging.INFO, [])
-    assert not unsent._is_lost(Statement(1, "log.setLevel", is_call=True, objects=(log,)))
+    assert not unsent._is_unsent(Statement(1, "log.setLevel", is_call=True, objects=(log,)))
 
 
 def test_a_logger_has_its_level_although_its_package_is_never_imported() -> None:
-    settings.apply(settings.dumped({"logging.level starlib": logging.ERROR}))
+    settings.apply(settings.dump({"logging.level starlib": logging.ERROR}))
     assert logging.getLogger("starlib").level == logging.ERROR

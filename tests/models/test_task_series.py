@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from meshflow.models import Dag
 from meshflow.models.task import BaseTask
-from meshflow.models.task_series import series
+from meshflow.models.task_series import find_series
 from meshflow.packing.bundles import Bundle, pack_tasks
 from meshflow.tasks import PythonTask
 
@@ -34,7 +34,7 @@ def made(kinds):
 
 def test_a_series_ends_where_an_attribute_or_a_further_value_changes():
     tasks = made(["base", *["plain"] * 6, "forced", "plain", "plain"])
-    found = series(tasks, [task.name for task in tasks], "aaaabbbbbb")
+    found = find_series(tasks, [task.name for task in tasks], "aaaabbbbbb")
     assert found == [range(1), range(1, 4), range(4, 7), range(7, 8), range(8, 10)]
 
 

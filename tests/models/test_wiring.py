@@ -10,7 +10,7 @@ import pytest
 from meshflow.errors import UsageError
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
-from meshflow.models.wiring import Handle, ValueOf, Wiring, current, recording, replaced
+from meshflow.models.wiring import Handle, ValueOf, Wiring, current_wiring, map_leaves, record_wiring
 from meshflow.pickling.pickler import ValueRefused, dumps
 from meshflow.protocol.graph import Edge
 
@@ -42,7 +42,7 @@ def test_a_name_that_is_taken_gets_the_next_number_that_is_free() -> None:
     wiring = Wiring("main")
     names = []
     for name in ("fit", "fit_2", "fit", "fit", "fit_2"):
-        names.append(wiring.free_name(name))
+        names.append(wiring.unique_name(name))
         wiring.add(BaseTask(names[-1]), [])
     assert names == ["fit", "fit_2", "fit_3", "fit_4", "fit_2_2"]
 
@@ -85,14 +85,14 @@ def test_a_handle_is_never_pickled() -> None:
 
 
 def test_there_is_a_wiring_within_a_recording_only() -> None:
-    assert current() is None
-    with recording("outer") as outer:
-        with recording("inner") as inner:
-            assert current() is inner
-        with suppress(ZeroDivisionError), recording("failing"):
+    assert current_wiring() is None
+    with record_wiring("outer") as outer:
+        with record_wiring("inner") as inner:
+            assert current_wiring() is inner
+        with suppress(ZeroDivisionError), record_wiring("failing"):
             raise ZeroDivisionError
-        assert current() is outer
-    assert current() is None
+        assert current_wiring() is outer
+    assert current_wiring() is None
 
 
 @pytest.mark.parametrize(
@@ -105,15 +105,15 @@ def test_there_is_a_wiring_within_a_recording_only() -> None:
     ],
 )
 def test_what_is_in_lists_tuples_and_dictionaries_is_replaced(value: Any, expected: Any) -> None:
-    assert replaced(value, lambda leaf: leaf * 10) == expected
+    assert map_leaves(value, lambda leaf: leaf * 10) == expected
 
 
 def test_other_containers_are_not_looked_into() -> None:
-    assert replaced([Pair(1, 2), {3}], lambda leaf: ("leaf", leaf)) == [("leaf", Pair(1, 2)), ("leaf", {3})]
+    assert map_leaves([Pair(1, 2), {3}], lambda leaf: ("leaf", leaf)) == [("leaf", Pair(1, 2)), ("leaf", {3})]
 
 
 def test_what_is_replaced_is_a_copy() -> None:
     numbers = [1]
-    copy = replaced(numbers, lambda leaf: leaf)
+    copy = map_leaves(numbers, lambda leaf: leaf)
     numbers.append(2)
     assert copy == [1]

@@ -228,12 +228,12 @@ def test_25_a_notebook_is_put_onto_the_volume_also_if_it_has_failed_or_is_no_out
 
 def test_a_retry_runs_it_again_for_its_code_and_not_for_what_it_has_shown(tmp_path: Path) -> None:
     task = NotebookTask("fit", "fit.ipynb", workspace=tmp_path)
-    assert task.made_of()["notebook"] is None
+    assert task.fingerprint_parts()["notebook"] is None
     write(tmp_path / "fit.ipynb", "x = 1")
-    first = task.made_of()
+    first = task.fingerprint_parts()
     content = json.loads((tmp_path / "fit.ipynb").read_text())
     content["cells"][0]["outputs"] = [{"output_type": "stream", "name": "stdout", "text": "1"}]
     (tmp_path / "fit.ipynb").write_text(json.dumps(content))
-    assert task.made_of() == first
+    assert task.fingerprint_parts() == first
     write(tmp_path / "fit.ipynb", "x = 2")
-    assert task.made_of() != first
+    assert task.fingerprint_parts() != first

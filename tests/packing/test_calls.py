@@ -23,11 +23,11 @@ from meshflow.packing.calls import (
     RemoteError,
     RemoteTraceback,
     Terminated,
+    buffered_results,
     dump_arguments,
     dump_function,
     load_results,
     pack_flat,
-    shown_results,
     unpack_flat,
 )
 from meshflow.pickling.buffers import LARGE_BYTES
@@ -146,20 +146,20 @@ class Exiting:
         return (sys.exit, ("while unpickling",))
 
 
-@pytest.mark.parametrize(("made_of", "kind"), [(Unwanted, ZeroDivisionError), (Exiting, SystemExit)])
+@pytest.mark.parametrize(("factory", "kind"), [(Unwanted, ZeroDivisionError), (Exiting, SystemExit)])
 def test_a_result_or_an_argument_that_cannot_be_made_again_is_the_error_of_its_call(
-    made_of: Callable[[], object], kind: type[BaseException]
+    factory: Callable[[], object], kind: type[BaseException]
 ) -> None:
     callee = Callee(dump_function(lambda: None)[1])
-    callee._function = lambda *_: made_of()
+    callee._function = lambda *_: factory()
     assert [type(error) for _, error in load_results(callee.run([dump_arguments(())]))] == [kind]
-    data = pickle.dumps(((made_of(),), None))
+    data = pickle.dumps(((factory(),), None))
     assert [type(error) for _, error in load_results(callee.run([data]))] == [kind]
 
 
-@pytest.mark.parametrize("made_of", [Unwanted, Exiting])
-def test_a_function_that_cannot_be_made_again_fails_each_call(made_of: Callable[[], object]) -> None:
-    callee = Callee(pickle.dumps(made_of()))
+@pytest.mark.parametrize("factory", [Unwanted, Exiting])
+def test_a_function_that_cannot_be_made_again_fails_each_call(factory: Callable[[], object]) -> None:
+    callee = Callee(pickle.dumps(factory()))
     results = list(load_results(callee.run([b"", b""])))
     assert [is_result for is_result, _ in results] == [False, False]
 
@@ -394,7 +394,7 @@ def test_results_are_shown_while_later_calls_of_the_packet_run() -> None:
     seen: list[list[object]] = []
 
     def work(kind: str) -> object:
-        results = list(load_results(shown_results(progress, len(seen))))
+        results = list(load_results(buffered_results(progress, len(seen))))
         seen.append([value if is_result else type(value) for is_result, value in results])
         return {"small": 1, "large": b"x" * LARGE_BYTES}[kind]
 
@@ -412,7 +412,7 @@ def test_results_are_shown_while_later_calls_of_the_packet_run() -> None:
 
 def test_a_process_that_shows_no_results_has_none() -> None:
     progress = Progress()
-    assert shown_results(progress, 3) == []
+    assert buffered_results(progress, 3) == []
     progress.sent()
 
 

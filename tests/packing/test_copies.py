@@ -10,7 +10,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from meshflow.packing.copies import remaker
+from meshflow.packing.copies import code_factory
 from meshflow.tasks import PythonTask
 
 PLAIN = """
@@ -35,7 +35,7 @@ def unpickled(source: str, *names: str) -> list[object]:
 
 
 def made(objects: list[object]) -> list[Any]:
-    make = remaker(objects)
+    make = code_factory(objects)
     assert make is not None
     return make()
 
@@ -52,7 +52,7 @@ def test_a_copy_does_the_same_and_says_the_same_of_itself() -> None:
 
 
 def test_what_one_copy_does_to_a_global_is_not_seen_by_the_next() -> None:
-    make: Callable[[], list[Any]] | None = remaker(unpickled(PLAIN, "area", "twice"))
+    make: Callable[[], list[Any]] | None = code_factory(unpickled(PLAIN, "area", "twice"))
     assert make is not None
     for _ in range(2):
         area, twice = make()
@@ -81,4 +81,4 @@ def test_what_is_imported_by_name_stays_what_it_is() -> None:
     ],
 )
 def test_what_would_be_shared_between_tasks_is_left_to_unpickling(source: str) -> None:
-    assert remaker(unpickled(source, "f")) is None
+    assert code_factory(unpickled(source, "f")) is None

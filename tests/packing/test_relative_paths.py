@@ -9,7 +9,7 @@ import pytest
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.models.workflow import Workflow
 from meshflow.packing.bundles import Bundle
-from meshflow.packing.relative_paths import retyped
+from meshflow.packing.relative_paths import rebase_for_retry
 from meshflow.packing.submission import Submission, pack
 from meshflow.protocol.profile import profile_of
 from tests.models.conftest import WriteScript
@@ -119,10 +119,10 @@ def test_a_retry_elsewhere_keeps_the_meaning_of_old_paths_and_of_new_ones(
 ) -> None:
     workflow = loaded(write_script, "value: Path, out: Path")
     os.chdir(typed.parent)
-    given, folder = retyped(workflow.parameters, {"value": "raw", "out": "b"}, ["out"], str(typed))
+    given, folder = rebase_for_retry(workflow.parameters, {"value": "raw", "out": "b"}, ["out"], str(typed))
     assert given == {"value": "raw", "out": typed.parent / "b"}
-    assert task_folder(pack(workflow, given, typed_in=folder)) == str(typed)
+    assert task_folder(pack(workflow, given, base_folder=folder)) == str(typed)
     assert f"called in {typed} " in capsys.readouterr().out
     assert Path.cwd() == typed.parent
     both = {"value": "a", "out": "b"}
-    assert retyped(workflow.parameters, both, both, str(typed)) == (both, "")
+    assert rebase_for_retry(workflow.parameters, both, both, str(typed)) == (both, "")

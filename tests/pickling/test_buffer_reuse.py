@@ -8,7 +8,7 @@ import pytest
 
 from meshflow.packing.calls import Callee, dump_arguments, dump_function, load_results
 from meshflow.pickling import buffers
-from meshflow.pickling.buffers import LARGE_BYTES, Returned, load
+from meshflow.pickling.buffers import LARGE_BYTES, BorrowedValue, load
 from meshflow.pickling.kept_value import KeptValue
 from meshflow.system.memory_file import MemoryFile
 
@@ -19,7 +19,7 @@ LARGE = 4 * LARGE_BYTES
 
 def file_of(data: object) -> object:
     """What a call is sent with."""
-    return data.file if isinstance(data, Returned) else data
+    return data.file if isinstance(data, BorrowedValue) else data
 
 
 def arguments(data: Any) -> Any:

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from meshflow.errors import PickleFailed
 from meshflow.pickling import buffers
-from meshflow.pickling.buffers import LARGE_BYTES, Returned, dump, dump_result, load
+from meshflow.pickling.buffers import LARGE_BYTES, BorrowedValue, dump, dump_result, load
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 
 numpy = pytest.importorskip("numpy")
@@ -79,7 +79,7 @@ def test_what_was_given_away_is_changed_in_its_file() -> None:
     assert (load(data) == 1).all()
 
 
-def flat(data: bytes | MemoryFile | Returned) -> bytes:
+def flat(data: bytes | MemoryFile | BorrowedValue) -> bytes:
     """As it goes to another host."""
     return data if isinstance(data, bytes) else data.flatten()
 
@@ -88,7 +88,7 @@ def flat(data: bytes | MemoryFile | Returned) -> bytes:
 def test_what_comes_back_as_it_came_is_not_copied(value: object) -> None:
     came = dump(value)
     back = dump_result(load(came), came)
-    assert isinstance(back, Returned)
+    assert isinstance(back, BorrowedValue)
     assert pickle.dumps(load(back, is_own=True)) == pickle.dumps(value)
 
 
@@ -131,7 +131,7 @@ def test_all_else_is_copied(make: Any) -> None:
 def test_a_part_that_is_most_of_what_came_goes_back_in_its_file() -> None:
     came = dump(numpy.arange(LARGE))
     back = dump_result(load(came)[100:], came)
-    assert isinstance(back, Returned)
+    assert isinstance(back, BorrowedValue)
     assert (load(back) == numpy.arange(100, LARGE)).all()
     assert (load(flat(back)) == numpy.arange(100, LARGE)).all()
 

@@ -7,21 +7,21 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshflow.pickling.file_pool import MIN_BYTES, MemoryFiles
+from meshflow.pickling.file_pool import MIN_BYTES, FilePool
 
 SIZE = 2 * MIN_BYTES
 
 
 @pytest.fixture
-def files() -> Iterator[MemoryFiles]:
-    made = MemoryFiles()
+def files() -> Iterator[FilePool]:
+    made = FilePool()
     yield made
     made.clear()
 
 
-def fill(files: MemoryFiles, letter: bytes, size: int = SIZE, *, is_given_away: bool = False) -> int:
+def fill(files: FilePool, letter: bytes, size: int = SIZE, *, is_given_away: bool = False) -> int:
     """A file of one letter."""
-    parcel = (files.give if is_given_away else files.fill)([letter * size])
+    parcel = (files.fill_writable if is_given_away else files.fill)([letter * size])
     return os.dup(parcel.fileno)
 
 
@@ -31,12 +31,12 @@ def inode(fileno: int) -> int:
 
 
 @pytest.mark.parametrize("size", [10, SIZE])
-def test_pieces_lie_one_behind_the_other(files: MemoryFiles, size: int) -> None:
+def test_pieces_lie_one_behind_the_other(files: FilePool, size: int) -> None:
     parcel = files.fill([b"abc", memoryview(bytes(size)), b"de"])
     assert parcel.flatten() == b"abc" + bytes(size) + b"de"
 
 
-def test_a_file_that_nobody_has_is_filled_again(files: MemoryFiles) -> None:
+def test_a_file_that_nobody_has_is_filled_again(files: FilePool) -> None:
     first = fill(files, b"a")
     number = inode(first)
     os.close(first)
@@ -46,7 +46,7 @@ def test_a_file_that_nobody_has_is_filled_again(files: MemoryFiles) -> None:
     os.close(again)
 
 
-def test_pieces_lie_one_behind_the_other_in_a_file_that_is_filled_again(files: MemoryFiles) -> None:
+def test_pieces_lie_one_behind_the_other_in_a_file_that_is_filled_again(files: FilePool) -> None:
     for size in (SIZE, SIZE - 5, SIZE - 7):
         parcel = files.fill([b"abc", memoryview(bytes(size)), b"", b"de"])
         assert parcel.flatten() == b"abc" + bytes(size) + b"de"
@@ -55,7 +55,7 @@ def test_pieces_lie_one_behind_the_other_in_a_file_that_is_filled_again(files: M
 
 
 @pytest.mark.parametrize("is_given_away", [False, True])
-def test_a_file_that_is_open_or_mapped_stays_as_it_is(files: MemoryFiles, is_given_away: bool) -> None:
+def test_a_file_that_is_open_or_mapped_stays_as_it_is(files: FilePool, is_given_away: bool) -> None:
     fileno = fill(files, b"a", is_given_away=is_given_away)
     number = inode(fileno)
     others = [fill(files, b"b")]
@@ -72,7 +72,7 @@ def test_a_file_that_is_open_or_mapped_stays_as_it_is(files: MemoryFiles, is_giv
         os.close(each)
 
 
-def test_a_file_that_a_forked_process_has_mapped_stays_as_it_is(files: MemoryFiles) -> None:
+def test_a_file_that_a_forked_process_has_mapped_stays_as_it_is(files: FilePool) -> None:
     fileno = fill(files, b"a")
     number = inode(fileno)
     mapped = mmap.mmap(fileno, SIZE, flags=mmap.MAP_PRIVATE)
@@ -91,7 +91,7 @@ def test_a_file_that_a_forked_process_has_mapped_stays_as_it_is(files: MemoryFil
         os.waitpid(child, 0)
 
 
-def test_a_forked_process_fills_files_of_its_own(files: MemoryFiles) -> None:
+def test_a_forked_process_fills_files_of_its_own(files: FilePool) -> None:
     fileno = fill(files, b"a")
     number = inode(fileno)
     os.close(fileno)
@@ -101,7 +101,7 @@ def test_a_forked_process_fills_files_of_its_own(files: MemoryFiles) -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_who_is_not_given_a_file_cannot_write_to_it(files: MemoryFiles) -> None:
+def test_who_is_not_given_a_file_cannot_write_to_it(files: FilePool) -> None:
     fileno = fill(files, b"a")
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.pwrite(fileno, b"b", 0)
@@ -111,7 +111,7 @@ def test_who_is_not_given_a_file_cannot_write_to_it(files: MemoryFiles) -> None:
 
 
 def test_what_is_kept_is_bounded() -> None:
-    files = MemoryFiles(3 * SIZE)
+    files = FilePool(3 * SIZE)
     before = len(os.listdir("/proc/self/fd"))
     held = [fill(files, b"a") for _ in range(5)]
     assert len(files) == 3
@@ -121,7 +121,7 @@ def test_what_is_kept_is_bounded() -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_a_file_much_larger_than_needed_is_left_for_others(files: MemoryFiles) -> None:
+def test_a_file_much_larger_than_needed_is_left_for_others(files: FilePool) -> None:
     large = fill(files, b"a", 5 * SIZE)
     number = inode(large)
     os.close(large)

@@ -13,7 +13,7 @@ import numpy as np
 import pytest
 
 from meshflow.pickling import buffers, pickler
-from meshflow.pickling.buffers import HUGE_BYTES, Moving, Returned, Unwritten
+from meshflow.pickling.buffers import HUGE_BYTES, BorrowedValue, LazyFile, MovingFile
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.move import Move
 
@@ -87,11 +87,11 @@ def test_if_the_copying_process_is_killed_there_is_no_result() -> None:
 
 def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:
     moving = buffers.dump_result(np.ones(HUGE_BYTES // 8), b"", may_move=True)
-    assert isinstance(moving, Moving)
+    assert isinstance(moving, MovingFile)
     moving.copy.finish()
     result = buffers.load(moving, is_own=True)
     unchanged = buffers.dump_shared((result, 1))
-    assert isinstance(unchanged, Returned)
+    assert isinstance(unchanged, BorrowedValue)
     assert unchanged.file is moving
     result[77] = 5
     assert buffers.load(unchanged)[0][77] == 1
@@ -100,7 +100,7 @@ def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:
 
 def test_the_content_of_a_parcel_can_be_read_without_the_parcel() -> None:
     value = [np.arange(100_000), b"x" * 70_000, "text"]
-    content, parcel = Unwritten(*pickler.dump_parts(value, buffers.LARGE_BYTES)), buffers.dump(value)
+    content, parcel = LazyFile(*pickler.dump_parts(value, buffers.LARGE_BYTES)), buffers.dump(value)
     assert isinstance(parcel, MemoryFile)
     pieces = [content.read(start, min(4096, len(content) - start)) for start in range(0, len(content), 4096)]
     assert b"".join(pieces) == parcel.flatten()

@@ -21,7 +21,7 @@ def watched() -> Iterator[None]:
 
 
 def in_task(name: str, generator: object) -> Any:
-    make, arguments = random_streams.reduced(generator)
+    make, arguments = random_streams.reduce_stream(generator)
     random_streams.begin(name)
     return make(*arguments)
 
@@ -38,11 +38,11 @@ def test_a_seed_that_looks_like_chance_is_a_seed(make: Callable[..., Any]) -> No
 def test_an_import_draws_the_same_in_any_task_and_takes_no_numbers_of_it(make: Callable[..., Any]) -> None:
     def draws(name: str, *, is_importing: bool = True) -> tuple[float, float]:
         random_streams.begin(name)
-        random_streams.adopt([generator := make(1)])
+        random_streams.register_generators([generator := make(1)])
         generator.random()
         with random_streams.importing("table"):
             of_import = generator.random() if is_importing else 0.0
-        random_streams.forget_modules()
+        random_streams.clear_modules()
         return of_import, generator.random()
 
     assert draws("a")[0] == draws("b")[0]
@@ -51,15 +51,15 @@ def test_an_import_draws_the_same_in_any_task_and_takes_no_numbers_of_it(make: C
 
 @pytest.mark.parametrize("make", MAKERS)
 def test_generators_without_a_seed_are_sent_alike(make: Callable[..., Any]) -> None:
-    assert pickle.dumps(random_streams.reduced(make())) == pickle.dumps(random_streams.reduced(make()))
+    assert pickle.dumps(random_streams.reduce_stream(make())) == pickle.dumps(random_streams.reduce_stream(make()))
     assert random_streams.is_unseeded(in_task("a", make()))
 
 
 @pytest.mark.parametrize("make", MAKERS)
 def test_only_numbers_from_a_seed_count_as_drawn(make: Callable[..., Any]) -> None:
     in_task("a", make()).random()
-    assert random_streams.drawn() == ""
+    assert random_streams.used_identity() == ""
     generator = in_task("a", make(1))
-    assert (random_streams.drawn(), random_streams.identity()) == ("", "a")
+    assert (random_streams.used_identity(), random_streams.identity()) == ("", "a")
     generator.random()
-    assert random_streams.drawn() == "a"
+    assert random_streams.used_identity() == "a"

@@ -10,7 +10,7 @@ import pytest
 from meshflow import task
 from meshflow.models.action import Action
 from meshflow.models.task_data import MultiTaskData
-from meshflow.models.wiring import recording
+from meshflow.models.wiring import record_wiring
 from meshflow.packing import datasets
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.pickling import buffers, pickler, random_streams
@@ -27,7 +27,7 @@ NOTHING: Any = None
 def watched() -> Iterator[None]:
     random_streams.watch()
     yield
-    random_streams.forget_modules()
+    random_streams.clear_modules()
     random_streams.begin("")
 
 
@@ -56,8 +56,8 @@ def test_such_calls_do_not_share_a_stored_result(make: Make) -> None:
 
 
 def test_a_generator_is_remembered_as_long_as_it_exists(make: Make) -> None:
-    uses, kept = random_streams.Uses(limit=2), make(1)
-    counts = [uses.counted([kept, make(2)])[id(kept)] for _ in range(20)]
+    uses, kept = random_streams.UseCounter(limit=2), make(1)
+    counts = [uses.count_uses([kept, make(2)])[id(kept)] for _ in range(20)]
     assert counts == [*range(20)]
     assert len(uses._counts) < 6
 
@@ -81,7 +81,7 @@ def test_generators_in_closures_and_defaults_of_modules(make: Make) -> None:
             return draw(enclosed), draw(default), draw(keyword)
 
         random_streams.begin(name)
-        random_streams.adopt([function])
+        random_streams.register_generators([function])
         return function()
 
     assert drawn("a") == drawn("a")
@@ -90,7 +90,7 @@ def test_generators_in_closures_and_defaults_of_modules(make: Make) -> None:
 
 def loaded(build: Callable[[Any], object], returned: object) -> Callable[[str], tuple[Any, MultiTaskData]]:
     """The tasks that `build` makes from a task with this result, with their data."""
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         build(task(name="source")(draw)(0))
     wiring.dag("dag")
     digests, bundles = pack_tasks([*wiring._tasks.values()])
@@ -115,8 +115,8 @@ def test_a_result_that_several_tasks_get(make: Make) -> None:
     alone = loaded(task(draw), make(1))
     assert result_of(*alone("draw")) == draw(make(1))
     (shared, data), (single, _) = load("draw"), alone("draw")
-    assert shared.made_of().keys() == single.made_of().keys()
-    assert shared.inputs_of(data, NOTHING) != single.inputs_of(data, NOTHING)
+    assert shared.fingerprint_parts().keys() == single.fingerprint_parts().keys()
+    assert shared.cache_inputs(data, NOTHING) != single.cache_inputs(data, NOTHING)
 
 
 def test_a_result_that_all_instances_get(make: Make) -> None:
@@ -124,7 +124,7 @@ def test_a_result_that_all_instances_get(make: Make) -> None:
 
     def drawn(name: str) -> Any:
         made, data = load(name)
-        made.become(name, pickler.dumps((0,)))
+        made.bind_instance(name, pickler.dumps((0,)))
         return result_of(made, data)
 
     assert drawn("draw[0]") == drawn("draw[0]") != drawn("draw[1]")

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from meshflow.sources.importer import changed_in
+from meshflow.sources.importer import changed_values_in
 from meshflow.sources.state import changed_values, unsent
-from meshflow.sources.state.changed_values import OfProgram
+from meshflow.sources.state.changed_values import ProgramValues
 from tests.models.conftest import WriteScript
 
 RIG = """
@@ -37,10 +37,10 @@ def rig(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> Iterator[
 
 
 def test_those_that_functions_write_to_are_sent_after_each_change(rig: Any) -> None:
-    values = OfProgram([rig.__file__])
+    values = ProgramValues([rig.__file__])
     for value in (1, 2):
         rig.set_up(value)
-        sent: Any = changed_in(values.changes(), "large_rig")
+        sent: Any = changed_values_in(values.changes(), "large_rig")
         assert (sent["DARK"][5], sent["FLAT"][5], sent["camera"].mask[5], "TABLE" in sent) == (value,) * 3 + (False,)
         assert values.are_current()
 
@@ -49,8 +49,8 @@ def test_or_named_if_they_are_huge(
     rig: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(changed_values, "_MAX_ARRAY_BYTES", 2_000_000)
-    unsent._told.clear()
-    OfProgram([rig.__file__]).changes()
+    unsent._warned.clear()
+    ProgramValues([rig.__file__]).changes()
     told = capsys.readouterr().err
     assert "a change within large_rig.DARK does not reach" in told
     assert "TABLE" not in told

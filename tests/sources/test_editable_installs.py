@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.dependencies.states import of_module
-from meshflow.sources.snapshot import taken, unpacked
+from meshflow.dependencies.states import module_state
+from meshflow.sources.snapshot import take_snapshot, unpack_files
 from tests.skips import needs
 
 TAKE = """
@@ -166,8 +166,10 @@ def test_a_changed_library_changes_the_module_for_retries_and_the_cache(host: Pa
     write(host, {"flow.py": "import fast"})
     gain = build(host / "lib/libgain.so.1", "int gain(void) { return 7; }")
     module = build(host / "fast.so", EXTENSION, gain, folder="lib")
-    before = of_module(str(module))
+    before = module_state(str(module))
     build(gain, "int gain(void) { return 8; }")
-    assert of_module(str(module)) != before
-    files = {path: data for path, (_, data) in unpacked(taken(host / "flow.py", [str(host)]).packed()[0]).items()}
+    assert module_state(str(module)) != before
+    files = {
+        path: data for path, (_, data) in unpack_files(take_snapshot(host / "flow.py", [str(host)]).pack()[0]).items()
+    }
     assert "0/lib/libgain.so.1" in files

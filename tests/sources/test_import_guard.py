@@ -10,7 +10,7 @@ from meshflow.client.resolver import find_workflows, prepare
 from meshflow.config.config import Config
 from meshflow.errors import WorkflowError
 from meshflow.models.workflow import Workflow
-from meshflow.sources.import_guard import apart
+from meshflow.sources.import_guard import script_output_to_stderr
 from meshflow.sources.script import import_script
 from tests.models.conftest import WriteScript
 
@@ -87,7 +87,7 @@ def test_what_a_script_prints_is_no_data_of_a_command(
     path = write_script("measure.py", f"{WORKFLOW}\nimport os\nos.system('echo from a program')\n")
     prepare(Config(), path, {})
     assert capfd.readouterr().out == "hello\nfrom a program\nplanning\n"
-    with apart():
+    with script_output_to_stderr():
         prepare(Config(), path, {})
     captured = capfd.readouterr()
     assert (captured.out, captured.err) == ("", "hello\nfrom a program\nplanning\n")

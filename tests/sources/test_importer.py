@@ -15,9 +15,9 @@ import click
 import pytest
 
 from meshflow.sources import importer, snapshot
-from meshflow.sources.importer import Origin, Provider, enter, note_on
+from meshflow.sources.importer import Origin, SnapshotProvider, activate, failure_hint
 from meshflow.sources.script import Script
-from meshflow.sources.snapshot import taken
+from meshflow.sources.snapshot import take_snapshot
 from tests.models.conftest import WriteScript
 
 
@@ -26,22 +26,22 @@ def origin(write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.Monkey
     """Of a folder with a module, which has changed since."""
     script = write_script("flows/flow.py", "import beside_flow, numpy")
     write_script("flows/beside_flow.py", "value = 1\n")
-    found = taken(script, [str(script.parent)])
-    files, _ = found.packed()
+    found = take_snapshot(script, [str(script.parent)])
+    files, _ = found.pack()
     write_script("flows/beside_flow.py", "value = 2\n")
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
+    monkeypatch.setattr(importer, "provider", SnapshotProvider(lambda name: files, lambda: tmp_path / "code"))
     left_out = ("/x/large.py", "/x/beam/table.npy", "/home/me/")
     yield Origin(found.name, found.roots, found.packages, left_out=left_out, installed=(("numpy", "0.1"),))
-    enter(None)
+    activate(None)
 
 
 def test_modules_are_those_of_the_snapshot_until_another_is_entered(origin: Origin) -> None:
     path = list(sys.path)
-    assert enter(origin) is enter(origin)
+    assert activate(origin) is activate(origin)
     module = __import__("beside_flow")
     assert (module.value, module.__file__) == (1, f"{origin.roots[0]}/beside_flow.py")
-    enter(None)
+    activate(None)
     assert (sys.path, "beside_flow" in sys.modules) == (path, False)
 
 
@@ -49,21 +49,21 @@ def test_what_the_script_has_pickled_as_a_program_can_be_read(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = write_script("flows/flow.py", "class Frame:\n    size = 7")
-    found = taken(script, [str(script.parent)])
-    files, _ = found.packed()
+    found = take_snapshot(script, [str(script.parent)])
+    files, _ = found.pack()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
-    enter(Origin(found.name, found.roots, (), script="flow", file="0/flow.py"))
+    monkeypatch.setattr(importer, "provider", SnapshotProvider(lambda name: files, lambda: tmp_path / "code"))
+    activate(Origin(found.name, found.roots, (), script="flow", file="0/flow.py"))
     pickled = b"c__main__\nFrame\n."
     assert pickle.loads(pickled).size == 7
-    enter(None)
+    activate(None)
     with pytest.raises(AttributeError):
         pickle.loads(pickled)
 
 
 def test_modules_of_python_are_left_to_who_has_an_eye_on_them(origin: Origin) -> None:
     """As `processes/runner/shared_memory.py` has on shared memory, which a call would delete for its program."""
-    enter(origin)
+    activate(origin)
     first = sys.meta_path[0]
     assert first.find_spec("beside_flow", None) is not None
     assert first.find_spec("multiprocessing.shared_memory", multiprocessing.__path__) is None
@@ -75,16 +75,16 @@ def test_a_module_beside_the_script_comes_ahead_of_one_that_is_loaded(
     """As `click` is by the command line."""
     write_script("flows/click.py", "value = 'own'")
     script = Script(write_script("flows/flow.py", "import click"))
-    with script.at_home():
+    with script.import_context():
         found, origin = script.snapshot()
     assert found is not None
     assert script.module.click.value == "own"
-    files, _ = found.packed()
+    files, _ = found.pack()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
-    enter(origin)
+    monkeypatch.setattr(importer, "provider", SnapshotProvider(lambda name: files, lambda: tmp_path / "code"))
+    activate(origin)
     assert __import__("click").value == "own"
-    enter(None)
+    activate(None)
     assert __import__("click") is click
 
 
@@ -98,28 +98,30 @@ def test_a_program_keeps_its_own_module_by_a_name_of_the_standard_library(
     own.__file__ = str(write_script("flows/statistics.py", "value = 'own'"))
     with monkeypatch.context() as here:
         here.setitem(sys.modules, "statistics", own)
-        found = taken(script, [str(script.parent)])
-    files, _ = found.packed()
+        found = take_snapshot(script, [str(script.parent)])
+    files, _ = found.pack()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
-    enter(Origin(found.name, found.roots, found.packages, file="0/flow.py"))
+    monkeypatch.setattr(importer, "provider", SnapshotProvider(lambda name: files, lambda: tmp_path / "code"))
+    activate(Origin(found.name, found.roots, found.packages, file="0/flow.py"))
     assert (__import__("statistics").value, __import__("queue")) == ("own", queue)
-    enter(None)
+    activate(None)
     assert __import__("statistics") is statistics
 
 
 def test_a_failure_tells_what_the_node_lacks(origin: Origin) -> None:
     pytest.importorskip("numpy")
-    assert note_on("ImportError: x") == ""
-    enter(origin)
-    assert note_on("ValueError: x") == ""
-    assert "this node has numpy " in note_on("AttributeError: module 'numpy' has no attribute 'x'")
-    assert note_on("ModuleNotFoundError: No module named 'numpy'").startswith("install numpy 0.1 on this node")
-    assert note_on("ModuleNotFoundError: No module named 'large'").startswith("/x/large.py was too large")
-    assert note_on("ModuleNotFoundError: No module named 'other'").startswith("there is much in /home/me/")
-    assert note_on("FileNotFoundError: '/code/0/beam/table.npy'").startswith("/x/beam/table.npy was too large")
-    assert note_on("FileNotFoundError: '/home/me/other.npy'") == note_on("FileNotFoundError: 'other.npy'") == ""
-    assert "Path(__file__).parent / 'flow.py'" in note_on("FileNotFoundError: [Errno 2] No file: 'flow.py'\n  'x'")
+    assert failure_hint("ImportError: x") == ""
+    activate(origin)
+    assert failure_hint("ValueError: x") == ""
+    assert "this node has numpy " in failure_hint("AttributeError: module 'numpy' has no attribute 'x'")
+    assert failure_hint("ModuleNotFoundError: No module named 'numpy'").startswith("install numpy 0.1 on this node")
+    assert failure_hint("ModuleNotFoundError: No module named 'large'").startswith("/x/large.py was too large")
+    assert failure_hint("ModuleNotFoundError: No module named 'other'").startswith("there is much in /home/me/")
+    assert failure_hint("FileNotFoundError: '/code/0/beam/table.npy'").startswith("/x/beam/table.npy was too large")
+    assert (
+        failure_hint("FileNotFoundError: '/home/me/other.npy'") == failure_hint("FileNotFoundError: 'other.npy'") == ""
+    )
+    assert "Path(__file__).parent / 'flow.py'" in failure_hint("FileNotFoundError: [Errno 2] No file: 'flow.py'\n  'x'")
 
 
 def test_data_that_was_not_taken_along_is_read_where_it_is(
@@ -130,15 +132,15 @@ def test_data_that_was_not_taken_along_is_read_where_it_is(
     write_script("flows/large_beam/__init__.py", "")
     write_script("flows/large_beam/large.txt", 1000 * "x")
     write_script("flows/large_beam/small.txt", "small")
-    found = taken(script, [str(script.parent)])
-    files, _ = found.packed()
+    found = take_snapshot(script, [str(script.parent)])
+    files, _ = found.pack()
     (tmp_path / "code").mkdir()
-    monkeypatch.setattr(importer, "provider", Provider(lambda name: files, lambda: tmp_path / "code"))
-    enter(Origin(found.name, found.roots, found.packages, left_out=found.left_out))
+    monkeypatch.setattr(importer, "provider", SnapshotProvider(lambda name: files, lambda: tmp_path / "code"))
+    activate(Origin(found.name, found.roots, found.packages, left_out=found.left_out))
     try:
         data = resources.files("large_beam")
         assert (len(data.joinpath("large.txt").read_text()), data.joinpath("small.txt").read_text()) == (1000, "small")
         shutil.rmtree(script.parent)  # As on another host.
         assert resources.files("large_beam").joinpath("small.txt").read_text() == "small"
     finally:
-        enter(None)
+        activate(None)

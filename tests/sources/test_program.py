@@ -12,8 +12,8 @@ import pytest
 from meshflow.interpreter import process_environment
 from meshflow.pickling import pickler
 from meshflow.sources import program
-from meshflow.sources.program import ProgramCode, brought_by
-from meshflow.sources.snapshot import Snapshot, unpacked
+from meshflow.sources.program import ProgramCode, load_context
+from meshflow.sources.snapshot import Snapshot, unpack_files
 
 NAME = "imported_a_moment_ago"
 
@@ -63,8 +63,8 @@ def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
 ) -> None:
     (tmp_path / f"{NAME}.py").write_text("class Frame: pass")
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(pickler, "named", set())
-    monkeypatch.setattr(pickler, "mentioned", set())
+    monkeypatch.setattr(pickler, "referenced_modules", set())
+    monkeypatch.setattr(pickler, "referenced_names", set())
     kept: list[Snapshot] = []
     code = ProgramCode(kept.append)
     before = code.trailer(copy.copy)
@@ -72,7 +72,7 @@ def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
     try:
         pickler.dumps(importlib.import_module(NAME).Frame())
         assert code.module_count() == 1
-        assert code.trailer(copy.copy) == code.known_trailer(copy.copy) != before
+        assert code.trailer(copy.copy) == code.cached_trailer(copy.copy) != before
     finally:
         del sys.modules[NAME]
     assert any(path.endswith(f"/{NAME}.py") for path in kept[0].digests)
@@ -80,7 +80,7 @@ def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
 
 def test_what_the_program_has_set_in_its_environment_goes_along(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also with functions that are installed, whenever it was set."""
-    monkeypatch.setattr(process_environment, "_first", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
+    monkeypatch.setattr(process_environment, "_initial_environment", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
     monkeypatch.setattr(os, "environ", os._Environ({b"PATH": b"/bin"}, *[lambda each: each] * 4))  # type: ignore[arg-type]
     monkeypatch.setattr(os, "environb", os.environ)
     code = ProgramCode(lambda _: None)
@@ -91,9 +91,9 @@ def test_what_the_program_has_set_in_its_environment_goes_along(monkeypatch: pyt
     assert told[1] == told[2] != told[0]
 
     os.environb.update({b"DETECTOR": b"8", b"GONE": b"2"})
-    brought = brought_by(pickler.dumps(copy.copy) + told[2])
+    brought = load_context(pickler.dumps(copy.copy) + told[2])
     assert brought is not None
-    assert brought.entered is None
+    assert brought.snapshot is None
     assert os.environb == {b"PATH": b"/bin", b"DETECTOR": b"7", b"MESHFLOW_TASK_PROCESS": b"7"}
 
 
@@ -115,7 +115,7 @@ def test_an_edit_reaches_calls_and_workflows_when_the_program_has_it_itself(
         of_workflow, _ = program.snapshot([module.call])
         ProgramCode(taken.append).trailer(module.call)
         assert of_workflow is not None
-        files = [unpacked(each.packed()[0]) for each in (taken[-1], of_workflow)]
+        files = [unpack_files(each.pack()[0]) for each in (taken[-1], of_workflow)]
         [one, other] = [data for found in files for path, (_, data) in found.items() if path.endswith(file.name)]
         assert one == other
         return one.decode()
@@ -127,9 +127,9 @@ def test_an_edit_reaches_calls_and_workflows_when_the_program_has_it_itself(
         code = ProgramCode(taken.append)
         code.trailer(module.call)
         importlib.reload(module)
-        assert code.known_trailer(module.call) is None
+        assert code.cached_trailer(module.call) is None
         assert sent() == "def call(): return 20"
-        assert code.known_trailer(module.call) is None  # Though others have seen it first.
+        assert code.cached_trailer(module.call) is None  # Though others have seen it first.
         file.unlink()
         assert sent() == "def call(): return 20"
     finally:
@@ -149,10 +149,10 @@ def test_files_are_read_again_only_after_a_change(tmp_path: Path, monkeypatch: p
     kept: list[Snapshot] = []
     code = ProgramCode(kept.append)
     for _ in range(2):  # The first look imports modules.
-        code._until, code._surroundings = 0.0, None
+        code._until, code._stamp = 0.0, None
         before = code.trailer(main.call)
     with monkeypatch.context() as patched:
-        patched.delattr(program, "taken")
+        patched.delattr(program, "take_snapshot")
         code._until = 0.0
         assert code.trailer(main.call) == before
     (tmp_path / NAME / "new.py").write_text("")

@@ -119,7 +119,7 @@ def test_the_folder_that_a_script_changes_to_is_for_it_alone(write_script: Write
     before = os.getcwd()
     script = Script(write_script("flow.py", f"import os\nos.chdir({str(tmp_path)!r})"))
     assert (os.getcwd(), script.working_folder) == (before, str(tmp_path))
-    with script.at_home():
+    with script.import_context():
         assert os.getcwd() == str(tmp_path)
     assert os.getcwd() == before
 
@@ -265,7 +265,7 @@ def test_folders_and_archives_that_a_script_puts_on_sys_path_are_its_own(
     )
     script = Script(path)
     assert script.module.shapes.width == 1
-    with script.at_home():
+    with script.import_context():
         snapshot, _ = script.snapshot()
         assert __import__("packed").height + __import__("later").__name__.count("later") == 3
     assert snapshot is not None
@@ -386,7 +386,7 @@ def test_what_a_script_sets_in_the_environment_is_for_it_alone(
     script = Script(write_script("flow.py", text))
     assert (script.module.beside.beam, os.environ["BEAM"], "MESHFLOW_CONNECT" in os.environ) == ("on", "off", False)
     assert script.environment == {"BEAM": "on"}
-    with script.at_home():
+    with script.import_context():
         assert os.environ["BEAM"] == "on"
     assert os.environ["BEAM"] == "off"
 
@@ -397,9 +397,9 @@ def test_import_caches_are_invalidated_by_one_thread_at_a_time(write_script: Wri
 
     def invalidate():
         with ThreadPoolExecutor(1) as other:
-            could_enter.append(other.submit(script_module._importing.acquire, False).result())
+            could_enter.append(other.submit(script_module._import_lock.acquire, False).result())
             if could_enter[-1]:
-                other.submit(script_module._importing.release)
+                other.submit(script_module._import_lock.release)
 
     monkeypatch.setattr("importlib.invalidate_caches", invalidate)
     import_script(write_script("empty.py", ""))

@@ -35,14 +35,14 @@ def submit(write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.Monkey
     def submit(top: str) -> Callable[[], object]:
         packed = pack(Workflow.from_name(str(write_script("flows/flow.py", top + SCRIPT))))
         assert packed.snapshot is not None
-        files, (dag,) = packed.snapshot.packed()[0], packed.dags.values()
-        monkeypatch.setattr(importer, "provider", importer.Provider(lambda _: files, lambda: tmp_path))
+        files, (dag,) = packed.snapshot.pack()[0], packed.dags.values()
+        monkeypatch.setattr(importer, "provider", importer.SnapshotProvider(lambda _: files, lambda: tmp_path))
         monkeypatch.setattr(settings, "apply", lambda _: None)
         return lambda: load_task(*dag.payloads.values(), "look")
 
     monkeypatch.setenv("PYTHONPATH", os.environ.get("PYTHONPATH", ""))
     yield submit
-    importer.enter(None)
+    importer.activate(None)
 
 
 def test_a_variable_that_the_script_has_removed(submit: Submit, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -86,6 +86,6 @@ def test_dotenv_looks_beside_the_code_that_calls_it(write_script: WriteScript, m
     monkeypatch.setattr(dotenv.main, "__import__", __import__, raising=False)
     monkeypatch.chdir(write_script("here/.env", "").parent)
     beside, file = write_script("flows/.env", ""), write_script("flows/flow.py", "")
-    process_environment.let_dotenv_look_beside(dotenv.main)
+    process_environment.patch_dotenv_search(dotenv.main)
     found = [eval(compile("find()", name, "eval"), {"find": dotenv.find_dotenv}) for name in (file, "<cell>")]
     assert found == [str(beside), os.path.abspath(".env")]

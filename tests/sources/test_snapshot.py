@@ -10,7 +10,7 @@ import pytest
 
 from meshflow.interpreter.loaded_modules import is_installed
 from meshflow.sources import snapshot
-from meshflow.sources.snapshot import Snapshot, SnapshotOutdated, digests, taken, unpacked
+from meshflow.sources.snapshot import Snapshot, SnapshotOutdated, take_snapshot, unpack_digests, unpack_files
 
 
 def write(folder: Path, *names: str, text: str = "") -> Path:
@@ -21,7 +21,7 @@ def write(folder: Path, *names: str, text: str = "") -> Path:
 
 
 def take(script: Path, *libraries: Path) -> Snapshot:
-    return taken(script, [str(script.parent), *map(str, libraries)])
+    return take_snapshot(script, [str(script.parent), *map(str, libraries)])
 
 
 def inside(found: Snapshot) -> list[str]:
@@ -70,7 +70,7 @@ def test_frames_among_modules_hide_none_and_are_not_looked_through(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "MAX_FILES", 5)
-    monkeypatch.setattr(snapshot, "_MAX_LOOKED_AT", 8)
+    monkeypatch.setattr(snapshot, "_MAX_SCANNED", 8)
     frames = [f"{number}.tif" for number in range(10)]
     write(tmp_path, *(f"beam/a/{frame}" for frame in frames), "beam/__init__.py", "beam/core.py")
     write(tmp_path, *(f"scans/a/{frame}" for frame in frames), "scans/a/late.py", "scans/b/fit.py", "scans/tools.py")
@@ -104,7 +104,7 @@ def test_of_a_large_package_of_a_program_without_a_script_the_modules_are_taken_
     write(tmp_path, "trials/deep/near.py", text="import small")
     write(tmp_path, "trials/tools/knife.py", "small/__init__.py", "small/table.csv")
     module = ModuleType("trials.deep.trial")
-    found = inside(taken(None, [], [module], is_whole=False, is_sparing=True))
+    found = inside(take_snapshot(None, [], [module], include_all=False, only_imported=True))
     assert found == [
         *("small/__init__.py", "small/table.csv", "trials/__init__.py", "trials/deep/__init__.py"),
         *("trials/deep/near.py", "trials/deep/trial.py", "trials/tools/knife.py"),
@@ -132,17 +132,17 @@ def test_files_come_back_as_they_were_and_one_that_changes_meanwhile_is_noticed(
     script = write(tmp_path, "flow.py", text="x = 'µ'")
     write(tmp_path, "tools/__init__.py", "tools/run.sh").parent.joinpath("run.sh").chmod(0o755)
     found = take(script)
-    files, told = found.packed()
-    assert digests(told) == found.digests
-    assert unpacked(files) == {
+    files, told = found.pack()
+    assert unpack_digests(told) == found.digests
+    assert unpack_files(files) == {
         **{"0/flow.py": (False, "x = 'µ'".encode()), "0/tools/__init__.py": (False, b"")},
         "0/tools/run.sh": (True, b""),
     }
     (tmp_path / "tools" / "run.sh").unlink()
-    assert unpacked(found.packed()[0])["0/tools/run.sh"] == (False, b"")
+    assert unpack_files(found.pack()[0])["0/tools/run.sh"] == (False, b"")
     write(tmp_path, "flow.py", text="x = 'a'")
     with pytest.raises(SnapshotOutdated, match="changes while"):
-        found.packed()
+        found.pack()
 
 
 def test_nothing_computed_is_asked_of_installed_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,20 +4,20 @@ import sys
 
 import pytest
 
-from meshflow.sources.importer import changed_in
+from meshflow.sources.importer import changed_values_in
 from meshflow.sources.script import Script
 from meshflow.sources.state import unsent
 from tests.models.conftest import WriteScript
 
 
 def warnings_of(text: str, write_script: WriteScript, capsys: pytest.CaptureFixture[str]) -> str:
-    unsent._told.clear()
+    unsent._warned.clear()
     write_script(
         "rig.py",
         "import contextvars, threading\nport, gain, own = None, contextvars.ContextVar('gain'), threading.local()",
     )
     script = Script(write_script("flow.py", text))
-    with script.at_home():
+    with script.import_context():
         script.snapshot()
         script.settings.values()
     return capsys.readouterr().err
@@ -73,7 +73,7 @@ def test_a_variable_is_sent_even_if_the_shell_has_it(
 def test_a_script_has_the_same_settings_each_time_and_for_itself_alone(write_script: WriteScript) -> None:
     def settings_of(text: str) -> dict[str, object]:
         script = Script(write_script("flow.py", text))
-        with script.at_home():
+        with script.import_context():
             return script.settings.values()
 
     before = settings_of("")
@@ -92,15 +92,15 @@ def test_packages_that_are_installed_below_the_script_are_not_its_modules(
     monkeypatch.syspath_prepend(package.parent)
     script = Script(write_script("flow.py", "import installed_below"))
     del sys.modules["installed_below"]
-    assert not script.neighbours.first
+    assert not script.finder.initial_states
 
 
 def changed_by(text: str, module: str, write_script: WriteScript) -> dict[str, object]:
     script = Script(write_script("flows/flow.py", text))
-    with script.at_home():
+    with script.import_context():
         _, origin = script.snapshot()
         assert origin is not None
-        return dict(changed_in(origin.changes, module))
+        return dict(changed_values_in(origin.changes, module))
 
 
 def test_attributes_of_functions_and_inner_classes_are_sent(write_script: WriteScript) -> None:

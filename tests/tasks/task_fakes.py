@@ -50,7 +50,7 @@ class FakeDocument(DataStoreDocument):
         self.fields: dict[str, Any] = {}
         self.notebooks: dict[str, bytes] = {}
 
-    def keep_notebook(self, dag: str, task: str, content: bytes) -> None:
+    def save_notebook(self, dag: str, task: str, content: bytes) -> None:
         self.notebooks[f"{dag}/{task}"] = content
 
     def get(

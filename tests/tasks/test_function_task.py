@@ -16,7 +16,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData, compose, value_of
-from meshflow.models.wiring import Handle, recording
+from meshflow.models.wiring import Handle, record_wiring
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.tasks.function_task import DecoratedTask, TaskFunction
@@ -69,7 +69,7 @@ def perform(store: FakeDocument, signal: TaskSignal, context: TaskContext) -> Pe
 
 
 def test_the_dag_is_the_one_that_would_be_made_by_hand() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         add(one(), one())
     by_hand = Dag("main")
     first, second = (DecoratedTask(name, one.function, (), {}, ()) for name in ("one", "one_2"))
@@ -93,7 +93,7 @@ def test_all_options_of_a_task_are_those_of_its_decorator() -> None:
         "callback_init": print,
         "callback_finally": print,
     }
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         decorated = task(name="fit", **options)(one.function)
         assert decorated().name == "fit"
     [made] = wiring.dag("dag").tasks
@@ -103,7 +103,7 @@ def test_all_options_of_a_task_are_those_of_its_decorator() -> None:
 
 
 def test_options_can_be_changed_for_a_call() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         changed = task(retries=2, queue="a")(one.function).options(name="uno", queue="b")
         handle: Handle[int] = changed()
     [made] = wiring.dag("dag").tasks
@@ -111,7 +111,7 @@ def test_options_can_be_changed_for_a_call() -> None:
 
 
 def test_a_value_that_is_used_twice_is_one_edge() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         number = one()
         add(number, number)
     assert len(wiring.dag("dag").spec().edges) == 1
@@ -119,7 +119,7 @@ def test_a_value_that_is_used_twice_is_one_edge() -> None:
 
 def test_constants_are_those_of_the_time_of_the_call(perform: Perform) -> None:
     numbers = [1]
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         listed(numbers)
         numbers.append(2)
     assert perform(wiring.dag("dag")) == {"listed": (([1],), {})}
@@ -145,20 +145,20 @@ def test_a_call_outside_of_a_workflow_says_what_to_do() -> None:
     ],
 )
 def test_arguments_that_do_not_fit_are_refused(arguments: tuple[Any, ...], keywords: Any, says: str) -> None:
-    with recording("main"), pytest.raises(UsageError, match=says):
+    with record_wiring("main"), pytest.raises(UsageError, match=says):
         add(*arguments, **keywords)
 
 
 def test_an_argument_that_cannot_be_pickled_is_named() -> None:
     with (
-        recording("main"),
+        record_wiring("main"),
         pytest.raises(PickleFailed, match=r"^argument 'right' of task 'add' cannot be .*lock.*; make"),
     ):
         add(1, [threading.Lock()])
 
 
 def test_a_handle_in_another_object_is_refused() -> None:
-    with recording("main"), pytest.raises(UsageError, match=r"^the handle of task 'one' is inside an object"):
+    with record_wiring("main"), pytest.raises(UsageError, match=r"^the handle of task 'one' is inside an object"):
         add({one()})
 
 
@@ -166,16 +166,16 @@ def test_an_argument_that_contains_itself_is_refused() -> None:
     endless: list[Any] = []
     endless.append(endless)
     with (
-        recording("main"),
+        record_wiring("main"),
         pytest.raises(UsageError, match="'left' of task 'add' is nested too deep, or contains itself"),
     ):
         add(endless)
 
 
 def test_a_handle_of_another_workflow_is_refused() -> None:
-    with recording("there"):
+    with record_wiring("there"):
         handle = one()
-    with recording("here") as wiring:
+    with record_wiring("here") as wiring:
         with pytest.raises(UsageError, match=r"task 'add' of dag 'here' is given .* of dag 'there'"):
             add([handle])
         assert wiring.dag("dag").tasks == ()
@@ -207,13 +207,13 @@ def test_options_are_checked_where_the_function_is_decorated() -> None:
 
 
 def test_values_go_from_task_to_task(perform: Perform) -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         add(add(one(), 2), right=one())
     assert perform(wiring.dag("dag")) == {"one": 1, "one_2": 1, "add": 3, "add_2": 4}
 
 
 def test_values_are_found_in_lists_tuples_and_dictionaries(perform: Perform) -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         first, second = one(), add(1)
         listed([first, "x", (second,)], {"a": {"b": second}}, key=first)
     assert perform(wiring.dag("dag"))["listed"] == (([1, "x", (11,)], {"a": {"b": 11}}), {"key": 1})
@@ -225,7 +225,7 @@ def test_a_value_arrives_as_it_was_returned(perform: Perform, value: Any) -> Non
     def give() -> Any:
         return value
 
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         listed(give())
     found = perform(wiring.dag("dag"))
     assert found == {"give": value, "listed": ((value,), {})}
@@ -238,7 +238,7 @@ def test_what_a_function_may_ask_for_by_keyword_only_is_filled_in(perform: Perfo
         store.set("number", number)
         return number, context.task_name, type(signal), store.get("number")
 
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         where(one())
         with pytest.raises(UsageError, match="task 'where' is given 'context' where it runs; leave it out"):
             where(1, context=context)
@@ -250,7 +250,7 @@ def test_parameters_of_these_names_that_are_not_keyword_only_are_like_others(per
     def plain(store: str, context: str = "c") -> str:
         return store + context
 
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         plain("s")
     assert perform(wiring.dag("dag")) == {"plain": "sc"}
 
@@ -260,13 +260,13 @@ def test_a_task_that_is_stopped_hands_on_none_and_not_what_it_was_given(perform:
     def stop(number: int) -> int:
         raise StopTask(skip_successors=False)
 
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         listed(stop(one()))
     assert perform(wiring.dag("dag"))["listed"] == ((None,), {})
 
 
 def test_a_parent_that_was_skipped_is_none(store: Any, signal: Any, context: Any) -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         listed(one(), one())
     made = cast(DecoratedTask, next(each for each in wiring.dag("dag").tasks if each.name == "listed"))
     data = compose([("one_2", None, Action.of(2).data)], task_name="listed")
@@ -305,6 +305,6 @@ def test_a_decorated_function_looks_like_its_function() -> None:
 
 
 def test_results_that_no_other_task_gets_are_kept() -> None:
-    with recording("dag") as wiring:
+    with record_wiring("dag") as wiring:
         add(one(), 1)
     assert [task.persist for task in wiring.dag("dag").spec().tasks] == [False, True]

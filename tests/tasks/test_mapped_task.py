@@ -9,8 +9,15 @@ from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.action import Action
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData, TaskData, add_item, compose, no_items, value_of
-from meshflow.models.wiring import recording
+from meshflow.models.task_data import (
+    MultiTaskData,
+    TaskData,
+    append_instance_result,
+    compose,
+    empty_map_result,
+    value_of,
+)
+from meshflow.models.wiring import record_wiring
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling.pickler import loads
@@ -36,7 +43,7 @@ def total(values: list[Any]) -> int:
 
 def mapped(*lists: Any, **keywords: Any) -> MappedTask:
     """The task of `fit.map`, pickled as on its way to a node."""
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         fit.map(*lists, **keywords)
     tasks = wiring.dag("dag").tasks
     digests, bundles = pack_tasks(tasks)
@@ -50,7 +57,7 @@ def rows(made: MappedTask, **values: object) -> list[Any]:
 
 
 def test_the_dag_names_what_only_the_split_needs() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         files, model = numbers(), numbers()
         total(fit.map(files, [numbers(), 2], scale=[model, 5]))
     spec = wiring.dag("dag").spec()
@@ -64,14 +71,14 @@ def test_the_dag_names_what_only_the_split_needs() -> None:
 
 
 def test_a_list_that_all_instances_get_too_is_not_left_out_of_their_inputs() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         files = numbers()
         fit.map(files, scale=files)
     assert wiring.dag("dag").spec().tasks[-1].splits == ()
 
 
 def test_a_map_over_constants_has_no_parents() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         handle = fit.map(range(3))
     assert (handle.name, wiring.dag("dag").spec().tasks[0].splits) == ("fit", ())
 
@@ -88,7 +95,7 @@ def test_a_map_over_constants_has_no_parents() -> None:
     ],
 )
 def test_what_cannot_be_mapped_is_refused_at_the_call(lists: tuple[Any, ...], keywords: Any, says: str) -> None:
-    with recording("main"), pytest.raises(UsageError, match=says):
+    with record_wiring("main"), pytest.raises(UsageError, match=says):
         fit.map(*lists, **keywords)
 
 
@@ -98,7 +105,7 @@ def test_a_map_outside_of_a_workflow_says_what_to_do() -> None:
 
 
 def test_lists_of_tasks_and_constants_are_zipped_into_rows() -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         fit.map(numbers(), [numbers(), 30])
     made = cast(MappedTask, next(each for each in wiring.dag("dag").tasks if each.name == "fit"))
     assert rows(made, numbers=(1, 2), numbers_2=[7]) == [(1, [7]), (2, 30)]
@@ -117,7 +124,7 @@ def test_lists_of_tasks_and_constants_are_zipped_into_rows() -> None:
     ],
 )
 def test_a_value_that_is_no_list_fails_with_a_reason(value: object, says: str) -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         fit.map(numbers())
     made = cast(MappedTask, wiring.dag("dag").tasks[-1])
     with pytest.raises(UsageError, match=says):
@@ -145,11 +152,11 @@ def test_there_is_a_bound_on_all_rows_together(monkeypatch: pytest.MonkeyPatch) 
 def test_an_instance_gets_its_row_and_what_is_the_same_for_all(
     store: FakeDocument, signal: TaskSignal, context: TaskContext
 ) -> None:
-    with recording("main") as wiring:
+    with record_wiring("main") as wiring:
         fit.map([1, 2], (3, 4), scale=numbers())
     made = cast(MappedTask, wiring.dag("dag").tasks[-1])
     row = made.split(compose([], task_name="fit"))[1]
-    made.become("fit[1]", row)
+    made.bind_instance("fit[1]", row)
     data = compose([("numbers", None, Action.of(10).data)], task_name="fit[1]")
     done = made._run(data, store, signal, context)
     assert value_of(done.data) == f"{context.task_name}: 60"
@@ -157,7 +164,7 @@ def test_an_instance_gets_its_row_and_what_is_the_same_for_all(
 
 
 def test_the_list_of_results_has_none_where_an_instance_was_stopped() -> None:
-    items = load_data(dump_inline(no_items()))
-    add_item(items, Action.of(5).data)
-    add_item(items, MultiTaskData(dataset=TaskData({})))
+    items = load_data(dump_inline(empty_map_result()))
+    append_instance_result(items, Action.of(5).data)
+    append_instance_result(items, MultiTaskData(dataset=TaskData({})))
     assert value_of(items) == [5, None]

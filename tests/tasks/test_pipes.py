@@ -10,7 +10,7 @@ import pytest
 
 from meshflow.models.task import BaseTask
 from meshflow.tasks import ShellTask
-from meshflow.tasks.pipes import guarded
+from meshflow.tasks.pipes import guard_pipes
 from meshflow.tasks.shell_template import ShellTemplate
 from meshflow.tasks.step_result import StepFailed
 from tests.patience import PATIENCE_S
@@ -69,7 +69,7 @@ def shell(request: pytest.FixtureRequest, tmp_path: Path) -> Shell:
     ],
 )
 def test_a_part_that_fails_ends_the_text(shell: Shell, text: str, code: int) -> None:
-    assert shell(guarded(text)) == (code, "")
+    assert shell(guard_pipes(text)) == (code, "")
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_a_part_that_fails_ends_the_text(shell: Shell, text: str, code: int) -> 
     ],
 )
 def test_other_texts_do_what_they_do_in_the_shell(shell: Shell, text: str) -> None:
-    assert shell(guarded(text)) == shell(text)
+    assert shell(guard_pipes(text)) == shell(text)
 
 
 @pytest.mark.parametrize(
@@ -116,7 +116,7 @@ def test_other_texts_do_what_they_do_in_the_shell(shell: Shell, text: str) -> No
     ["false | cat || echo seen", "if false | cat; then :; else echo seen; fi", "false | cat; [ $? = 1 ] && echo seen"],
 )
 def test_a_text_that_tests_a_pipe_sees_its_failure_and_goes_on(shell: Shell, text: str) -> None:
-    assert shell(guarded(text)) == (0, "seen\n")
+    assert shell(guard_pipes(text)) == (0, "seen\n")
 
 
 @needs_program("bash")
@@ -125,7 +125,7 @@ def test_the_additions_of_bash_are_understood() -> None:
         "function f { a=(1 2); }; f; [[ a =~ (a|b) ]] && (( 1 | 2 )) && cat <(echo ${a[1]} | cat) <<< x |& cat; "
         "for ((n = 0; n < 1; n++)); do false &>/dev/null | cat; done; echo late"
     )
-    ended = subprocess.run(["bash", "-c", guarded(text)], capture_output=True, text=True)
+    ended = subprocess.run(["bash", "-c", guard_pipes(text)], capture_output=True, text=True)
     assert (ended.returncode, ended.stdout) == (1, "2\n")
 
 
@@ -138,13 +138,13 @@ def test_a_step_names_the_part_that_failed(run: Callable[[BaseTask], object], co
 @needs_program("bash")
 def test_a_pipe_for_both_streams_fails_too() -> None:
     text = "{ echo a; echo b >&2; } |& tac; (echo c >&2; exit 3) >/dev/null |&\n cat; echo late"
-    ended = subprocess.run(["bash", "-c", guarded(text)], capture_output=True, text=True)
+    ended = subprocess.run(["bash", "-c", guard_pipes(text)], capture_output=True, text=True)
     assert (ended.returncode, ended.stdout, ended.stderr.count("\n")) == (3, "b\na\n", 1)
 
 
 def test_a_program_from_a_placeholder_has_its_own_name(shell: Shell) -> None:
     def filled(program: str) -> str:
-        return guarded(ShellTemplate("exec 2>&1; $program -q a /dev/null | cat").filled({"program": program}))
+        return guard_pipes(ShellTemplate("exec 2>&1; $program -q a /dev/null | cat").render({"program": program}))
 
     assert shell(filled("/bin/false")) == (1, "a pipe has failed: its part 1 (false) ended with code 1\n")
     assert shell(filled("grep")) == (0, "")

@@ -70,7 +70,7 @@ def test_there_is_room_for_the_latest(tmp_path: Path, scratch: Path, monkeypatch
     monkeypatch.setattr(kept_files, "_MAX_COUNT", 2)
     for number in range(4):
         (tmp_path / "file").write_text(str(number))
-        kept_files.keep([(tmp_path / "file", str(number))])
+        kept_files.add([(tmp_path / "file", str(number))])
         os.utime(scratch / f"meshflow-files-{os.getuid()}" / str(number), (number, number))
     assert sorted(path.name for path in scratch.glob("*/*")) == ["2", "3"]
 
@@ -79,5 +79,5 @@ def test_a_folder_that_others_could_write_to_is_not_used(tmp_path: Path, scratch
     (scratch / f"meshflow-files-{os.getuid()}").mkdir(mode=0o777)
     (scratch / f"meshflow-files-{os.getuid()}").chmod(0o777)
     (tmp_path / "file").touch()
-    kept_files.keep([(tmp_path / "file", "0")])
+    kept_files.add([(tmp_path / "file", "0")])
     assert (tmp_path / "file").exists()

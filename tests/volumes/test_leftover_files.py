@@ -72,7 +72,7 @@ def test_the_next_step_removes_folders_of_old_failures(run: Run, disk: Volume) -
 def test_without_room_only_the_newest_and_small_failures_stay(
     run: Run, disk: Volume, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(failed_folders, "_room_bytes", lambda _: 1000)
+    monkeypatch.setattr(failed_folders, "_budget_bytes", lambda _: 1000)
     folders = []
     for age, size in enumerate((10, 2000, 2000)):
         folders.append(failed(run, disk, f"head -c {size} /dev/zero > a"))

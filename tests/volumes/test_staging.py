@@ -14,7 +14,7 @@ from meshflow.tasks import FunctionTask, ShellTask
 from meshflow.tasks.step_result import StepFailed
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes import BadKey, MissingFile, Volume, load_file, save_file
-from meshflow.volumes.made_files import made_files
+from meshflow.volumes.made_files import find_outputs
 from meshflow.volumes.storage import Storage
 from tests.source_tree import ROOT
 from tests.tasks.task_fakes import FakeDocument
@@ -40,7 +40,7 @@ def test_28_a_file_and_a_tree_go_to_a_step_and_come_from_it(make_volume: MakeVol
         *("copy.txt", "docs/a.txt", "docs/deep/b.txt", "docs2/c.txt"),
         *("out/deep/y", "out/x", "single.txt"),
     ]
-    files, is_whole = made_files(data, "out/")
+    files, is_whole = find_outputs(data, "out/")
     assert (list(files), is_whole) == (["out/deep/y", "out/x"], True)
     assert load_file(files["out/x"]) == b"docs/a.txt"
 
@@ -139,7 +139,7 @@ def test_a_function_works_where_its_files_are(make_volume: MakeVolume, run: Run)
 
     data = run(ShellTask("name", "echo out", arg="name"))
     data = run(FunctionTask("task", change, inputs=["in.json"], outputs=["$name.json"], volume=volume), data)
-    assert load_file(made_files(data, "out.json")[0]["out.json"]) == {"a": 2}
+    assert load_file(find_outputs(data, "out.json")[0]["out.json"]) == {"a": 2}
 
 
 def test_names_of_files_have_values_of_the_run(make_volume: MakeVolume, run: Run, store: FakeDocument) -> None:

@@ -23,9 +23,9 @@ def test_options_are_never_shown() -> None:
 
 def test_a_variable_is_that_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(WorkflowError, match="volume 'lab' needs the environment variable 'REGION'"):
-        S3.options_here()
+        S3.resolved_options()
     monkeypatch.setenv("REGION", "here")
-    assert S3.options_here() == {"key": "open sesame", "client_kwargs": {"region_name": "here"}}
+    assert S3.resolved_options() == {"key": "open sesame", "client_kwargs": {"region_name": "here"}}
 
 
 def test_a_folder_may_be_a_path() -> None:

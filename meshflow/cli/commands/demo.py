@@ -7,7 +7,7 @@ import click
 
 from meshflow.cli.base import command, load_config
 from meshflow.cli.output import seconds, table
-from meshflow.client.exit_codes import of_state
+from meshflow.client.exit_codes import exit_code_for_state
 
 _WORKFLOW = "simple"
 
@@ -44,4 +44,4 @@ def demo(ctx: click.Context) -> None:
         "\nThe same by hand: `meshflow node` in one terminal, `meshflow node --queues task` in others,\n"
         f"then `meshflow submit {_WORKFLOW} --follow`. More workflows: meshflow workflows"
     )
-    ctx.exit(of_state(state))
+    ctx.exit(exit_code_for_state(state))

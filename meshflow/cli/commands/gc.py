@@ -102,13 +102,13 @@ def gc(
 
 
 def _remove_results(flow: str | None, older_than: float | None, keep: int | None, output: str, *, is_dry: bool) -> None:
-    from meshflow.flows.result_removal import take_out_results
+    from meshflow.flows.result_removal import remove_result_records
     from meshflow.session.runs.gc import clean, connect_store
 
     now = time.time()
     with connect_store(load_config()) as (perform, _):
         saved_before = None if older_than is None else now - older_than
-        gone = take_out_results(perform, flow, saved_before, keep, now, is_dry=is_dry)
+        gone = remove_result_records(perform, flow, saved_before, keep, now, is_dry=is_dry)
         cleaning = clean(perform, [], now, lambda _: None, is_dry=is_dry)
     if output == "json":
         items = [document("saved_result", each.run, flow=each.name, saved_at=instant(each.ended_at)) for each in gone]

@@ -14,7 +14,7 @@ from meshflow.cli.completion import runs
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, print_json
 from meshflow.client.documents import event_document, line_document, listing
-from meshflow.client.exit_codes import of_state
+from meshflow.client.exit_codes import exit_code_for_state
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.runs.explanation import last_output
 from meshflow.session.runs.logs import is_part_of, is_selected, stored_lines
@@ -78,7 +78,7 @@ def logs(
         if not has_printed and output != "json":
             hint(_silence(handle.record, task, attempt))
         if follow:
-            ctx.exit(of_state(handle.state))
+            ctx.exit(exit_code_for_state(handle.state))
 
 
 def _check(run: "RunHandle", task: str) -> None:

@@ -39,7 +39,7 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
     """
     from meshflow.models.task_data import MultiTaskData
     from meshflow.session.runs.return_values import load_result, user_data
-    from meshflow.sources.import_guard import printing
+    from meshflow.sources.import_guard import redirect_output
 
     name, _, task = reference.partition("/")
     task = "/".join(filter(None, (task, named)))
@@ -47,7 +47,7 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
         run = client.run(name)
         if not task and not run.state.is_final:
             hint(f"waiting for the end of run {run.id}")
-        with printing():  # Modules of users may print when they are imported.
+        with redirect_output():  # Modules of users may print when they are imported.
             value = load_result(run, task)
     for key in keys:
         value = _entry(user_data(value), key)

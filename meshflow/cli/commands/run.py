@@ -97,7 +97,7 @@ def _follow(
     from meshflow.cli.follow import follow_run
     from meshflow.cli.run_result import hand_over
     from meshflow.client.client import Client
-    from meshflow.client.exit_codes import of_state
+    from meshflow.client.exit_codes import exit_code_for_state
     from meshflow.views.references import WaitTimeout
 
     with Client(config, mesh=mesh.connect()) as client:
@@ -107,7 +107,9 @@ def _follow(
             client.on(told.when, command=told.command, webhook=told.webhook, email=told.email, longer_than=length)
         run = client.submit_packed(submission)
         try:
-            return of_state(follow_run(run, output, timeout_s, on_end=lambda view: hand_over(run, view, path, output)))
+            return exit_code_for_state(
+                follow_run(run, output, timeout_s, on_end=lambda view: hand_over(run, view, path, output))
+            )
         except WaitTimeout:
             hand_over(run, run.view(), path, output)
             raise WaitTimeout(

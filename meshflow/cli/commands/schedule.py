@@ -71,10 +71,10 @@ def add(
     The schedule contains a copy of the script, which runs anew at each time. Later changes of the file have no effect.
     Prints the id of the schedule.
     """
-    from meshflow.interpreter.variable_reads import read_variables
+    from meshflow.interpreter.variable_reads import record_variable_reads
 
     config = load_config()
-    with read_variables() as variables:
+    with record_variable_reads() as variables:
         submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data)
     with open_client(config) as client:
         plan = client.schedules.add_packed(

@@ -19,8 +19,8 @@ from meshflow.client.documents import (
     document,
     listing,
     node_document,
+    redacted_arguments,
     run_document,
-    shown_arguments,
     summary_document,
 )
 from meshflow.core.reasons import of_store
@@ -231,7 +231,7 @@ def _show_head(view: RunView, summary: RunSummary, now: float, time_format: str)
     if view.retry_of is not None:
         echo(f"a retry of {view.retry_of}; tasks reused: {view.reused} of {view.task_count}")
     if view.arguments:
-        given = " ".join(f"{name}={value}" for name, value in shown_arguments(view.arguments).items())
+        given = " ".join(f"{name}={value}" for name, value in redacted_arguments(view.arguments).items())
         echo(f"arguments: {given}")
 
 

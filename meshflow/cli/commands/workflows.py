@@ -31,14 +31,14 @@ def workflows(name: str | None, registered: bool, output: str) -> None:
     from meshflow.client.resolver import find_workflows
     from meshflow.config.config import workflow_folders
     from meshflow.models.workflow import Workflow
-    from meshflow.sources.import_guard import looking
+    from meshflow.sources.import_guard import inspecting
     from meshflow.sources.script import find_script
 
     config = load_config()
     if name is not None:
         path = find_script(name, workflow_folders(config.settings))
         one = Workflow()
-        with looking():
+        with inspecting():
             one.load(str(path), validate_arguments=False)
         if output == "json":
             print_json(_document(one, path))

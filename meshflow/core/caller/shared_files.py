@@ -58,7 +58,7 @@ def _shared(calls: Sequence[Call]) -> tuple[SharedFile, tuple[bytes, ...]] | Non
 
 
 def _shared_digest(digest: str, file: SharedFile) -> str:
-    name, at, folder = digest.partition("@")  # That of the program, see `packing.calls.here`.
+    name, at, folder = digest.partition("@")  # That of the program, see `packing.calls.with_current_folder`.
     return f"{name}{_MARK}{file.name}{at}{folder}"
 
 

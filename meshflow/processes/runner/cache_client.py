@@ -10,9 +10,9 @@ from contextlib import suppress
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, parts_name
-from meshflow.dependencies.check import hold_here
+from meshflow.dependencies.check import are_valid_locally
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.places import Code, record_of
+from meshflow.dependencies.places import CodeVersion, encode_record
 from meshflow.errors import MeshflowError
 from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import dag_run_name, workflow_of
@@ -74,9 +74,9 @@ class CacheEntry:
         with suppress(Exception):  # The task will report the problem, or a user's __reduce__ has raised something.
             store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
             own = (
-                random_streams.identity() if any(not each.seed for each in random_streams.of_code) else ""
+                random_streams.identity() if any(not each.seed for each in random_streams.code_streams) else ""
             )  # for replicates
-            self._key = fingerprint and f"task/{digest_of((fingerprint, own, task.inputs_of(data, store)))}"
+            self._key = fingerprint and f"task/{digest_of((fingerprint, own, task.cache_inputs(data, store)))}"
         self._inputs = _key_inputs(observer.events)
 
     def find(self, data: MultiTaskData) -> Outcome | None:
@@ -95,10 +95,10 @@ class CacheEntry:
             value = cached.value.inline if head is None else _read(self._client, head)
             if value is None or not _restore_files(recorded):
                 return None
-            if isinstance(self._task, Step) and self._task.has_own_inputs:
-                value = dump_data(self._task.with_result(data, load_data(value)))
+            if isinstance(self._task, Step) and self._task.has_declared_inputs_only:
+                value = dump_data(self._task.from_cached_result(data, load_data(value)))
             reads = [each for each in observer.events if each.kind is Kind.GET]
-            record = record_of(list(dict.fromkeys([*recorded, *self._inputs, *reads])))
+            record = encode_record(list(dict.fromkeys([*recorded, *self._inputs, *reads])))
             reason = f"{CACHED}: from run {workflow_of(cached.attempt.run)}"
             return Outcome(cached.state, reason, value, cached.limit, dependencies=record)
         return None
@@ -133,7 +133,7 @@ def _still_hold(client: TaskClient, job: DagJob, recorded: Sequence[Dependency])
             answer = client.ask(GetField(workflow_of(job.attempt.run), "data", each.name))
             if dependencies.get_dependency(each.name, answer) != each:
                 return False
-    return hold_here(recorded, Code.entered())
+    return are_valid_locally(recorded, CodeVersion.active())
 
 
 def _key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
@@ -144,9 +144,9 @@ def _restore_files(recorded: Iterable[Dependency]) -> bool:
     saved = [each for each in recorded if each.kind is Kind.SAVED]
     if not saved:
         return True
-    from meshflow.volumes.recorded_files import put_back  # Few tasks need it.
+    from meshflow.volumes.recorded_files import restore  # Few tasks need it.
 
-    return put_back(saved)
+    return restore(saved)
 
 
 def _read(client: TaskClient, head: parts.Head) -> MemoryFile | None:

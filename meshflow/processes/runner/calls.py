@@ -17,8 +17,8 @@ from contextlib import suppress
 
 from meshflow.core.caller.shared_files import split_code
 from meshflow.core.worker.pace import BYTES_PER_S
-from meshflow.packing.calls import Callee, Data, Result, folder_of, here, pack_flat
-from meshflow.pickling.buffers import Moving, Returned, beside, pack, unpack, view_of
+from meshflow.packing.calls import Callee, Data, Result, folder_of, pack_flat, with_current_folder
+from meshflow.pickling.buffers import BorrowedValue, MovingFile, from_remainder, pack, unpack, view_of
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.protocol.jobs import BatchJob
 from meshflow.protocol.records import State
@@ -51,7 +51,7 @@ class Callees:
 
     def __init__(self, max_leased_bytes: int = _MAX_LEASED_BYTES) -> None:
         self._max_leased_bytes = max_leased_bytes
-        self._folder = folder_of(here(""))
+        self._folder = folder_of(with_current_folder(""))
         """The initial working folder of calls, unless the function has another one."""
         self._callees: dict[str, Callee | _SharedFileCallee] = {}
         self._leased: dict[str, int] = {}
@@ -103,9 +103,9 @@ def outcome_of_calls(results: Sequence[Result], job: BatchJob) -> Outcome:
         OSError: there is no memory or descriptor for the file.
     """
     *earlier, last = results
-    if not job.is_fetched or not isinstance(last, MemoryFile | Returned) or len(last) <= _MAX_SENT_BYTES:
+    if not job.is_fetched or not isinstance(last, MemoryFile | BorrowedValue) or len(last) <= _MAX_SENT_BYTES:
         return Outcome(State.COMPLETED, "", pack_flat(results), None)
-    if not isinstance(last, Moving):  # The node needs a file that this process does not use again.
+    if not isinstance(last, MovingFile):  # The node needs a file that this process does not use again.
         last = write_memory_file([view_of(last) if isinstance(last, MemoryFile) else last.flatten()])
     return Outcome(State.COMPLETED, "", last, None, earlier_results=pack_flat(earlier))
 
@@ -158,7 +158,7 @@ class _SharedFileCallee:
         if self._file is None:
             self._file, self._content = write_memory_file([self._content]), memoryview(b"")
         return self._callee.run(
-            [beside(self._file, data) for data in calls if isinstance(data, bytes)], packet, cells, buffer
+            [from_remainder(self._file, data) for data in calls if isinstance(data, bytes)], packet, cells, buffer
         )
 
 

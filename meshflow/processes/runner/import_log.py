@@ -42,7 +42,7 @@ class ImportLog(MetaPathFinder):
             changed = [name for name in {*expected, *now} if expected.get(name) != now.get(name)]
             foreign = [name for name in changed if not name.startswith(_OWN)]
             self.imports[fullname] = all(
-                process_environment.of_packages.get(name, False) == now.get(name) for name in foreign
+                process_environment.package_variables.get(name, False) == now.get(name) for name in foreign
             )
 
     def take_report(self) -> ImportReport | None:
@@ -59,7 +59,7 @@ class ImportLog(MetaPathFinder):
             name: getattr(spec_of(sys.modules.get(name)), "origin", None) for name in {*sys.modules} - self._stamped
         }
         self._stamped |= files.keys()
-        snapshots = (importer.entered.folder,) if importer.entered else ()
+        snapshots = (importer.active.folder,) if importer.active else ()
         return tuple(
             stamp(file)
             for name, file in files.items()

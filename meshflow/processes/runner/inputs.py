@@ -3,9 +3,9 @@
 from contextlib import suppress
 
 from meshflow.errors import PickleFailed
-from meshflow.models.task_data import MultiTaskData, add_item, compose, no_items, returned_by
+from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result, returned_by
 from meshflow.packing.datasets import load_data
-from meshflow.packing.rows import dump_rows, row_of
+from meshflow.packing.rows import dump_rows, row_data
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.records import Value
@@ -31,9 +31,9 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
         return load_data(content_of(job.initial, files))
     inputs: list[tuple[str, str | None, MultiTaskData]] = []
     for each in given:
-        data = no_items() if each.count else load_data(content_of(each.value, files))
+        data = empty_map_result() if each.count else load_data(content_of(each.value, files))
         if each.is_item:
-            add_item(inputs[-1][2], data)
+            append_instance_result(inputs[-1][2], data)
         else:
             inputs.append((each.task, each.slot, data))
     return compose(inputs, task_name=name)
@@ -42,7 +42,7 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
 def bind_row(task: MappedTask, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
     """Turn a mapped task into the instance of a job."""
     elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in job.elements}
-    task.become(job.name, row_of(job.row, files), elements)
+    task.bind_instance(job.name, row_data(job.row, files), elements)
 
 
 def rows_of(
@@ -55,10 +55,10 @@ def rows_of(
     rows = task.rows(input_of(job, job.name, files), {each.task: each.count for each in job.inputs if each.count})
     labels = "\n".join(task.labels(rows))
     if job.persist:  # The owner, or other nodes, cannot use rows on nodes.
-        return _inline(task.pickled(rows)), None, labels
+        return _inline(task.dump_rows(rows)), None, labels
     if sum(each.value.size_bytes for each in job.inputs) <= _STORED_BYTES:
         with suppress(PickleFailed):  # They are too large, or the reason comes again.
-            return _inline(task.pickled(rows, _STORED_BYTES)), None, labels
+            return _inline(task.dump_rows(rows, _STORED_BYTES)), None, labels
     sources = {files[each.value.blob]: each.value for each in job.inputs if each.value.holder}
     return *dump_rows(rows, value_key(job.attempt, persist=False), sources), labels
 

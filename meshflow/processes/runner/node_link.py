@@ -109,7 +109,7 @@ class NodeLink:
     def tasks(self) -> Iterator[tuple[RunTask, dict[str, MemoryFile]]]:
         """The tasks from the node, one after the other, with the values that arrive in files. Ends when the node has no
         more tasks for this process."""
-        importer.provider = importer.Provider(self._fetch_code, code_folder.path, observer.paused)
+        importer.provider = importer.SnapshotProvider(self._fetch_code, code_folder.path, observer.paused)
         manager_proxies.runs_tasks = True
         while True:
             if files and not select.select([self._jobs], [], [], _IDLE_S)[0]:
@@ -142,7 +142,7 @@ class NodeLink:
 
     def end(self, ended: TaskEnded, value: MemoryFile | None = None) -> None:
         """Report the end of the task, which can send no requests afterwards. `value` is its result if that is large."""
-        if ended.state is State.FAILED and (note := importer.note_on(ended.reason)):
+        if ended.state is State.FAILED and (note := importer.failure_hint(ended.reason)):
             ended = replace(ended, reason=f"{ended.reason}\n{note}")
         if value is not None:
             try:
@@ -374,7 +374,7 @@ class TaskClient:
         self.has_signalled = True
         arguments = dict(request.payload)
         data = arguments.pop("data", None)
-        if request.action == "start_dag" and (record := observer.since_last()):
+        if request.action == "start_dag" and (record := observer.flush()):
             arguments["dependencies"] = record
         pickled = None if data is None else datasets.dump_inline(data)
         reply = self._link.ask(self._number, SignalRequest, request.action, wire.encode_value(arguments), pickled)

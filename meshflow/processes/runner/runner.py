@@ -41,7 +41,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import no_items
+from meshflow.models.task_data import empty_map_result
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
@@ -254,7 +254,7 @@ class TaskRunner:
         self._codes.clear()
         self._bundles.clear()
         self._callees.clear()
-        observer.forget()
+        observer.clear_code()
 
     def _run_job(self, number: int, job: Job, files: _Files) -> bool:
         """Run a job, and report the ends of its attempts. Returns whether the process can take no further job."""
@@ -362,8 +362,8 @@ class TaskRunner:
             outcome = replace(outcome, usage=self._meter.take(took_s))
         is_last = self._clean_up(took_s) or self._taint.is_present()
         if took_s > _FILES_S or outcome.state is not _COMPLETED:
-            if importer.entered is not None:
-                importer.entered.code = ()
+            if importer.active is not None:
+                importer.active.code = ()
             is_last = not self._open_files.release() or is_last
         return outcome, started_at, ended_at, is_last
 
@@ -382,7 +382,7 @@ class TaskRunner:
         if self._import_log.imports and (imported := self._import_log.take_report()):
             self._link.report_imports(imported)
         self._state.flush()
-        class_states.of_task.clear()
+        class_states.task_classes.clear()
         return (
             (may_have_forked and process_tree.has_children()) or not self._state.wait_for_output() or observer.is_full
         )
@@ -401,7 +401,7 @@ class TaskRunner:
         if isinstance(task, MappedTask) and isinstance(job, TaskJob):
             rows, file, labels = rows_of(task, job, files)
             observer.end()
-            empty = datasets.dump_inline(no_items())
+            empty = datasets.dump_inline(empty_map_result())
             return Outcome(_COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
         client, data, entry, cached = TaskClient(self._link, number), input_of(job, name, files), None, None
         defined_as = name
@@ -419,9 +419,9 @@ class TaskRunner:
             observer.end()
             return cached
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
-        observer.note_values((vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),))
+        observer.record_values((vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),))
         workflow_id, dag_name = self._workflow_id, self._dag_name
-        action, raised = task._carry_out(
+        action, raised = task._run_with_callbacks(
             data,
             DataStoreDocument(client.perform, workflow_id),
             TaskSignal(client, dag_name),
@@ -436,7 +436,7 @@ class TaskRunner:
         # The slices create plain strings, because a name may be of a class that extends str, such as an enumeration.
         limit = None if action.limit is None else tuple([name[:] for name in action.limit_names or ()])
         value = datasets.dump_data(action.data, may_move=True)
-        if isinstance(value, buffers.Moving):
+        if isinstance(value, buffers.MovingFile):
             del action, raised
             value.copy.finish()
         outcome = Outcome(state, reason, value, limit, files=task.staged_bytes or None, dependencies=record)
@@ -452,7 +452,7 @@ class TaskRunner:
             del self._codes[digest]
         random_streams.begin(f"{self._dag_name}/{name}")
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
-        observer.note_code(digest, bundle.take_code())
+        observer.record_code(digest, bundle.pop_code())
         self._state.save_path()
         if type(job) is InstanceJob and isinstance(task, MappedTask):
             bind_row(task, job, files)

@@ -113,8 +113,8 @@ def _patch_asyncio(asyncio: Any) -> None:
 
 def watch() -> None:
     """From now on, note changes of settings, and of values that take long to check."""
-    settings.serve(_is_by_task)
-    pickler.keep_classes()
+    settings.install_task_hooks(_is_by_task)
+    pickler.reuse_classes()
     when_imported("asyncio", _patch_asyncio)
     for module, names in _SETTERS.items():
         for name in names:
@@ -136,8 +136,8 @@ class Taint:
         """Whether the next task would notice changes by this one. This is called after every task, and most tasks take
         microseconds."""
         if module_state.current is not None:
-            module_state.current.put_back()
-            if module_state.current.has_other_modules:
+            module_state.current.restore()
+            if module_state.current.replaces_modules:
                 return True
         if settings.undo and not settings.undo_all():
             return True

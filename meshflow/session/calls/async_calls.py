@@ -19,8 +19,8 @@ from inspect import isawaitable
 from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, overload
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.packing.placeholders import taken_apart
-from meshflow.pickling.kept_value import StandIn
+from meshflow.packing.placeholders import extract_futures
+from meshflow.pickling.kept_value import ArgumentProxy
 from meshflow.session.calls.calls import BaseCallScope, Calls, CallSender, results_of, trace_calls, traced_since
 from meshflow.session.calls.future import CallFuture, CallStatus
 from meshflow.sources.program import ProgramCode
@@ -152,7 +152,7 @@ class AsyncCalls(Calls):
         return future
 
     def _trailer(self, program: ProgramCode, function: object) -> bytes | Future[bytes]:
-        if (known := program.known_trailer(function)) is not None:
+        if (known := program.cached_trailer(function)) is not None:
             return known
         self.sender()  # It refuses if the client is closed.
         return self._trailer_thread.submit(program.trailer, function)
@@ -189,12 +189,12 @@ class AsyncCallScope(BaseCallScope):
 
     @overload  # As in `CallScope`.
     def submit(  # type: ignore[overload-cannot-match]
-        self, function: Callable[..., T], one: StandIn, /, *arguments: Any, **keywords: Any
+        self, function: Callable[..., T], one: ArgumentProxy, /, *arguments: Any, **keywords: Any
     ) -> AsyncFuture[T]: ...
 
     @overload
     def submit(  # type: ignore[overload-cannot-match]
-        self, function: Callable[..., T], one: Any, two: StandIn, /, *arguments: Any, **keywords: Any
+        self, function: Callable[..., T], one: Any, two: ArgumentProxy, /, *arguments: Any, **keywords: Any
     ) -> AsyncFuture[T]: ...
 
     def submit(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
@@ -214,7 +214,7 @@ class AsyncCallScope(BaseCallScope):
 
 async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     """`AsyncClient.gather`."""
-    awaited, rebuild = taken_apart(awaited, isawaitable)
+    awaited, rebuild = extract_futures(awaited, isawaitable)
     if not all(isinstance(future, AsyncFuture) for future in awaited):
         return rebuild(list(await asyncio.gather(*awaited, return_exceptions=return_exceptions)))
     _observe(awaited)

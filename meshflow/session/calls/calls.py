@@ -29,12 +29,12 @@ from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import mark_used, save_requests
 from meshflow.errors import UsageError
 from meshflow.models.workflow_function import WorkflowFunction
-from meshflow.packing.calls import ArgumentsAwaited, digest_of, dump_arguments, dump_function, here
-from meshflow.packing.placeholders import taken_apart
+from meshflow.packing.calls import PendingArguments, digest_of, dump_arguments, dump_function, with_current_folder
+from meshflow.packing.placeholders import extract_futures
 from meshflow.passwords import hide_passwords
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
-from meshflow.pickling.kept_value import StandIn
+from meshflow.pickling.kept_value import ArgumentProxy
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.calls.dependencies import DeferredCall, DeferredCalls
@@ -142,7 +142,7 @@ class PreparedFunction:
         self._copies_generators = hasattr(type(function), "copies_generators")
         self._numbers: dict[int, dict[str, int]] = {}
         """Those of the calls that wait for their arguments, by `id`."""
-        digest = here(digest)
+        digest = with_current_folder(digest)
         self._held = None if managed_count == manager_proxies.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
         self._function = _function_record(digest, name, options, profile)
@@ -161,7 +161,7 @@ class PreparedFunction:
             PickleFailed: an argument cannot be pickled.
         """
         managed_count = manager_proxies.pickled_count
-        numbers = numbers or (random_streams.numbers(self._streams) if self._streams else None)
+        numbers = numbers or (random_streams.next_call_numbers(self._streams) if self._streams else None)
         uses: list[int] | None = None if self._copies_generators else []
         data = dump_arguments(arguments, keywords, numbers, uses)
         if self._key is None:
@@ -193,7 +193,7 @@ class PreparedFunction:
         """A call without arguments, for use with `fill`."""
         call = Call(self._function, b"") if self._key is None else KeyedCall(self._function, b"")
         if self._streams:  # In the order of submission, not in that of the results.
-            self._numbers[id(call)] = random_streams.numbers(self._streams)
+            self._numbers[id(call)] = random_streams.next_call_numbers(self._streams)
         return call
 
     def fill(self, call: Call, arguments: tuple[Any, ...], keywords: Mapping[str, Any] | None) -> None:
@@ -217,7 +217,7 @@ def program_code(connect: Callable[[], Mesh]) -> ProgramCode:
         mesh, now = connect(), time.time()
         try:
             if mesh.perform([mark_used(snapshot.name, now)]) != [True]:
-                for request in save_requests(snapshot.name, *snapshot.packed(), now):
+                for request in save_requests(snapshot.name, *snapshot.pack(), now):
                     mesh.perform([request])
         finally:
             mesh.close()
@@ -269,7 +269,7 @@ class Calls:
         prepared = self._prepare(options, function)
         try:
             call = prepared.call(arguments, keywords)
-        except ArgumentsAwaited:
+        except PendingArguments:
             return self._defer(prepared, arguments, keywords)
         self._add_modules(prepared, call)
         future = self._create_future(call)
@@ -306,12 +306,12 @@ class Calls:
                 if named_count < 0 or (call := prepared.plain_call(row)) is None:
                     try:
                         call = prepared.call(row)
-                    except ArgumentsAwaited:
+                    except PendingArguments:
                         submitted.append(self._defer(prepared, row, {}))
                         if len(submitted) % _BATCH_COUNT == 0:
                             yield None
                         continue
-                    if (count := len(pickler.named) + len(pickler.mentioned)) != named_count:
+                    if (count := len(pickler.referenced_modules) + len(pickler.referenced_names)) != named_count:
                         named_count = count
                         self._add_modules(prepared, call)
                         if (pending := prepared.pending_trailer) is not None:
@@ -427,7 +427,7 @@ class Calls:
     def _dependency(self, future: Any) -> Any:
         """What a call waits for if this future is among its arguments."""
         if not isinstance(future, futures.Future):
-            raise ArgumentsAwaited("a future of an event loop", "await it, or submit the call with an AsyncClient")
+            raise PendingArguments("a future of an event loop", "await it, or submit the call with an AsyncClient")
         return future
 
     def _send(self, call: Call, code: bytes) -> None:
@@ -478,12 +478,12 @@ class CallScope(BaseCallScope):
 
     @overload  # With a future or a kept value among the first two arguments. For mypy, the one above matches all.
     def submit(  # type: ignore[overload-cannot-match]
-        self, function: Callable[..., T], one: StandIn, /, *arguments: Any, **keywords: Any
+        self, function: Callable[..., T], one: ArgumentProxy, /, *arguments: Any, **keywords: Any
     ) -> CallFuture[T]: ...
 
     @overload
     def submit(  # type: ignore[overload-cannot-match]
-        self, function: Callable[..., T], one: Any, two: StandIn, /, *arguments: Any, **keywords: Any
+        self, function: Callable[..., T], one: Any, two: ArgumentProxy, /, *arguments: Any, **keywords: Any
     ) -> CallFuture[T]: ...
 
     def submit(self, function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
@@ -522,7 +522,7 @@ def cancel_all(cancelled: Iterable[CallFuture[Any]]) -> None:
 def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     """`Client.gather`."""
     __tracebackhide__ = True  # As in `CallFuture.result`.
-    awaited, rebuild = taken_apart(awaited)
+    awaited, rebuild = extract_futures(awaited)
     try:
         if return_exceptions:
             futures.wait(awaited)

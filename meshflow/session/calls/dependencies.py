@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.core.caller.call_batches import MAX_DEPTH
 from meshflow.packing.calls import dump_arguments
-from meshflow.packing.placeholders import Blank, is_future, replaced
+from meshflow.packing.placeholders import FuturePlaceholder, is_future, map_leaves
 from meshflow.pickling import manager_proxies
 from meshflow.pickling.buffers import LARGE_BYTES, load
 from meshflow.protocol.structs import replace
@@ -37,7 +37,7 @@ class DeferredCall:
         self.call = prepared.empty_call()
         self._prepared = prepared
         managed_count = manager_proxies.pickled_count
-        positional, named = replaced((arguments, dict(keywords or {})), self._placeholder)
+        positional, named = map_leaves((arguments, dict(keywords or {})), self._placeholder)
         self._other_arguments = dump_arguments(positional, named, uses=[])
         if managed_count != manager_proxies.pickled_count:
             self.call.held = arguments, keywords
@@ -46,13 +46,13 @@ class DeferredCall:
         if not is_future(part):
             return part
         self.futures.append(part)
-        return Blank(len(self.futures) - 1)
+        return FuturePlaceholder(len(self.futures) - 1)
 
     def fill(self) -> None:
         """Create the arguments from the results of the futures, which have all ended. Raises PickleFailed."""
-        arguments, keywords = replaced(
+        arguments, keywords = map_leaves(
             load(self._other_arguments),
-            lambda part: self.futures[part.number].result() if type(part) is Blank else part,
+            lambda part: self.futures[part.number].result() if type(part) is FuturePlaceholder else part,
         )
         self._prepared.fill(self.call, arguments, keywords)
         if len(self.call.data) > LARGE_BYTES:

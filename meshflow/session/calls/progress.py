@@ -9,7 +9,7 @@ from collections.abc import Callable
 from concurrent import futures
 from typing import IO, Any
 
-from meshflow.packing.placeholders import taken_apart
+from meshflow.packing.placeholders import extract_futures
 from meshflow.session.calls.calls import cancel_all
 from meshflow.session.calls.future import CallFuture
 from meshflow.views.forecast import time_left
@@ -31,7 +31,7 @@ def progress(awaited: Any) -> None:
     In a terminal, this draws a bar on stderr, and returns when all have ended; Ctrl-C ends the calls. In a notebook,
     and for the futures of an `AsyncClient`, it returns at once, and the bar goes on by itself.
     """
-    render = ProgressRenderer(taken_apart(awaited)[0])
+    render = ProgressRenderer(extract_futures(awaited)[0])
     shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
     if hasattr(shell, "kernel"):
         show(render)

@@ -65,8 +65,8 @@ def function_key(function: Callable[..., object]) -> str:
         library_settings = {
             name: value for name, value in program.library_settings().items() if not settings.is_seed(name)
         }
-        return fingerprint.of_function(
-            function, {**fingerprint.of_variables(process_environment.set_by_program()), **library_settings}
+        return fingerprint.function_fingerprint(
+            function, {**fingerprint.variables_context(process_environment.program_variables()), **library_settings}
         )
     return ""
 
@@ -116,7 +116,7 @@ class CallCache:
             elif key:
                 self.is_due = True
                 self._large_writes.append(
-                    partial(self._perform, _write(key, buffers.Unwritten(pickled, large)), lambda _: on_done(), None)
+                    partial(self._perform, _write(key, buffers.LazyFile(pickled, large)), lambda _: on_done(), None)
                 )
                 return
         on_done()
@@ -223,7 +223,7 @@ class CallCache:
             deliver()
 
 
-def _write(key: str, content: buffers.Unwritten) -> parts.Steps[object]:
+def _write(key: str, content: buffers.LazyFile) -> parts.Steps[object]:
     wall_at = time.time()
     yield save_requests(key, b"", wall_at)[:1]
     head = parts.Head(parts_name(key, os.urandom(8)), len(content))
@@ -253,7 +253,7 @@ def _complete(set_result: Callable[[Any], None], result: object) -> None:
 
 def _is_valid(result: object, call: Call, code: bytes) -> bool:
     with suppress(Exception):  # The values that the program has set may be anything.
-        return not isinstance(result, RecordedResult) or result.holds(code, getattr(call, "stream", ""))
+        return not isinstance(result, RecordedResult) or result.is_valid(code, getattr(call, "stream", ""))
     return False
 
 

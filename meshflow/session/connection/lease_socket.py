@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Any
 
 from meshflow.ids import NodeId
-from meshflow.packing.calls import MAX_RESULT_BYTES, shown_results
+from meshflow.packing.calls import MAX_RESULT_BYTES, buffered_results
 from meshflow.pickling.buffers import pack, unpack
 from meshflow.protocol.structs import Struct, field
 from meshflow.system import packet_queue
@@ -143,7 +143,7 @@ class LeaseSocket:
         connection = self._connections.get(lease)
         if connection is None:
             return []
-        results = shown_results(connection.progress, count)
+        results = buffered_results(connection.progress, count)
         # A later packet uses the same cells, and first reports that it has started.
         return results if connection.progress.started_count(packet) < sys.maxsize else []
 

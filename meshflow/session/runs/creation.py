@@ -87,7 +87,7 @@ def save_snapshot(client: "Session", snapshot: Snapshot) -> None:
     if now - noted_at.get(snapshot.name, 0.0) < UNUSED_S / 2:
         return
     if not client.ask(mark_used(snapshot.name, now)):
-        for request in save_requests(snapshot.name, *snapshot.packed(), now):
+        for request in save_requests(snapshot.name, *snapshot.pack(), now):
             if isinstance(answer := client.ask(request), Refused):
                 raise UsageError(f"the code of this program cannot be stored: {answer.reason}")
     noted_at[snapshot.name] = now

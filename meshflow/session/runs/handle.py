@@ -300,7 +300,7 @@ class RunHandle:
             NotFound: no such task has a result (yet), or it was removed with the run.
             Ambiguous: several dag runs have one; the text names them.
         """
-        from meshflow.models.task_data import add_item, no_items, value_of
+        from meshflow.models.task_data import append_instance_result, empty_map_result, value_of
         from meshflow.packing.datasets import load_data
 
         if task is None:
@@ -314,10 +314,10 @@ class RunHandle:
         found = find_result(self._client.ask, view, task, dag, request_save=save_requester(mesh), fetch=mesh.fetch)
         if not isinstance(found, list):
             return value_of(load_data(found))
-        items = no_items()
+        items = empty_map_result()
         found.reverse()
         while found:  # Each pickle is released as soon as its value exists.
-            add_item(items, load_data(found.pop()))
+            append_instance_result(items, load_data(found.pop()))
         return value_of(items)
 
     def _small_result(self) -> bytes | None:

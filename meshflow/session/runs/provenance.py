@@ -18,7 +18,7 @@ from meshflow.protocol.graph import WorkflowSpec
 from meshflow.protocol.records import TaskEnded
 from meshflow.protocol.requests import GetBlob
 from meshflow.session.runs.logs import task_ends
-from meshflow.sources.snapshot import imported_at_start, unpacked
+from meshflow.sources.snapshot import imported_at_start, unpack_files
 
 if TYPE_CHECKING:
     from meshflow.session.runs.session import Session
@@ -45,7 +45,7 @@ def provenance(client: "Session", view: "RunView") -> Provenance:
     """
     snapshot = client.run(view.run).record.snapshot
     packed = client.ask(GetBlob(RunId(snapshot), FILES)) if snapshot else None
-    files = {name: data for name, (_, data) in unpacked(packed).items()} if isinstance(packed, bytes) else {}
+    files = {name: data for name, (_, data) in unpack_files(packed).items()} if isinstance(packed, bytes) else {}
     stored = client.ask(GetBlob(view.run, "workflow"))
     spec = wire.decode(WorkflowSpec, stored) if isinstance(stored, bytes) else None
     used = dict.fromkeys(_at_submission(spec, files))

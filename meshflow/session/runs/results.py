@@ -262,13 +262,13 @@ def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunF
     """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
     files are not known any more."""
     from meshflow.packing.datasets import load_data
-    from meshflow.volumes.made_files import made_by
+    from meshflow.volumes.made_files import outputs_of
 
     found: list[RunFile] = []
     for name, dag in view.dags.items():
         steps = [] if dag.spec is None else [task.name for task in dag.spec.tasks if task.has_files]
         results = available_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
         found += [
-            RunFile(name, step, file) for step, data in results.items() for file in made_by(load_data(data), step)
+            RunFile(name, step, file) for step, data in results.items() for file in outputs_of(load_data(data), step)
         ]
     return found

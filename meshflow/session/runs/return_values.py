@@ -19,7 +19,7 @@ from meshflow.session.runs.results import Pickle, available_results, failure_of,
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.made_files import made_files, without_files
+from meshflow.volumes.made_files import find_outputs, without_files
 
 if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView
@@ -81,7 +81,7 @@ def user_data(value: Any) -> Any:
 
 def file_for(value: Any, path: Path) -> FileRef | None:
     """The only file in the data of a step that has the name of `path`, or else its ending."""
-    files = made_files(value, ALL)[0].values() if isinstance(value, MultiTaskData) else ()
+    files = find_outputs(value, ALL)[0].values() if isinstance(value, MultiTaskData) else ()
     named = [each for each in files if PurePosixPath(each.key).name == path.name]
     found = named or [each for each in files if format_of(each.key) == format_of(path)]
     return found[0] if len(found) == 1 else None
@@ -211,7 +211,7 @@ class _Loader:
         except Exception as problem:  # As in `load_result`.
             raise MeshflowError(f"the result cannot be read here: {type(problem).__name__}: {problem}") from None
         value = value_of(data) if list(data) else None
-        if value is not None and (value is not data or without_files(data) or made_files(data, ALL)[0]):
+        if value is not None and (value is not data or without_files(data) or find_outputs(data, ALL)[0]):
             return data
         if is_small and isinstance(pickle, bytes):
             self._empty.add(pickle)

@@ -64,9 +64,9 @@ class Session:
             WrongKey: a node was found, but refuses the key of this client.
             OnlyImported: the client is created by a script that is only imported to read its workflows.
         """
-        from meshflow.sources.import_guard import check_looking  # Nodes import this module, but need no models.
+        from meshflow.sources.import_guard import check_client_allowed  # Nodes import this module, but need no models.
 
-        check_looking()
+        check_client_allowed()
         if mesh is None:
             self.config, mesh = _connect(config, connect)
         else:

@@ -15,10 +15,10 @@ from meshflow.sources.state import settings
 
 _MARK = b"mf:sets."
 
-_last: tuple[settings.Sent, bytes] = {}, b""
+_last: tuple[settings.PickledSettings, bytes] = {}, b""
 
 
-class Caller:
+class CallerState:
     """The state of a thread at one time."""
 
     __slots__ = ("_generators", "trailer")
@@ -28,18 +28,22 @@ class Caller:
         sent, self._generators = settings.for_calls(is_launched=program.is_launched())
         last = _last
         if sent is not last[0]:
-            last = _last = sent, program.trailer_of(pickler.dump_simple(sent), _MARK) if sent else b""
+            last = _last = sent, program.make_trailer(pickler.dump_simple(sent), _MARK) if sent else b""
         self.trailer = last[1]
         """The bytes that follow the pickle of a function."""
 
     def generators(
-        self, of_code: Sequence[object], of_modules: Sequence[random_streams.Stream]
+        self, code_generators: Sequence[object], module_streams: Sequence[random_streams.Stream]
     ) -> list[random_streams.Stream]:
         """The generators with a seed from which calls may draw, given those of their code and of modules."""
-        return [*self._generators, *of_modules, *(random_streams.seeded(of_code) if of_code else ())]
+        return [
+            *self._generators,
+            *module_streams,
+            *(random_streams.seeded_streams(code_generators) if code_generators else ()),
+        ]
 
 
-class Batching(Caller):
+class BatchCallerState(CallerState):
     """A caller whose calls are sent in batches of varying size, and by other threads, as those of joblib. So each call
     in a batch has its own streams, and the batch has none."""
 
@@ -47,10 +51,12 @@ class Batching(Caller):
         super().__init__()
         modules = [each for each in user_code.modules() if each.__name__ != program.MAIN]
         values = [value for module in modules for value in [*vars(module).values()]]
-        self._of_modules = random_streams.seeded(each for value in values for each in random_streams.within(value))
+        self._module_streams = random_streams.seeded_streams(
+            each for value in values for each in random_streams.generators_in(value)
+        )
 
     def generators(
-        self, of_code: Sequence[object], of_modules: Sequence[random_streams.Stream]
+        self, code_generators: Sequence[object], module_streams: Sequence[random_streams.Stream]
     ) -> list[random_streams.Stream]:
         """None."""
         return []
@@ -62,10 +68,10 @@ class Batching(Caller):
             if id(function) not in known:
                 is_sent = type(function) is FunctionType and not pickler.is_by_reference(function)
                 pickled, own = pickler.dump_function(function) if is_sent else (b"", [])
-                found = super().generators(own, self._of_modules)
+                found = super().generators(own, self._module_streams)
                 known[id(function)] = _Code(pickled if own else function), found, bool(own or found)
             code, found, may_draw = known[id(function)]
-            yield _Numbered(code, random_streams.numbers(found)) if may_draw else function
+            yield _SeededCall(code, random_streams.next_call_numbers(found)) if may_draw else function
 
     @contextmanager
     def submitting(self) -> Iterator[None]:
@@ -86,8 +92,8 @@ class _Code:
         self.generators: list[random_streams.Stream] = []
 
 
-@stored_as("meshflow.models.caller")
-class _Numbered:
+@stored_as("meshflow.models.caller", "_Numbered")
+class _SeededCall:
     def __init__(self, code: _Code, numbers: Mapping[str, int]) -> None:
         self._code, self._numbers = code, numbers
 
@@ -96,34 +102,34 @@ class _Numbered:
         random_streams.begin(self._numbers, code.generators)
         if isinstance(function := code.function, bytes):
             function = code.function = pickler.loads(function)
-            code.generators = [*random_streams.of_code]
+            code.generators = [*random_streams.code_streams]
         return function(*arguments, **keywords)
 
 
 class _Thread(threading.local):
-    caller: Caller | None = None
+    caller: CallerState | None = None
 
 
 _thread = _Thread()
 
 
-def current() -> Caller:
+def current() -> CallerState:
     """The caller of what this thread submits now."""
-    return _thread.caller or Caller()
+    return _thread.caller or CallerState()
 
 
-def settings_in(code: bytes) -> settings.Sent:
+def settings_in(code: bytes) -> settings.PickledSettings:
     """The settings that come with a pickled function."""
-    found = program.in_trailers(code, _MARK)
+    found = program.read_trailer(code, _MARK)
     return pickler.loads(found) if found else {}
 
 
 def numbered(keywords: Mapping[str, object] | None, numbers: Mapping[str, int]) -> Any:
     """Stands for the keywords of a call. Unpickling it begins the streams of the call."""
-    return Reduced((_begin, (dict(keywords) if keywords else None, numbers)))
+    return Reduced((_begin_streams, (dict(keywords) if keywords else None, numbers)))
 
 
-@stored_as("meshflow.models.caller")
-def _begin(keywords: object, numbers: Mapping[str, int]) -> object:
-    random_streams.begin(numbers, [*random_streams.of_code])
+@stored_as("meshflow.models.caller", "_begin")
+def _begin_streams(keywords: object, numbers: Mapping[str, int]) -> object:
+    random_streams.begin(numbers, [*random_streams.code_streams])
     return keywords

@@ -11,7 +11,7 @@ from typing import Any
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import is_installed
-from meshflow.sources.state.mutations import Contents, is_array
+from meshflow.sources.state.mutations import MutationDetector, is_array
 
 _MAX_ARRAY_BYTES = 1024 * 1024
 _MAX_FUNCTIONS = 50
@@ -23,12 +23,17 @@ class UsedGlobals:
     def __init__(self, task: str, function: FunctionType) -> None:
         self._task = task
         self._call_count = 0
-        self._found = [
-            (holder, name, value := holder[name], Contents([value], _MAX_ARRAY_BYTES) if _is_data(value) else None)
-            for holder, name in _used(function)
+        self._initial = [
+            (
+                namespace,
+                name,
+                value := namespace[name],
+                MutationDetector([value], _MAX_ARRAY_BYTES) if _is_data(value) else None,
+            )
+            for namespace, name in _used_globals(function)
         ]
 
-    def note_call(self) -> None:
+    def record_call(self) -> None:
         """The task is called. Of many calls, few are checked."""
         self._call_count += 1
         if self._call_count > 1 and (self._call_count < 16 or self._call_count.bit_count() == 1):
@@ -36,9 +41,9 @@ class UsedGlobals:
 
     def check(self) -> None:
         """Warn once if one has changed."""
-        for holder, name, value, contents in self._found:
-            if not _is_same(holder.get(name), value) or (contents is not None and not contents.are_same()):
-                self._found = []
+        for namespace, name, value, contents in self._initial:
+            if not _is_same(namespace.get(name), value) or (contents is not None and not contents.is_unchanged()):
+                self._initial = []
                 print(
                     f"warning: the workflow changes {name} after it has called task {self._task!r}, but tasks only get "
                     "its last value; pass the value as an argument",
@@ -63,7 +68,7 @@ class _Cells(dict[str, Any]):
         return self[name]
 
 
-def _used(first: FunctionType) -> Iterator[tuple[Mapping[str, Any], str]]:
+def _used_globals(first: FunctionType) -> Iterator[tuple[Mapping[str, Any], str]]:
     functions = [first]
     for function in functions:
         codes = [function.__code__]
@@ -71,15 +76,15 @@ def _used(first: FunctionType) -> Iterator[tuple[Mapping[str, Any], str]]:
             codes += (each for each in code.co_consts if isinstance(each, CodeType))
         names = dict.fromkeys(name for code in codes for name in code.co_names if not name.startswith("__"))
         cells = _Cells(function)
-        places: list[tuple[Mapping[str, Any], str]] = [(cells, name) for name in cells if cells[name] is not _Cells]
-        places += [(function.__globals__, name) for name in names if name in function.__globals__]
-        for holder, name in places:
-            value = holder[name]
+        references: list[tuple[Mapping[str, Any], str]] = [(cells, name) for name in cells if cells[name] is not _Cells]
+        references += [(function.__globals__, name) for name in names if name in function.__globals__]
+        for namespace, name in references:
+            value = namespace[name]
             if type(value) is ModuleType:
                 own = vars(value) if user_code.is_own(value) else {}
-                places += [(own, each) for each in names if each in own and type(own[each]) is not ModuleType]
+                references += [(own, each) for each in names if each in own and type(own[each]) is not ModuleType]
             elif type(value) is not FunctionType:
-                yield holder, name
+                yield namespace, name
             elif not (
                 value in functions or len(functions) > _MAX_FUNCTIONS or is_installed(value.__code__.co_filename)
             ):

@@ -1,8 +1,8 @@
 """Finds the values in the user's modules that an import of their files may not give: what the script or program has
 set in them and in their classes, and what they have computed, such as a time. `module_values.py` sets them in tasks.
 
-The modules of a script are watched from their import (`Imported`). A program has imported its modules before MeshFlow
-could look, so there everything simple is sent, except constants that the file shows (`unwatched`).
+The modules of a script are watched from their import (`WatchedModule`). A program has imported its modules before MeshFlow
+could look, so there everything simple is sent, except constants that the file shows (`unwatched_changes`).
 """
 
 import ast
@@ -24,17 +24,17 @@ from meshflow.interpreter import user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.pickling import pickler, random_streams, reducers
 from meshflow.sources.state import statements, unsent
-from meshflow.sources.state.module_values import AT_ONCE, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
-from meshflow.sources.state.mutations import Contents, attributes, is_array
+from meshflow.sources.state.module_values import EAGER_IMPORT, ENVIRONMENT, REGISTRY, SUBCLASSES, Value, Values
+from meshflow.sources.state.mutations import MutationDetector, attributes, is_array
 
-_FIXED = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
+_IMMUTABLE = (str, bytes, int, float, complex, date, time, timedelta, PurePath, UUID, Decimal, Fraction)
 """The types of values that nobody can change, only replace."""
 _CONTAINERS = (list, dict, set, tuple, deque)
 _METHODS = (FunctionType, staticmethod, classmethod, property)
 
 _MAX_COUNT = 10_000
 _MAX_COMPUTED_BYTES = 16 * 1024
-_MAX_UNSURE_BYTES = 1024 * 1024
+_MAX_UNCERTAIN_BYTES = 1024 * 1024
 """The limit for a value of which nobody knows whether the program has changed it."""
 _MAX_ARRAY_BYTES = 16 * 1024 * 1024
 """Changes in larger arrays are only found by the statements of the script."""
@@ -49,21 +49,23 @@ _WRITE = (
     r"|(?:\bout ?= ?|\bcopyto\()(?:\w+\.)*(\w+)"
 )
 """The name of something that a function or a loop may change in place."""
-_OF_HOST = re.compile(r"HOME|USER|LOGNAME|HOSTNAME|PWD|DISPLAY|TMPDIR|(?:PYTHON|LD_LIBRARY_)?PATH|(?:XDG|MESHFLOW)_.*")
+_HOST_VARIABLES = re.compile(
+    r"HOME|USER|LOGNAME|HOSTNAME|PWD|DISPLAY|TMPDIR|(?:PYTHON|LD_LIBRARY_)?PATH|(?:XDG|MESHFLOW)_.*"
+)
 """Environment variables whose values may be useless on a node."""
 
 
 def _classes(module: ModuleType) -> Iterator[type]:
     """The classes that a module defines, also within others."""
-    holders: list[tuple[str, Any]] = [("", module)]
-    for above, holder in holders:
-        for name, value in [*vars(holder).items()]:
+    owners: list[tuple[str, Any]] = [("", module)]
+    for prefix, owner in owners:
+        for name, value in [*vars(owner).items()]:
             if (
                 issubclass(type(value), type)
-                and _is_defined(value, module, above + name)
+                and _is_defined(value, module, prefix + name)
                 and not issubclass(value, Enum)
             ):
-                holders.append((f"{above}{name}.", value))
+                owners.append((f"{prefix}{name}.", value))
                 yield value
 
 
@@ -71,7 +73,7 @@ def _is_defined(value: Any, module: ModuleType, name: str) -> bool:
     return (value.__module__, value.__qualname__) == (module.__name__, name)
 
 
-def _holders(module: ModuleType) -> list[Any]:
+def _attribute_owners(module: ModuleType) -> list[Any]:
     """The classes and functions of a module, in which a script may set attributes."""
     functions = [(name, value) for name, value in [*vars(module).items()] if type(value) is FunctionType]
     return [*_classes(module), *(value for name, value in functions if _is_defined(value, module, name))]
@@ -80,11 +82,11 @@ def _holders(module: ModuleType) -> list[Any]:
 def _variables(module: ModuleType) -> dict[str, Any]:
     """The variables of a module, and the attributes of its classes and functions."""
     found = {name: value for name, value in [*vars(module).items()] if not name.startswith("__")}
-    for holder in _holders(module):
-        for name, value in vars(holder).items():
-            is_method = isinstance(holder, type) and type(value) is FunctionType and "annotate" not in name
+    for owner in _attribute_owners(module):
+        for name, value in vars(owner).items():
+            is_method = isinstance(owner, type) and type(value) is FunctionType and "annotate" not in name
             if is_method or not name.startswith(("__", "_abc_")):
-                found[f"{holder.__qualname__}.{name}"] = value
+                found[f"{owner.__qualname__}.{name}"] = value
     return {name: value for name, value in found.items() if not issubclass(type(value), ModuleType)}
 
 
@@ -97,46 +99,48 @@ def _is_small(value: Any) -> bool:
     return 0 < len(pickler.dump_plain(value) or b"") <= _MAX_COMPUTED_BYTES
 
 
-def assigned_within(names: Mapping[str, object]) -> set[int]:
+def assigned_objects(names: Mapping[str, object]) -> set[int]:
     """The `id` of the objects in which statements of the script set something. `names` are its globals."""
-    found = [each for each in statements.at_top(user_code.main_file(), names) if not each.is_call]
+    found = [each for each in statements.top_level_statements(user_code.main_file(), names) if not each.is_call]
     return {id(each) for statement in found for each in statement.objects if not isinstance(each, type | FunctionType)}
 
 
-class Imported:
+class WatchedModule:
     """A module of a script, and its state directly after its import."""
 
     def __init__(self, module: ModuleType, code: CodeType | None, read: Mapping[str, str | None]) -> None:
         """`read` are the environment variables that the import has read."""
         self._module = module
-        self._read = {name: text for name, text in read.items() if text is not None and not _OF_HOST.fullmatch(name)}
+        self._read = {
+            name: text for name, text in read.items() if text is not None and not _HOST_VARIABLES.fullmatch(name)
+        }
         self._values = _variables(module)
         self._contents = {
-            name: Contents([value], _MAX_ARRAY_BYTES)
+            name: MutationDetector([value], _MAX_ARRAY_BYTES)
             for name, value in self._values.items()
-            if not issubclass(type(value), (*_FIXED, *_METHODS, type))
+            if not issubclass(type(value), (*_IMMUTABLE, *_METHODS, type))
         }
         parts = [] if code is None else [code, *(each for each in code.co_consts if isinstance(each, CodeType))]
         self._constants = {id(each): each for part in parts for each in part.co_consts}
 
     def changes(self, assigned: Collection[int]) -> bytes:
-        """The pickled `Values`; empty: there are none. `assigned` is from `assigned_within`."""
-        found: dict[str, Value | None] = {ENVIRONMENT: _pickled(self._read) if self._read else None}
+        """The pickled `Values`; empty: there are none. `assigned` is from `assigned_objects`."""
+        found: dict[str, Value | None] = {ENVIRONMENT: _pickle_value(self._read) if self._read else None}
         for name, value in _variables(self._module).items():
             if random_streams.is_unseeded(value) and random_streams.is_unseeded(self._values.get(name)):
                 continue
             is_new = self._values.get(name, self) is not value
-            if is_new or id(value) in assigned or (name in self._contents and not self._contents[name].are_same()):
-                found[name] = _pickled(value, is_new=is_new)
+            if is_new or id(value) in assigned or (name in self._contents and not self._contents[name].is_unchanged()):
+                found[name] = _pickle_value(value, is_new=is_new)
                 # Objects of libraries change as they are used.
                 if found[name] is None and (is_new or _is_data(value) or id(value) in assigned):
-                    _tell_unpicklable(self._module, name, value)
+                    _warn_unpicklable(self._module, name, value)
             elif self._is_computed(name, value):
-                found[name] = _pickled(value)
-        return _dumped(self._module, found)
+                found[name] = _pickle_value(value)
+        return _dump_values(self._module, found)
 
     def _is_computed(self, name: str, value: object) -> bool:
-        if issubclass(type(value), _FIXED):
+        if issubclass(type(value), _IMMUTABLE):
             return id(value) not in self._constants
         if any(each.__module__ == "pydantic_settings.main" for each in type(value).__mro__):  # It reads all variables.
             return True
@@ -147,34 +151,36 @@ def _is_data(value: object) -> bool:
     return issubclass(type(value), _CONTAINERS) or user_code.is_own(sys.modules.get(type(value).__module__))
 
 
-def _tell_unpicklable(module: ModuleType, name: str, value: object) -> None:
+def _warn_unpicklable(module: ModuleType, name: str, value: object) -> None:
     """Warn, unless the module makes the value itself when it needs it."""
     if name not in _source(module).own:
-        unsent.tell(f"what was set in {module.__name__}.{name}", f"it cannot be pickled ({pickler.refusal_of(value)})")
+        unsent.warn(
+            f"what was set in {module.__name__}.{name}", f"it cannot be pickled ({pickler.explain_unpicklable(value)})"
+        )
 
 
-def _pickled(value: object, *, is_new: bool = False, is_needed: bool = True) -> Value | None:
+def _pickle_value(value: object, *, is_new: bool = False, is_needed: bool = True) -> Value | None:
     if (plain := pickler.dump_plain(value)) is not None:
         return Value(plain, True, is_new, is_needed)
     try:
         pickled = pickler.dump_with(pickler.FunctionPickler, value)
     except Exception:  # A user's __reduce__ may raise anything.
         return None
-    return Value(pickled, is_array(value) or (isinstance(value, _FIXED) and not _is_data(value)), is_new, is_needed)
+    return Value(pickled, is_array(value) or (isinstance(value, _IMMUTABLE) and not _is_data(value)), is_new, is_needed)
 
 
-def _dumped(module: ModuleType, found: dict[str, Value | None]) -> bytes:
+def _dump_values(module: ModuleType, found: dict[str, Value | None]) -> bytes:
     for kind in _classes(module):
-        every: list[type] = type.__subclasses__(kind)
-        elsewhere = [each for each in every if each.__module__ != module.__name__]
-        if elsewhere and user_code.asks_for_subclasses():
-            found[f"{kind.__qualname__}.{SUBCLASSES}"] = _pickled(elsewhere)
+        subclasses: list[type] = type.__subclasses__(kind)
+        elsewhere = [each for each in subclasses if each.__module__ != module.__name__]
+        if elsewhere and user_code.uses_subclasses():
+            found[f"{kind.__qualname__}.{SUBCLASSES}"] = _pickle_value(elsewhere)
     for name, value in [*vars(module).items()]:
         if reducers.is_dispatching(value) and value.__module__ == module.__name__:
             others = [each for each in value.registry.items() if each[1].__module__ != module.__name__]
-            found[f"{name}.{REGISTRY}"] = _pickled(others) if others else None
+            found[f"{name}.{REGISTRY}"] = _pickle_value(others) if others else None
     if _is_for_effects(module):
-        found[AT_ONCE] = _pickled(())
+        found[EAGER_IMPORT] = _pickle_value(())
     values = {name: value for name, value in found.items() if value is not None}
     return pickler.dumps(Values(values)) if values else b""
 
@@ -230,7 +236,7 @@ def _is_constant(texts: Iterable[str], value: object) -> bool | None:
     return found.pop() if len(found) == 1 else None
 
 
-def _is_of_program(value: object) -> bool:
+def _is_defined_in_program(value: object) -> bool:
     function = getattr(value, "__func__", None) or getattr(value, "fget", value)
     name = getattr(function, "__module__", None)
     return isinstance(name, str) and (name == "__main__" or name not in sys.modules)
@@ -239,10 +245,13 @@ def _is_of_program(value: object) -> bool:
 def _is_simple(value: Any, depth: int = 3) -> bool:
     """Whether a copy is as good as the value."""
     kind = type(value)
-    if value is None or issubclass(kind, (*_FIXED, Enum)) or is_array(value) or random_streams.is_generator(value):
+    if value is None or issubclass(kind, (*_IMMUTABLE, Enum)) or is_array(value) or random_streams.is_generator(value):
         return True
     if issubclass(kind, (FunctionType, type)):
-        return _is_of_program(value) or getattr(sys.modules.get(value.__module__), value.__qualname__, None) is value
+        return (
+            _is_defined_in_program(value)
+            or getattr(sys.modules.get(value.__module__), value.__qualname__, None) is value
+        )
     if not issubclass(kind, _CONTAINERS) or not depth or len(value) > _MAX_COUNT:
         return kind.__module__ == "numpy" or kind.__module__ == "__main__"
     return all(
@@ -250,7 +259,7 @@ def _is_simple(value: Any, depth: int = 3) -> bool:
     )
 
 
-def _written(module: ModuleType, assigned: Collection[int]) -> dict[str, Any]:
+def _written_arrays(module: ModuleType, assigned: Collection[int]) -> dict[str, Any]:
     """The variables with large arrays, in which the text of the program seems to write. It would take too long to
     compare all large arrays for each call."""
     found = {}
@@ -265,7 +274,7 @@ def _written(module: ModuleType, assigned: Collection[int]) -> dict[str, Any]:
             if sum(each.nbytes for each in arrays.values()) <= _MAX_ARRAY_BYTES:
                 found[name] = value
             elif id(value) not in assigned:
-                unsent.tell(f"a change within {module.__name__}.{name}", "it is too large to be compared")
+                unsent.warn(f"a change within {module.__name__}.{name}", "it is too large to be compared")
     return found
 
 
@@ -273,30 +282,30 @@ def _is_large(value: Any) -> bool:
     return is_array(value) and value.nbytes > _MAX_COMPUTED_BYTES and value.flags.writeable
 
 
-def unwatched(module: ModuleType, assigned: Collection[int]) -> bytes:
-    """The same as `Imported.changes`, for a module whose state after its import is unknown."""
-    source, written = _source(module), _written(module, assigned)
+def unwatched_changes(module: ModuleType, assigned: Collection[int]) -> bytes:
+    """The same as `WatchedModule.changes`, for a module whose state after its import is unknown."""
+    source, written = _source(module), _written_arrays(module, assigned)
     found: dict[str, Value | None] = {}
     for name, value in _variables(module).items():
-        kind, (holder, _, last) = type(value), name.rpartition(".")
-        is_constant = _is_constant(source.assigned.get((bool(holder), last), ()), value)
+        kind, (owner, _, last) = type(value), name.rpartition(".")
+        is_constant = _is_constant(source.assigned.get((bool(owner), last), ()), value)
         if issubclass(kind, (*_METHODS, type)):
             is_other = kind is FunctionType and last in source.functions and value.__name__ != last
-            is_set = _is_of_program(value) or is_constant is False or (is_other and _is_simple(value))
+            is_set = _is_defined_in_program(value) or is_constant is False or (is_other and _is_simple(value))
         else:
             is_set = is_constant is False or id(value) in assigned
         if name in written and not is_set:
-            found[name] = _pickled(value)
+            found[name] = _pickle_value(value)
         elif is_set and name not in source.own:
-            found[name] = _pickled(value, is_new=id(value) not in assigned)
+            found[name] = _pickle_value(value, is_new=id(value) not in assigned)
             if found[name] is None:
-                _tell_unpicklable(module, name, value)
-        elif is_set or (_may_differ(name, value) if is_constant is None else not holder and _is_small(value)):
-            is_huge = is_array(value) and value.nbytes > _MAX_UNSURE_BYTES
+                _warn_unpicklable(module, name, value)
+        elif is_set or (_may_differ(name, value) if is_constant is None else not owner and _is_small(value)):
+            is_huge = is_array(value) and value.nbytes > _MAX_UNCERTAIN_BYTES
             is_cache = is_set and not _is_simple(value) and not _is_record(value)
-            pickled = None if is_huge or is_cache else _pickled(value, is_needed=False)
-            found[name] = pickled if pickled and len(pickled.pickled) <= _MAX_UNSURE_BYTES else None
-    return _dumped(module, found)
+            pickled = None if is_huge or is_cache else _pickle_value(value, is_needed=False)
+            found[name] = pickled if pickled and len(pickled.pickled) <= _MAX_UNCERTAIN_BYTES else None
+    return _dump_values(module, found)
 
 
 def _may_differ(name: str, value: object) -> bool:
@@ -318,44 +327,44 @@ def _is_record(value: object) -> bool:
     return is_known and bool(own := attributes(value)) and _is_simple(own)
 
 
-class OfProgram:
+class ProgramValues:
     """The values in some modules of the running program."""
 
     def __init__(self, files: Collection[str]) -> None:
         """`files` are those of the modules."""
         main = sys.modules["__main__"]
         self._modules = [each for each in user_code.modules() if each is not main and file_of(each) in files]
-        self._contents: list[Contents] = []
-        self._found: dict[str, bytes] = {}
+        self._contents: list[MutationDetector] = []
+        self._by_module: dict[str, bytes] = {}
         self._changes = b""
         self.generators: list[random_streams.Stream] = []
         """The random generators with a seed in the modules."""
 
-    def has_modules_of(self, other: "OfProgram") -> bool:
+    def has_modules_of(self, other: "ProgramValues") -> bool:
         """Whether both are about the same modules."""
         return [*map(id, self._modules)] == [*map(id, other._modules)]
 
     def are_current(self) -> bool:
         """Whether `changes` would give the same as the last time. This is quick."""
-        return len(self._contents) == len(self._modules) and all(map(Contents.are_same, self._contents))
+        return len(self._contents) == len(self._modules) and all(map(MutationDetector.is_unchanged, self._contents))
 
     def changes(self) -> bytes:
         """The values in the form of `Origin.changes`."""
         if self.are_current():
             return self._changes
-        assigned = assigned_within(vars(sys.modules["__main__"]))
+        assigned = assigned_objects(vars(sys.modules["__main__"]))
         contents, generators = [], []
-        for place, module in enumerate(self._modules):
+        for index, module in enumerate(self._modules):
             values = _variables(module).values()
-            generators += [each for value in values for each in random_streams.within(value)]
-            if place < len(self._contents) and self._contents[place].are_same():
-                contents.append(self._contents[place])
+            generators += [each for value in values for each in random_streams.generators_in(value)]
+            if index < len(self._contents) and self._contents[index].is_unchanged():
+                contents.append(self._contents[index])
                 continue
-            self._found[module.__name__] = unwatched(module, assigned)
+            self._by_module[module.__name__] = unwatched_changes(module, assigned)
             watched = [each for each in values if _is_data(each) or _may_differ("", each) or id(each) in assigned]
-            tables = [vars(module), *map(vars, _holders(module))]
-            contents.append(found := Contents(watched, _MAX_COMPUTED_BYTES, tables))
-            found.add(Contents(_written(module, assigned).values(), _MAX_ARRAY_BYTES))
-        self.generators = random_streams.seeded(generators)
-        self._changes, self._contents = pickler.dumps(self._found), contents
+            tables = [vars(module), *map(vars, _attribute_owners(module))]
+            contents.append(found := MutationDetector(watched, _MAX_COMPUTED_BYTES, tables))
+            found.add(MutationDetector(_written_arrays(module, assigned).values(), _MAX_ARRAY_BYTES))
+        self.generators = random_streams.seeded_streams(generators)
+        self._changes, self._contents = pickler.dumps(self._by_module), contents
         return self._changes

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from meshflow.interpreter import user_code
 from meshflow.interpreter.import_hooks import when_imported
-from meshflow.interpreter.variable_reads import as_read
+from meshflow.interpreter.variable_reads import replay_variables
 from meshflow.moved import stored_as
 from meshflow.pickling import pickler, random_streams
 from meshflow.sources.state import settings
@@ -30,7 +30,7 @@ SUBCLASSES = "__subclasses__"
 """Stands for an attribute of a class that has its subclasses. They only need to exist."""
 REGISTRY = "__registry__"
 """Stands for an attribute of a function of `functools.singledispatch` that has the functions of other modules."""
-AT_ONCE = "__import__"
+EAGER_IMPORT = "__import__"
 """Stands for a variable of a module that is imported before any task, because the script imports it for its effects."""
 ENVIRONMENT = "__environ__"
 """Stands for a variable of a module that has the environment variables which it has read at its import."""
@@ -77,14 +77,14 @@ _imports = _Imports()
 
 _changes = b""
 _by_module: Mapping[str, bytes] = {}
-_set: dict[tuple[str, str], tuple[Value, object, Any]] = {}
+_applied: dict[tuple[str, str], tuple[Value, object, Any]] = {}
 """What was set, by module and name; with the object that was there before, and the one that is there now."""
-_waiting: dict[str, None] = {}
+_pending: dict[str, None] = {}
 """The modules that may lack some of their values."""
-_followed: set[str] = set()
+_hooked: set[str] = set()
 
 
-def adopt(changes: bytes, *, is_in_snapshot: bool = True) -> None:
+def apply(changes: bytes, *, is_in_snapshot: bool = True) -> None:
     """From now on, modules have these values: `{module: pickled Values}`, pickled. Unless `is_in_snapshot`, the modules
     are imported from their original files."""
     global _changes, _by_module
@@ -92,14 +92,14 @@ def adopt(changes: bytes, *, is_in_snapshot: bool = True) -> None:
         return
     before, _changes, _by_module = _by_module, changes, pickler.loads(changes) if changes else {}
     for name in {**before, **_by_module}:
-        if not is_in_snapshot and name not in _followed:
-            _followed.add(name)
-            when_imported(name, _imported)
+        if not is_in_snapshot and name not in _hooked:
+            _hooked.add(name)
+            when_imported(name, _on_import)
         if before.get(name) != _by_module.get(name) and user_code.is_own(sys.modules.get(name)):
-            _waiting[name] = None
-    settle()
+            _pending[name] = None
+    apply_pending()
     for name, pickled in _by_module.items():
-        if AT_ONCE.encode() in pickled and AT_ONCE in _values(name) and name not in sys.modules:
+        if EAGER_IMPORT.encode() in pickled and EAGER_IMPORT in _values(name) and name not in sys.modules:
             try:
                 import_module(name)
             except BaseException:
@@ -107,59 +107,59 @@ def adopt(changes: bytes, *, is_in_snapshot: bool = True) -> None:
                 raise
 
 
-def forget() -> None:
+def clear() -> None:
     """The modules are no longer imported."""
     global _changes, _by_module
     _changes, _by_module = b"", {}
-    _set.clear()
-    _waiting.clear()
-    random_streams.forget_modules()
+    _applied.clear()
+    _pending.clear()
+    random_streams.clear_modules()
 
 
 @contextmanager
 def importing(module: ModuleType) -> Iterator[None]:
     """Within the block, the file of one of the user's modules is executed."""
     name = module.__name__
-    lengths = {key: len(now) for key, (_, _, now) in _set.items() if isinstance(now, _CONTAINERS)}
+    lengths = {key: len(current) for key, (_, _, current) in _applied.items() if isinstance(current, _CONTAINERS)}
     _imports.depth += 1
     try:
         read = _values(name).get(ENVIRONMENT)
-        with random_streams.importing(name), as_read({} if read is None else pickler.loads(read.pickled)):
+        with random_streams.importing(name), replay_variables({} if read is None else pickler.loads(read.pickled)):
             yield
     finally:
         _imports.depth -= 1
     if name in _by_module:  # What it has added to other modules was among their values already.
-        for key in [key for key, length in lengths.items() if key in _set and len(_set[key][2]) != length]:
-            del _set[key]
-            _waiting[key[0]] = None
-    _give(module, is_early=True)
-    _waiting[name] = None
+        for key in [key for key, length in lengths.items() if key in _applied and len(_applied[key][2]) != length]:
+            del _applied[key]
+            _pending[key[0]] = None
+    _apply_to(module, is_early=True)
+    _pending[name] = None
     if not _imports.depth:
-        settle()
+        apply_pending()
 
 
-def _imported(module: ModuleType) -> None:
-    _waiting[module.__name__] = None
-    _give(module, is_early=True)
-    with suppress(Exception):  # The import of another module has not ended. The next `settle` tries again.
-        settle()
+def _on_import(module: ModuleType) -> None:
+    _pending[module.__name__] = None
+    _apply_to(module, is_early=True)
+    with suppress(Exception):  # The import of another module has not ended. The next `apply_pending` tries again.
+        apply_pending()
 
 
-def settle() -> None:
+def apply_pending() -> None:
     """Set the values that wait. Raises all exceptions of unpickling."""
-    if not _waiting:
+    if not _pending:
         return
     _imports.depth += 1
     try:
-        while _waiting:
-            name = next(iter(_waiting))
+        while _pending:
+            name = next(iter(_pending))
             if (module := sys.modules.get(name)) is not None:
-                _give(module)
-                random_streams.adopt([*vars(module).values()])
+                _apply_to(module)
+                random_streams.register_generators([*vars(module).values()])
                 _share_units(module)
                 if name in _by_module:
-                    settings.apply_again()
-            _waiting.pop(name, None)
+                    settings.reapply()
+            _pending.pop(name, None)
     finally:
         _imports.depth -= 1
 
@@ -172,22 +172,22 @@ def _share_units(module: ModuleType) -> None:
             pint.set_application_registry(value)
 
 
-def _give(module: ModuleType, *, is_early: bool = False) -> None:
+def _apply_to(module: ModuleType, *, is_early: bool = False) -> None:
     """Set the values of a module; if `is_early`, only the plain ones."""
     values = _values(module.__name__)
-    for key in [key for key in _set if key[0] == module.__name__ and key[1] not in values]:
-        if (first := _set.pop(key)[1]) is not _MISSING:  # The program has the value of the file again.
-            _put(module, key[1], first, is_new=True)
+    for key in [key for key in _applied if key[0] == module.__name__ and key[1] not in values]:
+        if (original := _applied.pop(key)[1]) is not _MISSING:  # The program has the value of the file again.
+            _set_variable(module, key[1], original, is_new=True)
     for name, value in values.items():
-        known = _set.get((module.__name__, name))
+        known = _applied.get((module.__name__, name))
         if (known is None or known[0] != value) and (value.is_plain or not is_early):
             try:
-                first, now = _put(module, name, pickler.loads(value.pickled), is_new=value.is_new)
+                original, current = _set_variable(module, name, pickler.loads(value.pickled), is_new=value.is_new)
             except Exception:  # Unpickling may raise anything.
                 if value.is_needed:
                     raise
             else:
-                _set[module.__name__, name] = value, first if known is None else known[1], now
+                _applied[module.__name__, name] = value, original if known is None else known[1], current
 
 
 def _values(module: str) -> dict[str, Value]:
@@ -197,35 +197,41 @@ def _values(module: str) -> dict[str, Value]:
     return {name: Value(pickler.dumps(value), is_plain=True) for name, value in found.items()}  # From an earlier build.
 
 
-def _put(module: ModuleType, dotted: str, value: Any, *, is_new: bool) -> tuple[object, object]:
+def _set_variable(module: ModuleType, dotted: str, value: Any, *, is_new: bool) -> tuple[object, object]:
     """Set a variable, and return its objects before and after. If possible, the object is changed in place, because
     other modules may already use it."""
-    *above, name = dotted.split(".")
-    holder = reduce(getattr, above, module)
-    there: Any = vars(holder).get(name, _MISSING)
+    *parents, name = dotted.split(".")
+    owner = reduce(getattr, parents, module)
+    existing: Any = vars(owner).get(name, _MISSING)
     if name == REGISTRY:
-        return _MISSING, tuple(vars(holder)["register"](*each) for each in value)
-    if name in (SUBCLASSES, AT_ONCE, ENVIRONMENT):
+        return _MISSING, tuple(vars(owner)["register"](*each) for each in value)
+    if name in (SUBCLASSES, EAGER_IMPORT, ENVIRONMENT):
         return _MISSING, tuple(value)
-    if there is value:
-        return there, there
-    if type(there) is type(value):
-        if isinstance(there, _CONTAINERS):
-            there.clear()
-            (there.update if isinstance(there, dict | set) else there.extend)(value)
-            return there, there
-        if not is_new and _fill(there, value):
-            return there, there
-    setattr(holder, name, value)
-    return there, value
+    if existing is value:
+        return existing, existing
+    if type(existing) is type(value):
+        if isinstance(existing, _CONTAINERS):
+            existing.clear()
+            (existing.update if isinstance(existing, dict | set) else existing.extend)(value)
+            return existing, existing
+        if not is_new and _update_in_place(existing, value):
+            return existing, existing
+    setattr(owner, name, value)
+    return existing, value
 
 
-def _fill(there: Any, value: Any) -> bool:
-    if random_streams.is_generator(there):
-        random_streams.replace_state(value, there)
-    elif is_array(there) and (there.shape, there.dtype) == (value.shape, value.dtype) and there.flags.writeable:
-        there[...] = value
-    elif not callable(there) and not isinstance(there, str | int | float | tuple) and (own := attributes(there)):
+def _update_in_place(existing: Any, value: Any) -> bool:
+    if random_streams.is_generator(existing):
+        random_streams.replace_state(value, existing)
+    elif (
+        is_array(existing)
+        and (existing.shape, existing.dtype) == (value.shape, value.dtype)
+        and existing.flags.writeable
+    ):
+        existing[...] = value
+    elif (
+        not callable(existing) and not isinstance(existing, str | int | float | tuple) and (own := attributes(existing))
+    ):
         own.clear()
         own.update(vars(value))
     else:

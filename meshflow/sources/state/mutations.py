@@ -13,7 +13,7 @@ _DEPTH = 4
 _MAX_COUNT = 10_000
 """Of larger containers, and after this number of them, only the length is compared."""
 
-_CLOSED = (str, bytes, int, float, type(None), FunctionType, ModuleType, type, logging.Logger)
+_OPAQUE = (str, bytes, int, float, type(None), FunctionType, ModuleType, type, logging.Logger)
 
 
 def is_array(value: object) -> bool:
@@ -30,7 +30,7 @@ def attributes(value: object) -> dict[str, Any] | None:
     return found if type(found) is dict else None
 
 
-class Contents:
+class MutationDetector:
     """What some values contain now: their items and attributes, some levels deep."""
 
     def __init__(
@@ -40,52 +40,52 @@ class Contents:
         self._max_array_bytes = max_array_bytes
         self._containers: list[Any] = [*tables]
         self._copies: list[Any] = [each.copy() for each in self._containers]
-        self._marked: list[object] = []
+        self._summarized: list[object] = []
         seen: dict[int, object] = {}
         for _ in range(_DEPTH):
-            new = {id(each): each for each in values if not issubclass(type(each), _CLOSED) and id(each) not in seen}
+            new = {id(each): each for each in values if not issubclass(type(each), _OPAQUE) and id(each) not in seen}
             seen |= new
-            values = [part for value in [*new.values()][:_MAX_COUNT] for part in self._opened(value)]
-        self._marks = [*map(_mark, self._marked)]
+            values = [part for value in [*new.values()][:_MAX_COUNT] for part in self._track(value)]
+        self._summaries = [*map(_summarize, self._summarized)]
 
-    def _opened(self, value: Any) -> Iterable[object]:
+    def _track(self, value: Any) -> Iterable[object]:
         kind = type(value)
         if random_streams.is_generator(value):
-            self._marked += [] if random_streams.global_name(value) else [value]
+            self._summarized += [] if random_streams.global_name(value) else [value]
         elif is_array(value):
-            self._marked += [value] if value.nbytes <= self._max_array_bytes else []
+            self._summarized += [value] if value.nbytes <= self._max_array_bytes else []
         elif issubclass(kind, tuple):
             return [*value[:_MAX_COUNT]]
         elif kind in (list, set, deque) or issubclass(kind, dict):
             if len(value) > _MAX_COUNT:
-                self._marked.append(value)
+                self._summarized.append(value)
                 return ()
             self._containers.append(value)
             self._copies.append(copy := dict(dict.items(value)) if issubclass(kind, dict) else value.copy())
             return [*(copy.values() if type(copy) is dict else copy)]
         elif (own := attributes(value)) is not None:
             if "_mgr" in own and kind.__module__.startswith("pandas"):
-                self._marked.append(value)
+                self._summarized.append(value)
                 return [block.values for block in own["_mgr"].blocks]
-            return self._opened(own)
+            return self._track(own)
         return ()
 
-    def add(self, other: "Contents") -> None:
+    def add(self, other: "MutationDetector") -> None:
         """From now on, compare these too."""
         self._containers += other._containers
         self._copies += other._copies
-        self._marked += other._marked
-        self._marks += other._marks
+        self._summarized += other._summarized
+        self._summaries += other._summaries
 
-    def are_same(self) -> bool:
+    def is_unchanged(self) -> bool:
         """Whether nothing has changed since."""
         try:
-            return self._containers == self._copies and [*map(_mark, self._marked)] == self._marks
+            return self._containers == self._copies and [*map(_summarize, self._summarized)] == self._summaries
         except Exception:  # Something was replaced by an object that cannot be compared, such as an array.
             return False
 
 
-def _mark(value: Any) -> object:
+def _summarize(value: Any) -> object:
     if random_streams.is_generator(value):
         return random_streams.seed_of(value)
     if is_array(value):

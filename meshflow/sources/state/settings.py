@@ -19,18 +19,18 @@ from typing import Any
 from meshflow.errors import PickleFailed, WorkflowImportError
 from meshflow.interpreter import library_settings, process_environment
 from meshflow.interpreter.import_hooks import once_imported
-from meshflow.interpreter.library_settings import TABLE, Row, Unsendable, Values
+from meshflow.interpreter.library_settings import TABLE, SettingGroup, Unsendable, Values
 from meshflow.interpreter.wrapping import wrap
 from meshflow.pickling import pickler, random_streams
 from meshflow.sources.state import unsent
 
-Sent = Mapping[str, bytes]
+PickledSettings = Mapping[str, bytes]
 """Settings on their way. Each is pickled separately, because it may need its library."""
 
 _SEED = "seed"
 _SEEDERS = ("seed", "setstate", "set_state", "manual_seed", "set_rng_state", "random.manual_seed")
 
-_loaded: dict[str, tuple[Row, Any, Values]] = {}
+_loaded: dict[str, tuple[SettingGroup, Any, Values]] = {}
 """The rows whose library is imported, by name; each with its module and its defaults."""
 _at_import: dict[str, Values] = {}
 _is_writing = False
@@ -40,23 +40,23 @@ _is_writing = False
 def watch() -> None:
     """From now on, follow the libraries that this process imports."""
     random_streams.watch()
-    for row in TABLE:
-        once_imported(row.module, partial(_load, row))
+    for group in TABLE:
+        once_imported(group.module, partial(_load, group))
 
 
-def _load(row: Row, module: Any) -> None:
-    if row.name not in _loaded or _loaded[row.name][1] is not module:
+def _load(group: SettingGroup, module: Any) -> None:
+    if group.name not in _loaded or _loaded[group.name][1] is not module:
         with suppress(Exception):  # It is an unknown version, or another module with this name.
-            if row.watch is not None:
-                row.watch(module)
-            _at_import[row.name] = row.read(module)
-            _loaded[row.name] = row, module, row.defaults(module)
+            if group.watch is not None:
+                group.watch(module)
+            _at_import[group.name] = group.read(module)
+            _loaded[group.name] = group, module, group.defaults(module)
 
 
 def _read(name: str) -> Values:
-    row, module, defaults = _loaded[name]
+    group, module, defaults = _loaded[name]
     try:
-        return row.read(module)
+        return group.read(module)
     except Exception:  # torch refuses to tell a setting that was made in two ways.
         return defaults
 
@@ -77,12 +77,12 @@ def _are_equal(one: object, other: object) -> bool:
 def _write(name: str, values: Values) -> None:
     """Give these settings of a row these values."""
     global _is_writing
-    row, module, _ = _loaded[name]
+    group, module, _ = _loaded[name]
     now = _read(name)
     if changes := {key: value for key, value in values.items() if not _are_equal(now.get(key), value)}:
         was_writing, _is_writing = _is_writing, True
         try:
-            row.write(module, changes)
+            group.write(module, changes)
         finally:
             _is_writing = was_writing
 
@@ -94,15 +94,17 @@ def _restore(name: str, values: Values) -> None:
 # --- where code is sent ---
 
 
-def _to_send(of_host: Mapping[str, Values] | None) -> dict[str, Any]:
-    """The settings of this process, without seeds. `of_host` are those that the program around a script had; None: it
+def _sendable_settings(host_settings: Mapping[str, Values] | None) -> dict[str, Any]:
+    """The settings of this process, without seeds. `host_settings` are those that the program around a script had; None: it
     is unknown which are its own."""
     found: dict[str, Any] = {}
-    for name, (row, _, defaults) in sorted(_loaded.items()):
-        if row.is_of_host and of_host is None:
+    for name, (group, _, defaults) in sorted(_loaded.items()):
+        if group.is_host_owned and host_settings is None:
             continue
-        base = (of_host or {}).get(name, defaults) if row.is_of_host else defaults
-        own = {f"{name} {key}".strip(): row.send(value) for key, value in _differences(base, _read(name)).items()}
+        base = (host_settings or {}).get(name, defaults) if group.is_host_owned else defaults
+        own = {
+            f"{name} {key}".strip(): group.serialize(value) for key, value in _differences(base, _read(name)).items()
+        }
         sendable = {flat: value for flat, value in sorted(own.items()) if _can_be_sent(flat, value)}
         # What was removed in favour of something that cannot be sent, such as a sink, stays.
         found |= {flat: value for flat, value in sendable.items() if value is not None or len(sendable) == len(own)}
@@ -113,30 +115,30 @@ def _to_send(of_host: Mapping[str, Values] | None) -> dict[str, Any]:
 
 def _can_be_sent(name: str, value: object) -> bool:
     if isinstance(value, Unsendable):
-        unsent.tell_of_logging(value.what)
+        unsent.warn_of_logging(value.what)
         return False
     try:
         pickler.dumps(value)
     except PickleFailed as problem:
-        unsent.tell(f"the setting {name}", f"it cannot be pickled ({problem.reason})")
+        unsent.warn(f"the setting {name}", f"it cannot be pickled ({problem.reason})")
         return False
     return True
 
 
-def _seeded() -> dict[str, Any]:
+def _seeded_generators() -> dict[str, Any]:
     """The global generators that have a seed, by the names of their settings."""
     names = [name for name in random_streams.GLOBAL if name in sys.modules and random_streams.is_seeded(name)]
     return {f"{_SEED} {name}": random_streams.GLOBAL[name](sys.modules[name]) for name in names}
 
 
 def _seeds() -> dict[str, str]:
-    return {name: random_streams.seed_of(generator) for name, generator in _seeded().items()}
+    return {name: random_streams.seed_of(generator) for name, generator in _seeded_generators().items()}
 
 
-def of_program(*, is_launched: bool) -> dict[str, Any]:
+def program_settings(*, is_launched: bool) -> dict[str, Any]:
     """The settings that this program has made. `is_launched`: another program runs its code."""
     watch()
-    return {**_to_send(None if is_launched else {}), **_seeds()}
+    return {**_sendable_settings(None if is_launched else {}), **_seeds()}
 
 
 def is_seed(name: str) -> bool:
@@ -144,27 +146,27 @@ def is_seed(name: str) -> bool:
     return name.startswith(f"{_SEED} ")
 
 
-def dumped(settings: Mapping[str, object]) -> dict[str, bytes]:
+def dump(settings: Mapping[str, object]) -> dict[str, bytes]:
     """Settings in the form for `apply`."""
     return {name: pickler.dumps(value) for name, value in settings.items()}
 
 
-class OfScript:
+class ScriptSettings:
     """The settings that a script has made."""
 
     def __init__(self) -> None:
         self._own: dict[str, Values] = {}
         self._seeds: list[Callable[[], None]] = []
-        self._of_host: dict[str, Values] = {}
+        self._host_settings: dict[str, Values] = {}
 
     @contextmanager
-    def in_force(self) -> Iterator[None]:
+    def applied(self) -> Iterator[None]:
         """Within the block, this process has them, and they may be changed."""
         watch()
-        before = self._of_host = {name: _read(name) for name in [*_loaded]}
-        seeds = {name: random_streams.saved(name) for name in random_streams.GLOBAL if name in sys.modules}
-        of_host = [name.partition(" ")[2] for name in _seeded()]
-        for name in of_host:
+        before = self._host_settings = {name: _read(name) for name in [*_loaded]}
+        seeds = {name: random_streams.save_global(name) for name in random_streams.GLOBAL if name in sys.modules}
+        host_settings = [name.partition(" ")[2] for name in _seeded_generators()]
+        for name in host_settings:
             random_streams.unseed(name)
         for name, values in self._own.items():
             _write(name, values)
@@ -178,95 +180,101 @@ class OfScript:
                 if self._own[name]:
                     with suppress(Exception):  # A sink of loguru cannot always be added again.
                         _restore(name, first)
-            seeded = [name.partition(" ")[2] for name in _seeded()]
-            self._seeds = [*map(random_streams.saved, seeded)]
-            for name in dict.fromkeys([*seeded, *of_host]):
+            seeded = [name.partition(" ")[2] for name in _seeded_generators()]
+            self._seeds = [*map(random_streams.save_global, seeded)]
+            for name in dict.fromkeys([*seeded, *host_settings]):
                 seeds.get(name, partial(random_streams.unseed, name))()
 
     def values(self) -> dict[str, Any]:
-        """The settings for its tasks. Must be called within `in_force`."""
-        return {**_to_send(self._of_host), **_seeds()}
+        """The settings for its tasks. Must be called within `applied`."""
+        return {**_sendable_settings(self._host_settings), **_seeds()}
 
 
-_for_calls: tuple[object, dict[str, bytes]] = None, {}
+_call_cache: tuple[object, dict[str, bytes]] = None, {}
 """The last stamps of all rows, and the settings at that time."""
 
 
-def for_calls(*, is_launched: bool) -> tuple[Sent, list[random_streams.Stream]]:
+def for_calls(*, is_launched: bool) -> tuple[PickledSettings, list[random_streams.Stream]]:
     """The settings that this thread of the program has now, and its global generators that have a seed. This is quick
     if nothing has changed, and then the first result is the same object."""
-    global _for_calls
+    global _call_cache
     watch()
-    seeded = {name: random_streams.Stream(each, random_streams.call_seed(each)) for name, each in _seeded().items()}
+    seeded = {
+        name: random_streams.Stream(each, random_streams.call_seed(each)) for name, each in _seeded_generators().items()
+    }
     seeds = {name: stream.seed for name, stream in seeded.items()}
     try:
-        stamps: object = [(row.stamp or row.read)(module) for row, module, _ in [*_loaded.values()]], seeds
+        stamps: object = [(group.version or group.read)(module) for group, module, _ in [*_loaded.values()]], seeds
     except Exception:  # As in `_read`.
         stamps = object()
-    last = _for_calls
+    last = _call_cache
     if not _are_equal(stamps, last[0]):
-        last = _for_calls = stamps, dumped({**_to_send(None if is_launched else {}), **seeds})
+        last = _call_cache = stamps, dump({**_sendable_settings(None if is_launched else {}), **seeds})
     return last[1], [*seeded.values()]
 
 
 # --- in a task process ---
 
-_applied: Sent = {}
+_applied: PickledSettings = {}
 _replaced: dict[str, Values] = {}
 """The values that the applied settings have replaced, by row."""
 undo: dict[object, Callable[[], object]] = {}
 """The functions that undo what the running task has set."""
 
 
-def serve(is_by_task: Callable[[], bool]) -> None:
-    """From now on, this process runs tasks. `is_by_task` tells whether a task runs, and imports no module."""
+def install_task_hooks(is_task_running: Callable[[], bool]) -> None:
+    """From now on, this process runs tasks. `is_task_running` tells whether a task runs, and imports no module."""
 
-    def note(key: str, saved: Callable[[], Callable[[], object]]) -> None:
-        if key not in undo and not _is_writing and is_by_task():
+    def record_undo(key: str, saved: Callable[[], Callable[[], object]]) -> None:
+        if key not in undo and not _is_writing and is_task_running():
             undo[key] = dict  # Reading may call a setter.
             undo[key] = saved()
 
-    def imported(row: Row, module: Any) -> None:
-        if row.name in _loaded:
-            for path in row.setters:
-                wrap(module, path, before=partial(note, row.name, lambda: partial(_restore, row.name, _read(row.name))))
-            _apply_row(row.name)
+    def on_import(group: SettingGroup, module: Any) -> None:
+        if group.name in _loaded:
+            for path in group.setters:
+                wrap(
+                    module,
+                    path,
+                    before=partial(record_undo, group.name, lambda: partial(_restore, group.name, _read(group.name))),
+                )
+            _apply_group(group.name)
 
-    def imported_generator(name: str, module: Any) -> None:
+    def on_generator_import(name: str, module: Any) -> None:
         for path in _SEEDERS:
-            wrap(module, path, before=partial(note, name, lambda: partial(random_streams.unseed, name)))
+            wrap(module, path, before=partial(record_undo, name, lambda: partial(random_streams.unseed, name)))
         _apply_seed(name)
 
-    once_imported("dotenv.main", process_environment.let_dotenv_look_beside)
-    library_settings.is_import = lambda: not _is_writing and not is_by_task()
+    once_imported("dotenv.main", process_environment.patch_dotenv_search)
+    library_settings.is_import = lambda: not _is_writing and not is_task_running()
     watch()
-    for row in TABLE:
-        once_imported(row.module, partial(imported, row))
+    for group in TABLE:
+        once_imported(group.module, partial(on_import, group))
     for name in random_streams.GLOBAL:
-        once_imported(name, partial(imported_generator, name))
+        once_imported(name, partial(on_generator_import, name))
 
 
-def apply(sent: Sent) -> None:
+def apply(pickled: PickledSettings) -> None:
     """From now on, this process has these settings, in place of those that it got before.
 
     Raises:
         WorkflowImportError: one of them is not possible here.
     """
     global _applied
-    if sent is _applied:
+    if pickled is _applied:
         return
-    before, _applied = _applied, sent
-    if sent == before:
+    before, _applied = _applied, pickled
+    if pickled == before:
         return
     while _replaced:
         _write(*_replaced.popitem())
     try:
-        apply_again()
+        reapply()
     except WorkflowImportError:
         _applied = {}  # The next task must fail too.
         raise
     for name in random_streams.GLOBAL:
-        if name in sys.modules and before.get(f"{_SEED} {name}") != sent.get(f"{_SEED} {name}"):
+        if name in sys.modules and before.get(f"{_SEED} {name}") != pickled.get(f"{_SEED} {name}"):
             _apply_seed(name)
 
 
@@ -275,35 +283,35 @@ def applied_seeds() -> list[bytes]:
     return [each for name, each in sorted(_applied.items()) if is_seed(name)]
 
 
-def apply_again() -> None:
+def reapply() -> None:
     """Make the settings again, after the import of a module that the script had imported before it made them."""
     for name in [*_loaded] if _applied else ():
-        _apply_row(name)
+        _apply_group(name)
 
 
-def _apply_row(name: str) -> None:
-    named = {key: each for flat, each in _applied.items() for row, _, key in [flat.partition(" ")] if row == name}
-    if named:
+def _apply_group(name: str) -> None:
+    values = {key: each for flat, each in _applied.items() for group, _, key in [flat.partition(" ")] if group == name}
+    if values:
         now = _read(name)
-        _replaced.setdefault(name, {key: now.get(key) for key in named})
+        _replaced.setdefault(name, {key: now.get(key) for key in values})
         try:
-            _write(name, {key: pickler.loads(each) for key, each in named.items()})
+            _write(name, {key: pickler.loads(each) for key, each in values.items()})
         except Exception as exc:  # A library may raise anything.
             raise WorkflowImportError(
-                f"the script has set {name} {', '.join(named)}, which fails here: {pickler.reason_of(exc)}"
+                f"the script has set {name} {', '.join(values)}, which fails here: {pickler.format_error(exc)}"
             ) from exc
 
 
 def _apply_seed(name: str) -> None:
     seed = _applied.get(f"{_SEED} {name}")
-    random_streams.adopt_global(name, None if seed is None else pickler.loads(seed))
+    random_streams.register_global(name, None if seed is None else pickler.loads(seed))
 
 
 def undo_all() -> bool:
     """Undo what the last task has set. False: this has failed."""
     try:
-        for put_back in [*undo.values()]:
-            put_back()
+        for restore in [*undo.values()]:
+            restore()
     except Exception:  # Any version of a library may raise any error.
         return False
     undo.clear()

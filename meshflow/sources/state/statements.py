@@ -20,9 +20,9 @@ class Statement(NamedTuple):
     """The values of these names, as far as they exist. The attribute that is assigned to is left out."""
 
 
-def at_top(file: str, names: Mapping[str, object]) -> Iterator[Statement]:
+def top_level_statements(file: str, names: Mapping[str, object]) -> Iterator[Statement]:
     """Those outside the functions of a script, except `main`. `names` are its globals."""
-    for statement, path in _parsed(file, user_code.stamp_of(file)):
+    for statement, path in _parse(file, user_code.stamp_of(file)):
         objects = [names[path[0]]] if path[0] in names else []
         for name in path[1:] if objects else ():
             if (found := getattr_static(objects[-1], name, None)) is None:
@@ -33,13 +33,13 @@ def at_top(file: str, names: Mapping[str, object]) -> Iterator[Statement]:
 
 
 @lru_cache(maxsize=8)
-def _parsed(file: str, stamp: object) -> list[tuple[Statement, list[str]]]:
+def _parse(file: str, stamp: object) -> list[tuple[Statement, list[str]]]:
     try:
-        ahead: list[ast.AST] = [*ast.parse(user_code.text_of(file)).body]
+        worklist: list[ast.AST] = [*ast.parse(user_code.text_of(file)).body]
     except (SyntaxError, ValueError):
         return []
     found = []
-    for node in ahead:
+    for node in worklist:
         targets: list[ast.expr] = []
         match node:
             case ast.Assign():
@@ -51,12 +51,12 @@ def _parsed(file: str, stamp: object) -> list[tuple[Statement, list[str]]]:
             case ast.FunctionDef(decorator_list=[_, *_]) | ast.ClassDef():
                 targets = [each.func if isinstance(each, ast.Call) else each for each in node.decorator_list]
             case ast.FunctionDef(name="main") | ast.If() | ast.For() | ast.With() | ast.Try():
-                ahead += [each for each in ast.iter_child_nodes(node) if isinstance(each, ast.stmt)]
+                worklist += [each for each in ast.iter_child_nodes(node) if isinstance(each, ast.stmt)]
         for each in targets:
             if path := _path(each):
                 is_call = not isinstance(node, ast.Assign | ast.AugAssign)
-                holders = path[:-1] if not is_call and _is_dotted(each) else path
-                found.append((Statement(each.lineno, ".".join(path), is_call), holders))
+                owners = path[:-1] if not is_call and _is_dotted(each) else path
+                found.append((Statement(each.lineno, ".".join(path), is_call), owners))
     return found
 
 
@@ -69,8 +69,8 @@ def _path(node: ast.expr) -> list[str]:
     match node:
         case ast.Name(id=name):
             return [name]
-        case ast.Attribute(value=holder, attr=name) if _is_dotted(holder):
-            return [*_path(holder), name]
-        case ast.Attribute(value=holder) | ast.Subscript(value=holder):
-            return _path(holder)
+        case ast.Attribute(value=owner, attr=name) if _is_dotted(owner):
+            return [*_path(owner), name]
+        case ast.Attribute(value=owner) | ast.Subscript(value=owner):
+            return _path(owner)
     return []

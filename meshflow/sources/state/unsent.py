@@ -14,7 +14,7 @@ from meshflow.interpreter.loaded_modules import variable
 from meshflow.sources.state import statements
 from meshflow.sources.state.statements import Statement
 
-_INSTEAD = "do it in the task, or at the top of a module that the task uses"
+_ADVICE = "do it in the task, or at the top of a module that the task uses"
 _LOGGING = r"addHandler|handlers\s*=|dictConfig|fileConfig|basicConfig|logger\.(?:add|configure)"
 
 _SETTER = re.compile(r"set(?!p$)|register|unregister|enable|disable|use$|add|configure|install|umask|.*seed", re.I)
@@ -40,33 +40,33 @@ _HARMLESS = frozenset(
 )
 """What is set in these concerns only the program itself, or ends up in settings that are sent."""
 
-_told: set[str] = set()
+_warned: set[str] = set()
 
 
-def tell(what: str, why: str = "") -> None:
+def warn(what: str, why: str = "") -> None:
     """Warn once that something does not reach the tasks."""
-    text = f"{what} does not reach tasks and calls{why and f', because {why}'}; {_INSTEAD}"
-    if text not in _told:
-        _told.add(text)
+    text = f"{what} does not reach tasks and calls{why and f', because {why}'}; {_ADVICE}"
+    if text not in _warned:
+        _warned.add(text)
         print(f"warning: {text}", file=sys.stderr)  # The script may have sent its log elsewhere.
 
 
-def tell_of_logging(what: str) -> None:
+def warn_of_logging(what: str) -> None:
     """The same for a handler or sink, unless a module has made it, which does so in task processes too."""
     if re.search(_LOGGING, user_code.text_of(user_code.main_file())):
-        tell(what)
+        warn(what)
 
 
-def tell_of_statements(names: Mapping[str, object]) -> None:
+def warn_of_statements(names: Mapping[str, object]) -> None:
     """The same for the statements of the script that change an installed library. `names` are its globals."""
     file = user_code.main_file()
-    for statement in statements.at_top(file, names):
-        if _is_lost(statement):
+    for statement in statements.top_level_statements(file, names):
+        if _is_unsent(statement):
             what = f"{statement.text}(...)" if statement.is_call else f"setting {statement.text}"
-            tell(f"{os.path.basename(file)}, line {statement.line}: {what}")
+            warn(f"{os.path.basename(file)}, line {statement.line}: {what}")
 
 
-def _is_lost(statement: Statement) -> bool:
+def _is_unsent(statement: Statement) -> bool:
     first, last = statement.objects[0], statement.text.rpartition(".")[2]
     if last == "set" and ContextVar in map(type, statement.objects):
         return True
@@ -93,7 +93,7 @@ def _library_of(value: object) -> str:
         name = "logging"
     else:
         name = str(type(value).__module__)
-        homes = [sys.modules[each] for each in (name, name.partition(".")[0]) if each in sys.modules]
-        if name == "builtins" or not any(each is value for home in homes for each in [*vars(home).values()]):
+        modules = [sys.modules[each] for each in (name, name.partition(".")[0]) if each in sys.modules]
+        if name == "builtins" or not any(each is value for module in modules for each in [*vars(module).values()]):
             return ""
     return "" if name not in sys.modules or user_code.is_own(sys.modules[name]) else name.partition(".")[0]

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from meshflow.dependencies import recording
-from meshflow.dependencies.check import hold_here
-from meshflow.dependencies.places import Code
+from meshflow.dependencies.check import are_valid_locally
+from meshflow.dependencies.places import CodeVersion
 from meshflow.protocol.dependencies import Kind, decode
-from meshflow.tasks.pipes import guarded
+from meshflow.tasks.pipes import guard_pipes
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
 
@@ -37,7 +37,7 @@ def test_a_task_that_uses_nothing_has_no_record(single: SupervisorBench) -> None
         ("sort raw -o out; date >> log", [(Kind.APPENDED, "log"), (Kind.READ, "raw"), (Kind.WROTE, "out")]),
         ("split -b 2 raw part_", [(Kind.READ, "raw"), (Kind.WROTE, "part_aa"), (Kind.WROTE, "part_ab")]),
         ("install -Dt new raw", [(Kind.READ, "raw"), (Kind.WROTE, "new"), (Kind.WROTE, "raw")]),
-        (guarded("cat raw | wc"), [(Kind.READ, "raw")]),
+        (guard_pipes("cat raw | wc"), [(Kind.READ, "raw")]),
         ("echo raw; mkdir -p out.d", []),
     ],
 )
@@ -46,7 +46,7 @@ def test_a_command_depends_on_what_it_names(single: SupervisorBench, tmp_path: P
         (tmp_path / name).write_text(name)
     found = recorded(single, lambda: subprocess.run(command, shell=True, cwd=tmp_path, check=True))
     assert files(found, tmp_path) == expected
-    assert hold_here(found, Code())
+    assert are_valid_locally(found, CodeVersion())
 
 
 @pytest.mark.parametrize(("command", "written"), [("cat raw/1", "raw/1"), ("ls raw", "raw/2"), ("cat raw/*", "raw/2")])
@@ -60,7 +60,7 @@ def test_a_result_does_not_hold_if_another_program_has_written_to_its_input_mean
         subprocess.run(command, shell=True, cwd=tmp_path, check=True)
         subprocess.run("sh", input=f"echo second >> {tmp_path / written}", text=True, check=True)
 
-    assert not hold_here(recorded(single, work), Code())
+    assert not are_valid_locally(recorded(single, work), CodeVersion())
 
 
 def test_errors_and_tracebacks_are_as_without_the_observer(single: SupervisorBench) -> None:
@@ -82,6 +82,6 @@ def test_a_huge_folder_is_not_searched_to_its_end_and_vouches_for_nothing(tmp_pa
     monkeypatch.setattr(recording, "_MAX_DEPENDENCIES", 10)
     for number in range(300):
         (tmp_path / str(number)).touch()
-    (attempt := recording.Recording()).offer_all(str(tmp_path))
-    (found,) = attempt.finished(attempt.events, Code(), bool)
+    (attempt := recording.Recording()).watch_folder(str(tmp_path))
+    (found,) = attempt.dependencies(attempt.events, CodeVersion(), bool)
     assert (found.kind, found.name) == (Kind.UNKNOWN, f"{tmp_path} has more than 10 files")
