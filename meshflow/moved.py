@@ -206,6 +206,7 @@ _ROOMS = (
     ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
     ("values", "system", "parcel:memory_file"),
     ("values", "values", "far_store:store_proxy"),
+    ("volumes", "volumes", "kept_files:file_cache made_files:output_files"),
     ("web", "web", "looks:queries made:artifacts news:changes"),
 )
 """Former and current packages, with the modules that have moved between them: `before:today`, or one name if it is

@@ -22,7 +22,7 @@ from meshflow.session.runs.exports import image_bytes, image_format
 from meshflow.session.runs.return_values import final_results, size_bytes, user_data
 from meshflow.sources.import_guard import redirect_output
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.made_files import find_outputs
+from meshflow.volumes.output_files import find_outputs
 
 if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from meshflow.dependencies.check import ON_DISK, ON_VOLUMES, current_state, differences
-from meshflow.dependencies.places import CodeVersion
+from meshflow.dependencies.paths import CodeVersion
 from meshflow.fingerprints.digest import digest_of
 from meshflow.models.task_data import returned_by
 from meshflow.packing.datasets import load_data
@@ -35,8 +35,8 @@ class Inspector:
         subrun_stale_reason: Callable[[str], str],
         import_context: Callable[[], AbstractContextManager[object]] = nullcontext,
     ) -> None:
-        """`code` None: the files of the snapshot do not count. `subrun_stale_reason` tells why a run that a task has started
-        does not hold; empty: it holds. Within `import_context`, the modules of the code can be imported."""
+        """`code` None: the files of the snapshot do not count. `subrun_stale_reason` tells why a run that a task has
+        started does not hold; empty: it holds. Within `import_context`, the modules of the code can be imported."""
         self._client, self._code, self._subrun_stale_reason, self._import_context = (
             client,
             code,

@@ -1,11 +1,8 @@
 """The client's plan for the retry of a run. It loads the workflow again from its original place, and unchanged tasks
 keep their results (`core/retry/changes.py`).
 
-If this is impossible, the retry uses the code of the old run, and the plan contains the reason.
-
-Runs of commit 0cdfa20, whose records do not contain the origin of the workflow.
-
-It is determined from the stored code, so that a retry can load these workflows again like all others.
+If this is impossible, the retry uses the code of the old run, and the plan contains the reason. If the record of a run
+does not contain the origin of its workflow, that is inferred from the stored code (`infer_origin`).
 """
 
 import random
@@ -24,7 +21,7 @@ from meshflow.client.dependency_check import Inspector
 from meshflow.client.resolver import Composition, Script, Template, load_script, pack_file, resolve
 from meshflow.core.retry.changes import CHANGED, DOWNSTREAM, Revision
 from meshflow.core.retry.retry import Plan, Rerun, Retry, is_left_out
-from meshflow.dependencies.places import CodeVersion
+from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import NotRetryable, PeerError, WorkflowImportError, WorkflowNotFound
 from meshflow.ids import RunId, flow_run_id, new_run_id
 from meshflow.interpreter.loaded_modules import is_installed
@@ -50,45 +47,6 @@ from meshflow.views.references import NotFound
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
-
-
-def tasks_of(definition: DagDefinition) -> list[BaseTask]:
-    """The tasks of a dag as they were submitted.
-
-    Raises:
-        WorkflowImportError: they cannot be made here.
-    """
-    spec = definition.spec
-    try:
-        bundles = {digest: Bundle(data) for digest, data in definition.payloads.items()}
-    except Exception as problem:  # Bytes that are not a pickle may cause any error.
-        raise WorkflowImportError(f"the code of dag {spec.name!r} is damaged: {problem}") from problem
-    return [bundles[task.payload].task(task.name) for task in spec.tasks]
-
-
-def infer_origin(
-    spec: WorkflowSpec, dags: Iterable[DagDefinition], given: Iterable[str], folders: Sequence[str | Path]
-) -> Submitted | None:
-    """The origin of a workflow: the functions of its tasks or, if it has none, its name in the folders of workflows.
-    None if both are unknown. Its arguments are known, but not which of them the user gave, so all count as given."""
-    files: dict[str, None] = {}
-    for dag in dags:
-        for task in tasks_of(dag):
-            files |= dict.fromkeys(_files(task))
-    if not files:
-        with suppress(WorkflowNotFound):
-            files = {str(find_script(spec.name, folders).resolve()): None}
-    named = [file for file in files if Path(file).stem == spec.name]
-    if not named and len(files) != 1:
-        return None
-    return Submitted(*((named[0], "") if named else (next(iter(files)), spec.name)), given=tuple(given))
-
-
-def _files(task: BaseTask) -> Iterator[str]:
-    """The files of the functions of a task."""
-    for value in vars(task).values():
-        if isinstance(value, FunctionType) and not is_installed(value.__code__.co_filename):
-            yield value.__code__.co_filename
 
 
 _MAX_LISTED = 8
@@ -213,69 +171,6 @@ class PlannedRetry:
         return "\n".join((f"{code}{summary}{self.kept_count}{versions}{elements}", *self.doubts))
 
 
-def _refuse_at_most_once(client: "Client", old: RunRecord, flows: Sequence[str]) -> None:
-    """A flow runs again as a whole, so none of its tasks with `at_most_once` may have run."""
-    runs = [old]
-    with suppress(NotFound):
-        while runs[-1].retry_of is not None:
-            runs.append(client.load(runs[-1].retry_of))
-    for flow, run in product(flows, runs):
-        with suppress(NotFound):
-            part = client.load(flow_run_id(run.run, flow))
-            for dag in RunHandle(client, part).view().dags.values():
-                data = client.ask(GetBlob(part.run, f"dag/{dag.dag}"))
-                tasks = wire.decode(DagDefinition, data).spec.tasks if isinstance(data, bytes) else ()
-                once = {task.name for task in tasks if task.at_most_once}
-                for task in dag.tasks:
-                    if task.attempt and task.name.partition("[")[0] in once:
-                        raise NotRetryable(
-                            f"run {old.run} ({old.name}) cannot be retried: flow {flow!r} would run again as a whole, "
-                            f"and its task {task.name!r} with at_most_once may have run already; to run it again, use "
-                            "--rerun-at-most-once (in Python rerun_at_most_once=True)"
-                        )
-
-
-def _subrun_stale_reason(client: "Client", run: str) -> str:
-    """Why the results of a completed run that is a part of another one do not hold; empty: they do."""
-    inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
-    try:
-        retry = Retry(
-            client.load(RunId(run)),
-            RunId(run),
-            wire.StoredDefinitions(),
-            0.0,
-            rerun_at_most_once=True,
-            inspector=inspector,
-        )
-        again = perform_steps(client.mesh, retry.plan()).again
-    except (NotRetryable, NotFound):
-        return ""
-    return next((f"{each.task}: {each.why}" for each in again if each.why != DOWNSTREAM), "")
-
-
-def _format_reasons(again: Iterable[Rerun]) -> Iterator[str]:
-    """The tasks, grouped by reason. Tasks that only depend on other tasks come last."""
-    names: dict[str, dict[str, None]] = {}
-    for each in again:
-        names.setdefault(each.why, {})[each.task] = None
-    for why, tasks in sorted(names.items(), key=lambda item: item[0] == DOWNSTREAM):
-        more = f" and {len(tasks) - _MAX_LISTED} more" if len(tasks) > _MAX_LISTED else ""
-        yield f"{', '.join(list(tasks)[:_MAX_LISTED])}{more} ({why})"
-
-
-def _with_old_dag_name(new: Submission, old: WorkflowSpec | None) -> Submission:
-    """The workflow with the dag name of the old one, if the dag name is the only difference. A workflow stays the same
-    if only its function gets a new name."""
-    removed = [] if old is None else [name for name in old.dags if name not in (*new.dags, old.loader)]
-    added = [name for name in new.dags if old is not None and name not in old.dags]
-    if len(removed) != 1 or len(added) != 1:
-        return new
-    names = {name: removed[0] if name in added else name for name in new.dags}
-    dags = {names[name]: replace(dag, spec=replace(dag.spec, name=names[name])) for name, dag in new.dags.items()}
-    autostart = tuple(names[name] for name in new.spec.autostart)
-    return replace(new, spec=replace(new.spec, dags=tuple(dags), autostart=autostart), dags=dags)
-
-
 class _CannotReload(Exception):
     """The workflow cannot be loaded again. The text contains the reason."""
 
@@ -340,7 +235,7 @@ class _Reloader:
         return submitted
 
     def _infer_submitted(self, spec: WorkflowSpec) -> Submitted | None:
-        """The origin of a run that an earlier version of MeshFlow has stored."""
+        """The origin of a run whose record does not contain it."""
         stored = [self._client.ask(GetBlob(self._old.run, f"dag/{name}")) for name in spec.dags]
         try:
             dags = [wire.decode(DagDefinition, data) for data in stored if isinstance(data, bytes)]
@@ -416,3 +311,105 @@ class _Reloader:
         with working_in(self._cwd):
             given, folder = rebase_for_retry(workflow.parameters, given, changes, folder)
         return pack(workflow, given, base_folder=folder or self._cwd, program_code=program_code)
+
+
+def tasks_of(definition: DagDefinition) -> list[BaseTask]:
+    """The tasks of a dag as they were submitted.
+
+    Raises:
+        WorkflowImportError: they cannot be made here.
+    """
+    spec = definition.spec
+    try:
+        bundles = {digest: Bundle(data) for digest, data in definition.payloads.items()}
+    except Exception as problem:  # Bytes that are not a pickle may cause any error.
+        raise WorkflowImportError(f"the code of dag {spec.name!r} is damaged: {problem}") from problem
+    return [bundles[task.payload].task(task.name) for task in spec.tasks]
+
+
+def infer_origin(
+    spec: WorkflowSpec, dags: Iterable[DagDefinition], given: Iterable[str], folders: Sequence[str | Path]
+) -> Submitted | None:
+    """The origin of a workflow: the functions of its tasks or, if it has none, its name in the folders of workflows.
+    None if both are unknown. Its arguments are known, but not which of them the user gave, so all count as given."""
+    files: dict[str, None] = {}
+    for dag in dags:
+        for task in tasks_of(dag):
+            files |= dict.fromkeys(_files(task))
+    if not files:
+        with suppress(WorkflowNotFound):
+            files = {str(find_script(spec.name, folders).resolve()): None}
+    named = [file for file in files if Path(file).stem == spec.name]
+    if not named and len(files) != 1:
+        return None
+    return Submitted(*((named[0], "") if named else (next(iter(files)), spec.name)), given=tuple(given))
+
+
+def _files(task: BaseTask) -> Iterator[str]:
+    """The files of the functions of a task."""
+    for value in vars(task).values():
+        if isinstance(value, FunctionType) and not is_installed(value.__code__.co_filename):
+            yield value.__code__.co_filename
+
+
+def _refuse_at_most_once(client: "Client", old: RunRecord, flows: Sequence[str]) -> None:
+    """A flow runs again as a whole, so none of its tasks with `at_most_once` may have run."""
+    runs = [old]
+    with suppress(NotFound):
+        while runs[-1].retry_of is not None:
+            runs.append(client.load(runs[-1].retry_of))
+    for flow, run in product(flows, runs):
+        with suppress(NotFound):
+            part = client.load(flow_run_id(run.run, flow))
+            for dag in RunHandle(client, part).view().dags.values():
+                data = client.ask(GetBlob(part.run, f"dag/{dag.dag}"))
+                tasks = wire.decode(DagDefinition, data).spec.tasks if isinstance(data, bytes) else ()
+                once = {task.name for task in tasks if task.at_most_once}
+                for task in dag.tasks:
+                    if task.attempt and task.name.partition("[")[0] in once:
+                        raise NotRetryable(
+                            f"run {old.run} ({old.name}) cannot be retried: flow {flow!r} would run again as a whole, "
+                            f"and its task {task.name!r} with at_most_once may have run already; to run it again, use "
+                            "--rerun-at-most-once (in Python rerun_at_most_once=True)"
+                        )
+
+
+def _subrun_stale_reason(client: "Client", run: str) -> str:
+    """Why the results of a completed run that is a part of another one do not hold; empty: they do."""
+    inspector = Inspector(client, None, partial(_subrun_stale_reason, client))
+    try:
+        retry = Retry(
+            client.load(RunId(run)),
+            RunId(run),
+            wire.StoredDefinitions(),
+            0.0,
+            rerun_at_most_once=True,
+            inspector=inspector,
+        )
+        again = perform_steps(client.mesh, retry.plan()).again
+    except (NotRetryable, NotFound):
+        return ""
+    return next((f"{each.task}: {each.why}" for each in again if each.why != DOWNSTREAM), "")
+
+
+def _format_reasons(again: Iterable[Rerun]) -> Iterator[str]:
+    """The tasks, grouped by reason. Tasks that only depend on other tasks come last."""
+    names: dict[str, dict[str, None]] = {}
+    for each in again:
+        names.setdefault(each.why, {})[each.task] = None
+    for why, tasks in sorted(names.items(), key=lambda item: item[0] == DOWNSTREAM):
+        more = f" and {len(tasks) - _MAX_LISTED} more" if len(tasks) > _MAX_LISTED else ""
+        yield f"{', '.join(list(tasks)[:_MAX_LISTED])}{more} ({why})"
+
+
+def _with_old_dag_name(new: Submission, old: WorkflowSpec | None) -> Submission:
+    """The workflow with the dag name of the old one, if the dag name is the only difference. A workflow stays the same
+    if only its function gets a new name."""
+    removed = [] if old is None else [name for name in old.dags if name not in (*new.dags, old.loader)]
+    added = [name for name in new.dags if old is not None and name not in old.dags]
+    if len(removed) != 1 or len(added) != 1:
+        return new
+    names = {name: removed[0] if name in added else name for name in new.dags}
+    dags = {names[name]: replace(dag, spec=replace(dag.spec, name=names[name])) for name, dag in new.dags.items()}
+    autostart = tuple(names[name] for name in new.spec.autostart)
+    return replace(new, spec=replace(new.spec, dags=tuple(dags), autostart=autostart), dags=dags)

@@ -120,7 +120,7 @@ class _Run:
         """Raises all exceptions of unpickling, and NotFound if it was not kept."""
         from meshflow.models.task_data import value_of
         from meshflow.packing.datasets import load_data
-        from meshflow.volumes.made_files import without_files
+        from meshflow.volumes.output_files import without_files
 
         assert task.end is not None
         mesh = self._client.mesh

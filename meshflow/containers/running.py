@@ -1,19 +1,14 @@
 """Runs one container with the runtime of this node, and always removes it.
 
 A container is not a child process of the program that requests it, so ending this program is not enough. The container
-is removed by its name in every case, also if the task or its node was killed. If both were killed at the same time,
-with all their processes, the next container task removes it; see `leftovers`.
+is removed by its name in every case, also if the task or its node was killed.
 
-The meaning of a container runtime's exit code.
+If both were killed at the same time, the container is an orphan. Its name identifies its user, its host since the last
+start, and its process, by number and start time. So the next container task on this host finds the orphans, and removes
+them. Containers of other hosts and users are not touched, because their processes are not visible.
 
-The runtime and the command use the same numbers for their failures. So the record of the container is read too, if
-there is one.
-
-Removes containers that remain if a task and its node were killed at the same time.
-
-The name of a container identifies its user, its host since the last start, and its process, by number and start time.
-So the next container task on this host can determine which containers no longer have a process, and removes them.
-Containers of other hosts and users are not touched, because their processes are not visible.
+The runtime and the command use the same exit codes for their failures. So the state of the container is read too, if
+the runtime has it.
 """
 
 import contextlib
@@ -47,43 +42,6 @@ PREFIX = "meshflow-"
 
 _PROC = Path("/proc")
 
-
-def new_container_name() -> str:
-    """A new name for a container of this process."""
-    return f"{PREFIX}{_host_id()}-{os.getpid()}-{_start_ticks(os.getpid())}-{uuid4().hex[:8]}"
-
-
-def orphan_names(names: Iterable[str]) -> list[str]:
-    """The names whose process belonged to this user and host, and has ended."""
-    host_id, found = _host_id(), []
-    for name in names:
-        match name.removeprefix(PREFIX).split("-"):
-            case [owner_id, pid, start_ticks, _] if (
-                owner_id == host_id and start_ticks and start_ticks != _start_ticks(int(pid))
-            ):
-                found.append(name)
-    return found
-
-
-def _host_id() -> str:
-    """An identifier for this user and process namespace. Process ids of other namespaces have another meaning."""
-    try:
-        host = (_PROC / "sys/kernel/random/boot_id").read_text() + os.readlink(_PROC / "self/ns/pid")
-    except OSError:  # Without Linux, leftovers cannot be recognized.
-        host = uuid4().hex
-    return blake2b(f"{host} {os.geteuid()}".encode(), digest_size=6).hexdigest()
-
-
-def _start_ticks(pid: int) -> str:
-    """The start time of a process, in ticks since the start of the host; empty if the process does not exist or has
-    ended."""
-    try:
-        state, *fields = (_PROC / str(pid) / "stat").read_text("ascii", "replace").rpartition(")")[2].split()
-    except OSError:
-        return ""
-    return "" if state in "ZX" else fields[18]
-
-
 RUNTIME_FAILED = 125
 """The exit code of podman and docker for their own errors: a missing image, a wrong option, no daemon."""
 NOT_EXECUTABLE = 126
@@ -92,46 +50,6 @@ KILLED = 128 + 9
 """The exit code of shells and runtimes after SIGKILL. The kernel sends this signal to processes that use too much
 memory."""
 APPTAINER_FAILED = 255
-
-
-@dataclass(frozen=True, slots=True)
-class ContainerState:
-    """The information of a runtime about a container."""
-
-    is_out_of_memory: bool = False
-    has_run: bool = False
-    """Whether the command was started. In this case, the exit code is that of the command."""
-
-
-def parse_state(output: str) -> ContainerState:
-    """The record from the output of `inspect_command`. It is empty if there is no such container."""
-    match output.split():
-        case [is_out_of_memory, status]:
-            return ContainerState(is_out_of_memory == "true", status in ("exited", "running", "stopped", "dead"))
-        case _:
-            return ContainerState()
-
-
-def describe_exit(code: int, runtime: Runtime, spec: ContainerSpec, state: ContainerState) -> str:
-    """The reason for the exit code `code`, which is not 0, as a text that follows "the command"."""
-    if state.is_out_of_memory:
-        return f"was ended, or a part of it, at its memory limit of {spec.memory_bytes} bytes"
-    if code < 0:
-        return f"was lost: {runtime} was ended by a signal ({strsignal(-code)})"
-    if code == RUNTIME_FAILED and runtime is not Runtime.APPTAINER and not state.has_run:
-        return f"was not run: {runtime} failed (exit code {code})"
-    if code == APPTAINER_FAILED and runtime is Runtime.APPTAINER:
-        return f"was not run, or ended with exit code {code}, by which {runtime} also tells its own failures"
-    if code == NOT_EXECUTABLE:
-        return f"could not be run in image {spec.image!r}: {spec.command[0]!r} cannot be executed (exit code {code})"
-    if code == NOT_FOUND:
-        return f"could not be run: a program was not found in image {spec.image!r} (exit code {code})"
-    if code == KILLED and spec.memory_bytes is not None:
-        return f"was killed (exit code {code}), as happens at the memory limit, here of {spec.memory_bytes} bytes"
-    if 128 < code <= 128 + 64:
-        return f"was ended by a signal ({strsignal(code - 128) or code - 128}), exit code {code}"
-    return f"ended with exit code {code}"
-
 
 _log = logging.getLogger(__name__)
 
@@ -179,32 +97,6 @@ def find_runtime(wanted: str | None) -> Runtime:
     )
 
 
-def adapt_spec(runtime: Runtime, spec: ContainerSpec) -> ContainerSpec:
-    """The order, changed so that the runtime of this node executes it correctly.
-
-    A rootless docker daemon treats the user of the node as root, and any other user as one of its own. Without the
-    necessary control groups, podman and docker only print a warning for a limit, and ignore it.
-
-    Raises:
-        WorkflowError: the order has such a limit.
-    """
-    limits = {"memory": spec.memory_bytes, "processors": spec.cpus}
-    ignored = [name for name, limit in limits.items() if limit is not None]
-    if runtime is Runtime.DOCKER and (ignored or spec.user_id):
-        text = _query(DOCKER_INFO_COMMAND).split()
-        ignored = [name for name in ignored if name in text]
-        if "root" in text:
-            spec = replace(spec, user_id=0, group_id=0)
-    elif runtime is not Runtime.PODMAN or not spec.user_id or _CGROUP_V2.exists():
-        ignored = []
-    if ignored:
-        raise WorkflowError(
-            f"{runtime} cannot limit {' or '.join(ignored)} on this node, as it has no control groups there for that; "
-            "leave the limit out, or give the task a queue of nodes that can"
-        )
-    return spec
-
-
 def run_container(
     runtime: Runtime,
     spec: ContainerSpec,
@@ -214,7 +106,7 @@ def run_container(
     stop: StopSignal | None,
     limit_s: float | None = None,
 ) -> int:
-    """Run an order to its end, and return its exit code. If that is not 0, the last line for `stderr` says why.
+    """Run a container to its end, and return its exit code. If that is not 0, the last line for `stderr` says why.
 
     Raises:
         StopTask: the run was aborted. The container has ended by then.
@@ -244,6 +136,107 @@ def run_container(
         if code:
             stderr.feed(f"{runtime}: the command {describe_exit(code, runtime, spec, state)}\n".encode())
         return code
+
+
+def adapt_spec(runtime: Runtime, spec: ContainerSpec) -> ContainerSpec:
+    """The spec, changed so that the runtime of this node executes it correctly.
+
+    A rootless docker daemon treats the user of the node as root, and any other user as one of its own. Without the
+    necessary control groups, podman and docker only print a warning for a limit, and ignore it.
+
+    Raises:
+        WorkflowError: the spec has such a limit.
+    """
+    limits = {"memory": spec.memory_bytes, "processors": spec.cpus}
+    ignored = [name for name, limit in limits.items() if limit is not None]
+    if runtime is Runtime.DOCKER and (ignored or spec.user_id):
+        text = _query(DOCKER_INFO_COMMAND).split()
+        ignored = [name for name in ignored if name in text]
+        if "root" in text:
+            spec = replace(spec, user_id=0, group_id=0)
+    elif runtime is not Runtime.PODMAN or not spec.user_id or _CGROUP_V2.exists():
+        ignored = []
+    if ignored:
+        raise WorkflowError(
+            f"{runtime} cannot limit {' or '.join(ignored)} on this node, as it has no control groups there for that; "
+            "leave the limit out, or give the task a queue of nodes that can"
+        )
+    return spec
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerState:
+    """The information of a runtime about a container."""
+
+    is_out_of_memory: bool = False
+    has_run: bool = False
+    """Whether the command was started. In this case, the exit code is that of the command."""
+
+
+def parse_state(output: str) -> ContainerState:
+    """The state in the output of `inspect_command`. It is empty if there is no such container."""
+    match output.split():
+        case [is_out_of_memory, status]:
+            return ContainerState(is_out_of_memory == "true", status in ("exited", "running", "stopped", "dead"))
+        case _:
+            return ContainerState()
+
+
+def describe_exit(code: int, runtime: Runtime, spec: ContainerSpec, state: ContainerState) -> str:
+    """The reason for the exit code `code`, which is not 0, as a text that follows "the command"."""
+    if state.is_out_of_memory:
+        return f"was ended, or a part of it, at its memory limit of {spec.memory_bytes} bytes"
+    if code < 0:
+        return f"was lost: {runtime} was ended by a signal ({strsignal(-code)})"
+    if code == RUNTIME_FAILED and runtime is not Runtime.APPTAINER and not state.has_run:
+        return f"was not run: {runtime} failed (exit code {code})"
+    if code == APPTAINER_FAILED and runtime is Runtime.APPTAINER:
+        return f"was not run, or ended with exit code {code}, by which {runtime} also tells its own failures"
+    if code == NOT_EXECUTABLE:
+        return f"could not be run in image {spec.image!r}: {spec.command[0]!r} cannot be executed (exit code {code})"
+    if code == NOT_FOUND:
+        return f"could not be run: a program was not found in image {spec.image!r} (exit code {code})"
+    if code == KILLED and spec.memory_bytes is not None:
+        return f"was killed (exit code {code}), as happens at the memory limit, here of {spec.memory_bytes} bytes"
+    if 128 < code <= 128 + 64:
+        return f"was ended by a signal ({strsignal(code - 128) or code - 128}), exit code {code}"
+    return f"ended with exit code {code}"
+
+
+def new_container_name() -> str:
+    """A new name for a container of this process."""
+    return f"{PREFIX}{_host_id()}-{os.getpid()}-{_start_ticks(os.getpid())}-{uuid4().hex[:8]}"
+
+
+def orphan_names(names: Iterable[str]) -> list[str]:
+    """The names whose process belonged to this user and host, and has ended."""
+    host_id, found = _host_id(), []
+    for name in names:
+        match name.removeprefix(PREFIX).split("-"):
+            case [owner_id, pid, start_ticks, _] if (
+                owner_id == host_id and start_ticks and start_ticks != _start_ticks(int(pid))
+            ):
+                found.append(name)
+    return found
+
+
+def _host_id() -> str:
+    """An identifier for this user and process namespace. Process ids of other namespaces have another meaning."""
+    try:
+        host = (_PROC / "sys/kernel/random/boot_id").read_text() + os.readlink(_PROC / "self/ns/pid")
+    except OSError:  # Without Linux, orphans cannot be recognized.
+        host = uuid4().hex
+    return blake2b(f"{host} {os.geteuid()}".encode(), digest_size=6).hexdigest()
+
+
+def _start_ticks(pid: int) -> str:
+    """The start time of a process, in ticks since the start of the host; empty if the process does not exist or has
+    ended."""
+    try:
+        state, *fields = (_PROC / str(pid) / "stat").read_text("ascii", "replace").rpartition(")")[2].split()
+    except OSError:
+        return ""
+    return "" if state in "ZX" else fields[18]
 
 
 def _report_leftover(runtime: Runtime, name: str, stderr: Sink) -> None:

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from meshflow.dependencies import states
-from meshflow.dependencies.places import CodeVersion, stream_dependency
+from meshflow.dependencies.paths import CodeVersion, stream_dependency
 from meshflow.protocol.dependencies import Dependency, Kind, decode
 from meshflow.sources import program
 

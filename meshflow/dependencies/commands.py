@@ -20,7 +20,7 @@ from string import Template
 from typing import NamedTuple
 
 from meshflow.dependencies import states
-from meshflow.dependencies.places import dependency_name
+from meshflow.dependencies.paths import dependency_name
 from meshflow.protocol.dependencies import FILE
 
 _SCRIPTS = (".sh", ".bash", ".py", ".R", ".r", ".jl", ".m", ".pl", ".rb", ".js", ".awk", ".mk", ".ipynb", ".gp", ".tcl")

@@ -27,7 +27,7 @@ _EXTENSION = re.compile(rb"(?:-packages/(\w+)\S*|/(?!lib-dynload/)[^/\s]+/\w+)\.
 
 
 class CompiledPackages:
-    """Looks again only after the import of another package."""
+    """Checks again only after the import of another package."""
 
     def __init__(self) -> None:
         self._count = 0
@@ -44,7 +44,7 @@ class CompiledPackages:
             names = list(islice(reversed(sys.modules), max(0, len(sys.modules) - self._count)))
             self._count = len(sys.modules)
             files = (file_of(sys.modules.get(name)) for name in names if name.partition(".")[0] not in self._ignored)
-            if any(file and (is_installed(file) or not file.endswith(".py")) for file in files):  # A look takes 2 ms.
+            if any(file and (is_installed(file) or not file.endswith(".py")) for file in files):  # A check takes 2 ms.
                 with suppress(OSError), open("/proc/self/maps", "rb") as maps:
                     self._are_loaded = any(top.decode() not in _HARMLESS for top in _EXTENSION.findall(maps.read()))
         return self._are_loaded

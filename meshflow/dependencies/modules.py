@@ -12,9 +12,9 @@ from types import CodeType
 
 from meshflow.dependencies import states
 from meshflow.dependencies.check import ON_DISK, are_valid_locally
-from meshflow.dependencies.memos import RetainedState, code_location
-from meshflow.dependencies.places import CodeVersion, dependency_name, module_at
+from meshflow.dependencies.paths import CodeVersion, dependency_name, module_at
 from meshflow.dependencies.recording import REFERENCED
+from meshflow.dependencies.retained_state import RetainedState, code_location
 from meshflow.interpreter.loaded_modules import file_of, spec_of
 from meshflow.pickling import reducers
 from meshflow.protocol.dependencies import POSSIBLE, Dependency, Kind

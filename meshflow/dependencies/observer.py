@@ -34,7 +34,7 @@ from meshflow.dependencies import commands, frames, modules, states
 from meshflow.dependencies.compiled import CompiledPackages
 from meshflow.dependencies.literals import paths_in
 from meshflow.dependencies.modules import REFERENCE, ModuleTracker
-from meshflow.dependencies.places import CodeVersion, dependency_name, encode_record, stream_dependency
+from meshflow.dependencies.paths import CodeVersion, dependency_name, encode_record, stream_dependency
 from meshflow.dependencies.recording import Recording
 from meshflow.interpreter.import_hooks import once_imported
 from meshflow.interpreter.loaded_modules import file_of

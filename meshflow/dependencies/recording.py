@@ -19,7 +19,7 @@ from itertools import islice
 from pathlib import PurePath
 
 from meshflow.dependencies import commands, states
-from meshflow.dependencies.places import CodeVersion, dependency_name
+from meshflow.dependencies.paths import CodeVersion, dependency_name
 from meshflow.protocol.dependencies import ABSENT, FILE, FOLDER, Dependency, Kind
 
 REFERENCED = "named"

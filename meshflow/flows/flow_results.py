@@ -14,7 +14,7 @@ from meshflow.session.runs.handle import RunHandle
 from meshflow.session.runs.session import Session
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
-from meshflow.volumes.made_files import LEGACY_INPUTS_KEY
+from meshflow.volumes.output_files import LEGACY_INPUTS_KEY
 
 
 def task_names(view: RunView) -> tuple[str, ...]:

@@ -1,7 +1,4 @@
-"""A parameter of one flow that gets its value from a task of another flow.
-
-Files that are passed between flows: finds the file that a mapping of the type `file` selects from a result.
-"""
+"""A parameter of one flow that gets its value, or a file, from a task of another flow."""
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -10,34 +7,7 @@ from typing import Any, Literal, Self, get_args
 from meshflow.flows.errors import FlowInvalid, SelectionFailed
 from meshflow.flows.fields import check_keys, optional_text, text
 from meshflow.volumes import FileRef
-from meshflow.volumes.made_files import OUTPUTS_KEY, outputs_by_name
-
-
-def with_files(value: Any, task: str) -> Any:
-    """The result of a task, together with the files that it has saved on a volume, under their declared names. If the
-    result is a single file and nothing else, return this file."""
-    if not isinstance(value, Mapping) or OUTPUTS_KEY not in value:
-        return value
-    files = outputs_by_name(value[OUTPUTS_KEY], task)
-    others = {key: each for key, each in value.items() if key != OUTPUTS_KEY}
-    return next(iter(files.values())) if len(files) == 1 and not others else {**others, **files}
-
-
-def check_file(found: Any, task: str, flow: str) -> None:
-    """Refuse a value that is neither a file on a volume nor a list of such files.
-
-    Raises:
-        SelectionFailed: the message explains the solution.
-    """
-    listed = found if isinstance(found, list | tuple) else [found]
-    if listed and all(isinstance(each, FileRef) for each in listed):
-        return
-    names = f", of which the parts are {', '.join(map(repr, found))}" if isinstance(found, Mapping) else ""
-    raise SelectionFailed(
-        f"task {task!r} of flow {flow!r} should return a file, but returned a value of type "
-        f"{type(found).__name__}{names}; return the result of save_file, or select the file with attribute_index"
-    )
-
+from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name
 
 MapType = Literal["raw", "file", "db"]
 MAP_TYPES: tuple[MapType, ...] = get_args(MapType)
@@ -122,6 +92,32 @@ class MappedParameter:
         if self.map_type == "file":
             check_file(found, self.parent_task_name, self.parent_flow_name)
         return found
+
+
+def with_files(value: Any, task: str) -> Any:
+    """The result of a task, together with the files that it has saved on a volume, under their declared names. If the
+    result is a single file and nothing else, return this file."""
+    if not isinstance(value, Mapping) or OUTPUTS_KEY not in value:
+        return value
+    files = outputs_by_name(value[OUTPUTS_KEY], task)
+    others = {key: each for key, each in value.items() if key != OUTPUTS_KEY}
+    return next(iter(files.values())) if len(files) == 1 and not others else {**others, **files}
+
+
+def check_file(found: Any, task: str, flow: str) -> None:
+    """Refuse a value that is neither a file on a volume nor a list of such files.
+
+    Raises:
+        SelectionFailed: the message explains the solution.
+    """
+    listed = found if isinstance(found, list | tuple) else [found]
+    if listed and all(isinstance(each, FileRef) for each in listed):
+        return
+    names = f", of which the parts are {', '.join(map(repr, found))}" if isinstance(found, Mapping) else ""
+    raise SelectionFailed(
+        f"task {task!r} of flow {flow!r} should return a file, but returned a value of type "
+        f"{type(found).__name__}{names}; return the result of save_file, or select the file with attribute_index"
+    )
 
 
 def _validate_fields(given: Mapping[Any, Any], place: str) -> dict[str, Any]:

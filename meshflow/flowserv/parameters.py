@@ -15,7 +15,7 @@ from meshflow.config.document import BadDocument, parse_yaml
 from meshflow.config.spelling import unspelled
 from meshflow.errors import WorkflowArgumentError
 from meshflow.flowserv.fields import BadTemplate, mapping, text
-from meshflow.models.conversion import typed
+from meshflow.models.conversion import convert_to
 from meshflow.models.parameters import Option, Parameters
 
 Convert: TypeAlias = Callable[[Any], Any]
@@ -170,7 +170,7 @@ class Range(NamedTuple):
 
 def _number(kind: type[int] | type[float], limits: Range | None, value: Any) -> int | float:
     value = unspelled(value)
-    number = typed(value, kind) if isinstance(value, str) else kind(value)
+    number = convert_to(value, kind) if isinstance(value, str) else kind(value)
     if limits is not None and number not in limits:
         raise ValueError(f"it is not within {limits.text}")
     return number
@@ -194,7 +194,7 @@ def _choice(values: Sequence[Any], value: Any) -> Any:
 def _items(rule: Convert, value: Any) -> list[Any]:
     listed = _parsed(value)
     if isinstance(value, str) and not isinstance(listed, list | dict):
-        listed = typed(str(value), list)  # For example `a,b`.
+        listed = convert_to(str(value), list)  # For example `a,b`.
     if not isinstance(listed, list):
         raise ValueError("expected a list")
     return [rule(each) for each in listed]

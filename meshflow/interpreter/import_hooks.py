@@ -1,4 +1,4 @@
-"""Changing or looking at modules as soon as they are imported, for few tasks need them."""
+"""Hooks that run as soon as a module is imported, so that MeshFlow need not import it in advance."""
 
 import sys
 from collections.abc import Callable, Sequence

@@ -1,5 +1,5 @@
-"""The table of settings that libraries keep for a whole process. `settings.py` uses it to take those of a script to its
-tasks, and to undo those of a task. To support another library, add a row.
+"""The table of settings that libraries keep for a whole process. `sources/state/settings.py` uses it to take those of a
+script to its tasks, and to undo those of a task. To support another library, add a row.
 
 No library is imported here: a row gets its module when the user's code has imported it.
 """

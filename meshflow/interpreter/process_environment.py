@@ -40,13 +40,13 @@ _ENV_FILE = r"""["']([^"'\n]*\.env[\w.]*)["']"""
 
 
 class ProcessEnvironment(NamedTuple):
-    """The circumstances in which a program runs."""
+    """The environment variables and command line arguments of a program."""
 
     variables: Variables
     arguments: list[str]
 
     def apply(self) -> None:
-        """Create the same circumstances in this process."""
+        """Give this process the same ones."""
         if self.arguments:
             sys.argv[:] = self.arguments
         current = environment()

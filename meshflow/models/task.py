@@ -298,7 +298,8 @@ class BaseTask:
         return {name: value for name, value in vars(self).items() if name not in _NOT_FINGERPRINTED}
 
     def made_of(self) -> dict[str, object]:
-        """The name of `fingerprint_parts` in version 0.1.0. Fingerprints call this one, so a subclass may override either."""
+        """The name of `fingerprint_parts` in version 0.1.0. Fingerprints call this one, so a subclass may override
+        either."""
         return self.fingerprint_parts()
 
     def mark_shared(self, parents: Sequence[str]) -> None:

@@ -258,7 +258,7 @@ def to_parts(data: MultiTaskData) -> Parts | MultiTaskData:
 
 
 def from_parts(parts: Parts | MultiTaskData) -> MultiTaskData:
-    """The data that was taken apart."""
+    """The data from the result of `to_parts`."""
     if isinstance(parts, MultiTaskData):
         return parts
     data = MultiTaskData()

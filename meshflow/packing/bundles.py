@@ -83,8 +83,8 @@ def pack_tasks(
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code,
-    and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` are those of
-    the tasks with `cache`, by name.
+    and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` are
+    those of the tasks with `cache`, by name.
 
     The names of the tasks must be unique.
 
@@ -143,7 +143,7 @@ class Bundle:
         self._folder = self._environment.pop(FOLDER, "")
         self._origin = None if origin is None else Origin(*origin)
         self._active: ActiveSnapshot | None = None
-        """The snapshot that was entered when the code was created; None: there was none."""
+        """The snapshot that was active when the code was created; None: there was none."""
         self._make_code: Callable[[], list[object]] | None = None
         """None before the first task is created."""
         self._patches: module_state.Patches | None = None
@@ -208,7 +208,7 @@ class Bundle:
         return code
 
     def fingerprint(self, name: str, digest: str) -> str:
-        """The fingerprint of a task with `cache`. Bundles of earlier builds have none; there it is their `digest`."""
+        """The fingerprint of a task with `cache`. Bundles of version 0.1.0 have none; there it is their `digest`."""
         return str(self._fingerprints.get(name, f"{digest}/{name}"))
 
     def _clone(self, pickled: bytes, attribute: str, name: str, code: list[object]) -> Any:

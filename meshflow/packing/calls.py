@@ -47,7 +47,7 @@ Data = bytes | MemoryFile | BorrowedValue
 _VALUE_TYPES = (bytes, MemoryFile, BorrowedValue, buffers.OutOfBandPickle)
 """The types of a result that is not an error."""
 _USER_ERRORS = (Exception, SystemExit, KeyboardInterrupt)
-"""The exceptions of the user's code that are ignored if there is nobody to tell. Exceptions that end the process are
+"""The exceptions of the user's code that are ignored if they cannot be reported. Exceptions that end the process are
 not among them."""
 MAX_S = 0.02
 """When the calls of a batch have taken this long, other processes get the rest of it: the batch was expected to take
@@ -161,7 +161,7 @@ def dump_arguments(
     uses: list[int] | None = None,
 ) -> Data:
     """The arguments of one call as bytes, or in a file if they are large. `numbers` select its streams of random
-    numbers. `uses` is for `payload.dump_parts`; None: random generators among them are just copied.
+    numbers. `uses` is for `pickler.dump_parts`; None: random generators among them are just copied.
 
     Raises:
         ArgumentsAwaited: there are futures in them.
@@ -255,7 +255,7 @@ class Callee:
     ) -> list[Result]:
         """Perform the calls one after the other, and return their results for `load_results`. This ends early, with at
         least one result, if the results are large, if the calls take long, or if the node requests it through `cells`,
-        which also show the progress (`session/calls/progress.py`). If there are `buffer`, each result is written there
+        which also show the progress (`system/shared_progress.py`). If there is a `buffer`, each result is written there
         before the next call begins, for `buffered_results`."""
         if self._folder:
             with suppress(OSError):
@@ -279,7 +279,7 @@ class Callee:
         before_first = (packet << BITS) + 1 - RESULT_ENDS
         for cell, data in enumerate(calls if buffer is None else calls[:MAX_RESULTS], RESULT_ENDS):
             cells[STARTED] = before_first + cell
-            if results and cells[HALT] == packet:  # After it was written: see `session/calls/progress.py`.
+            if results and cells[HALT] == packet:  # After it was written: see `system/shared_progress.py`.
                 break
             result = _call(function, data)
             results.append(result)
@@ -302,7 +302,7 @@ class Callee:
 
 def buffered_results(progress: Progress, count: int) -> list[Any]:
     """The results of the first `count` calls of the running packet, each for `load_results`. There are fewer if the
-    process has a version that does not show them."""
+    process has a version that does not buffer them."""
     results: list[Any] = []
     start = 0
     for end in progress.cells[RESULT_ENDS : RESULT_ENDS + count]:

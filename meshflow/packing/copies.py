@@ -54,8 +54,8 @@ def is_simple(cls: type) -> bool:
 
 
 def task_factory(instance: object, code: Sequence[object]) -> Callable[[Sequence[Any]], object] | None:
-    """A function that creates further objects like `instance`, which was just unpickled with the functions and classes in
-    `code`. It gets other functions and classes to use in their place. None if unpickling would also create other
+    """A function that creates further objects like `instance`, which was just unpickled with the functions and classes
+    in `code`. It gets other functions and classes to use in their place. None if unpickling would also create other
     objects anew."""
     cls: type = type(instance)
     indices = {id(each): index for index, each in enumerate(code)}

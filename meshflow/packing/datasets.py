@@ -65,7 +65,8 @@ def _dump_simple(data: MultiTaskData) -> bytes | None:
 
 
 def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | MemoryFile:
-    """The result of a task as bytes, or as a parcel if it is large. `may_move`: the parcel may be a `MovingFile`.
+    """The result of a task as bytes, or as a memory file if it is large. `may_move`: the memory file may be a
+    `MovingFile`.
 
     Raises:
         PickleFailed: as `dump_inline`.

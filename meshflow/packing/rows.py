@@ -79,7 +79,7 @@ def _row_in_sources(
 
 
 def row_data(value: Value, files: Mapping[str, MemoryFile]) -> bytes | MemoryFile | buffers.BorrowedValue:
-    """A row in the form for `parcels.load`. `files` contains its blob."""
+    """A row in the form for `buffers.load`. `files` contains its blob."""
     if not value.blob:
         return value.inline
     return buffers.from_remainder(files[value.blob], value.inline) if value.inline else files[value.blob]

@@ -102,8 +102,8 @@ def pack(
 
     `max_bytes` limits the payload of each task. `warm`: the run is warm even if the workflow does not say so.
     The variables and settings in `program_code` hold unless the script makes others.
-    `base_folder` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from the
-    `Recipe` of a function that another process has packed; None: it is a function or script of this process.
+    `base_folder` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from
+    the `Recipe` of a function that another process has packed; None: it is a function or script of this process.
 
     Raises:
         WorkflowArgumentError: an argument is missing, cannot be converted, or is none of those that functions take.
@@ -204,7 +204,7 @@ def pack_dag(
 
 
 def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:
-    return getattr(code.snapshot, "imported", None)  # The pickled snapshot of an earlier schedule lacks it.
+    return getattr(code.snapshot, "imported", None)  # The snapshot in a stored schedule may lack it.
 
 
 def _check_files(workflow_name: str, dags: list[Dag], arguments: Mapping[str, Any]) -> None:

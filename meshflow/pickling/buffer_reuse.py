@@ -1,19 +1,17 @@
-"""Large arguments that many calls share are in memory only once: this module finds the files that already contain them.
+"""Finds the memory files that already contain some large data, so that it is in memory only once.
 
 Otherwise an array that is given to a thousand calls would be copied a thousand times before the first call starts. So
-before large data is copied, the files of calls that have not ended are searched for it. If it is found, this file is
-sent again, together with a pickle of the rest. So is the file of a huge result, whose arrays become arguments.
+before large data is copied, the files of calls that have not ended are searched for it (`SentFiles`). If it is found,
+this file is sent again, together with a pickle of the rest. So is the file of a huge result, whose arrays become
+arguments. Likewise, a call returns unchanged objects in the file from which they were loaded (`ReceivedFile`).
+
+Whether data in a private mapping is unchanged is known to the kernel: it copies each page that is written to, and
+reports which pages it has copied.
 
 Invariants:
 1. Only data with exactly the same bytes is shared, because an array may have changed, or a different one may be at its
    address.
 2. No file is kept only for this purpose. It is deleted when its calls have ended, or with its result.
-
-Remembers the file that each object was loaded from, so that unchanged objects can be returned in the same file.
-
-Checks whether data in a private mapping of a file is still the same as in the file.
-
-When a page of such a mapping is changed in any way, the kernel copies it, and it reports which pages it has copied.
 
 Source: Linux, Documentation/admin-guide/mm/pagemap.rst.
 """
@@ -45,33 +43,10 @@ _UNWRITTEN = bytes(
 )
 """The value of this byte for a page that was never used, and for a page that was only read."""
 
+_SAMPLE_BYTES = 64
 
-def address_of(buffer: "mmap.mmap | memoryview") -> int | None:
-    """The start address of a buffer; None: the buffer is read-only, and does not provide it."""
-    import ctypes  # Programs with large arrays have already imported it.
-
-    try:
-        return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
-    except TypeError:
-        return None
-
-
-def is_unwritten(address: int, size: int) -> bool:
-    """Whether no page of this part of a private mapping was written to; False, too, if the kernel does not say."""
-    first = address // mmap.PAGESIZE
-    count = -(-(address + size) // mmap.PAGESIZE) - first
-    try:
-        fileno = os.open("/proc/self/pagemap", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return False
-    try:
-        entries = os.pread(fileno, count * _ENTRY_BYTES, first * _ENTRY_BYTES)
-    except OSError:
-        return False
-    finally:
-        os.close(fileno)
-    kinds = entries[_ENTRY_BYTES - 1 :: _ENTRY_BYTES]
-    return len(kinds) == count and not kinds.translate(None, _UNWRITTEN)
+_Key = tuple[int, bytes, bytes, bytes]
+"""The size of a large object, and samples of its beginning, middle and end."""
 
 
 class Span(NamedTuple):
@@ -81,46 +56,6 @@ class Span(NamedTuple):
     size: int
     is_bytes: bool
     """Whether it is an object of type `bytes`; otherwise a buffer."""
-
-
-class ReceivedFile:
-    """A file that was mapped privately (None: it was copied), and the objects that were created from it."""
-
-    def __init__(self, size_bytes: int, mapped: mmap.mmap | None, objects: Iterable[tuple[Large, Span]]) -> None:
-        self._size_bytes = size_bytes
-        self._mapped = None if mapped is None else ref(mapped)
-        self._objects = {id(each): (each, span) for each, span in objects if span.is_bytes}
-
-    def spans(self, large: Sequence[Large]) -> list[Span] | None:
-        """The places of all these objects in the file. None in three cases: an object is not in the file or was
-        changed; two objects share a part of it, because a receiver may change one of them; or the objects are a small
-        part of the file, because the whole file would have to be kept for them."""
-        found = self.locate(large)
-        return None if found is None or 2 * sum(span.size for span in found) < self._size_bytes else found
-
-    def locate(self, large: Sequence[Large]) -> list[Span] | None:
-        """The same, however small a part of the file the objects are."""
-        found = [span for each in large if (span := self._find(each)) is not None]
-        if len(found) < len(large):
-            return None
-        if any(one.offset + one.size > other.offset for one, other in pairwise(sorted(found))):
-            return None
-        return found
-
-    def _find(self, large: Large) -> Span | None:
-        if isinstance(large, bytes):
-            return self._objects[id(large)][1] if id(large) in self._objects else None
-        mapped = None if self._mapped is None else self._mapped()
-        start, at = None if mapped is None else address_of(mapped), address_of(large)
-        if mapped is None or start is None or at is None or not start <= at <= start + len(mapped) - len(large):
-            return None
-        return Span(at - start, len(large), False) if is_unwritten(at, len(large)) else None
-
-
-_SAMPLE_BYTES = 64
-
-_Key = tuple[int, bytes, bytes, bytes]
-"""The size of a large object, and samples of its beginning, middle and end."""
 
 
 class SentFiles:
@@ -205,6 +140,68 @@ class SentFiles:
             offset = self._offsets[last][key]
             if self.map(last).find(piece, offset, offset + len(piece)) == offset:
                 yield last, offset
+
+
+class ReceivedFile:
+    """A file that was mapped privately (None: it was copied), and the objects that were created from it."""
+
+    def __init__(self, size_bytes: int, mapped: mmap.mmap | None, objects: Iterable[tuple[Large, Span]]) -> None:
+        self._size_bytes = size_bytes
+        self._mapped = None if mapped is None else ref(mapped)
+        self._objects = {id(each): (each, span) for each, span in objects if span.is_bytes}
+
+    def spans(self, large: Sequence[Large]) -> list[Span] | None:
+        """The places of all these objects in the file. None in three cases: an object is not in the file or was
+        changed; two objects share a part of it, because a receiver may change one of them; or the objects are a small
+        part of the file, because the whole file would have to be kept for them."""
+        found = self.locate(large)
+        return None if found is None or 2 * sum(span.size for span in found) < self._size_bytes else found
+
+    def locate(self, large: Sequence[Large]) -> list[Span] | None:
+        """The same, however small a part of the file the objects are."""
+        found = [span for each in large if (span := self._find(each)) is not None]
+        if len(found) < len(large):
+            return None
+        if any(one.offset + one.size > other.offset for one, other in pairwise(sorted(found))):
+            return None
+        return found
+
+    def _find(self, large: Large) -> Span | None:
+        if isinstance(large, bytes):
+            return self._objects[id(large)][1] if id(large) in self._objects else None
+        mapped = None if self._mapped is None else self._mapped()
+        start, at = None if mapped is None else address_of(mapped), address_of(large)
+        if mapped is None or start is None or at is None or not start <= at <= start + len(mapped) - len(large):
+            return None
+        return Span(at - start, len(large), False) if is_unwritten(at, len(large)) else None
+
+
+def address_of(buffer: "mmap.mmap | memoryview") -> int | None:
+    """The start address of a buffer; None: the buffer is read-only, and does not provide it."""
+    import ctypes  # Programs with large arrays have already imported it.
+
+    try:
+        return ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+    except TypeError:
+        return None
+
+
+def is_unwritten(address: int, size: int) -> bool:
+    """Whether no page of this part of a private mapping was written to; False, too, if the kernel does not say."""
+    first = address // mmap.PAGESIZE
+    count = -(-(address + size) // mmap.PAGESIZE) - first
+    try:
+        fileno = os.open("/proc/self/pagemap", os.O_RDONLY | os.O_CLOEXEC)
+    except OSError:
+        return False
+    try:
+        entries = os.pread(fileno, count * _ENTRY_BYTES, first * _ENTRY_BYTES)
+    except OSError:
+        return False
+    finally:
+        os.close(fileno)
+    kinds = entries[_ENTRY_BYTES - 1 :: _ENTRY_BYTES]
+    return len(kinds) == count and not kinds.translate(None, _UNWRITTEN)
 
 
 def _pickle_without(

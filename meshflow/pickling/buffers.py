@@ -3,12 +3,12 @@
 A value is pickled with protocol 5, which keeps large data (arrays, `bytes`) outside of the pickle. A value of more than
 `LARGE_BYTES` becomes a `MemoryFile`: a file in memory with the pickle, followed by the large data. Another process on
 the host gets the file descriptor and maps the file, and its arrays are in this mapping. So there is only one copy. A
-parcel contains its own structure, so it has the same bytes in a store and on another host.
+memory file contains its own structure, so it has the same bytes in a store and on another host.
 
-A value that a call returns unchanged is `BorrowedValue`: a separate pickle, and the file in which the data arrived. The same
-is done for arguments whose data is mostly in a file of other calls (`buffer_reuse.py`).
+A value that a call returns unchanged is a `BorrowedValue`: a separate pickle, and the file in which the data arrived.
+The same is done for arguments whose data is mostly in a file of other calls (`buffer_reuse.py`).
 
-A huge result is `MovingFile`: its memory is freed while its file grows, unless something else still refers to it.
+A huge result is a `MovingFile`: its memory is freed while its file grows, unless something else still refers to it.
 
 Source: PEP 574; memfd_create(2).
 """
@@ -41,7 +41,7 @@ HUGE_BYTES = 256 * 1024 * 1024
 """From this size, a second copy of a result matters more than the time to avoid it."""
 
 _MAX_OPEN = 256
-"""The maximum number of parcels that a process has at the same time, and of its mappings. Each of them has a file
+"""The maximum number of memory files that a process has at the same time, and of its mappings. Each of them has a file
 descriptor, and a process may commonly have a thousand. Further values are copied."""
 
 _ALIGNMENT = mmap.PAGESIZE
@@ -54,9 +54,9 @@ _SHORT_CHARS = 1024
 """Shorter texts are pickled as quickly as numbers. A longer text would be copied once more."""
 
 _MAGIC = b"\x00"
-"""The first byte of a parcel. No pickle begins with it. After it come the size of a table, in `_SIZE_BYTES`; the table,
-with the sizes of the pickle and of each large part, and whether the part is of type `bytes`; the pickle; and the parts,
-each on new pages."""
+"""The first byte of a memory file. No pickle begins with it. After it come the size of a table, in `_SIZE_BYTES`; the
+table, with the sizes of the pickle and of each large part, and whether the part is of type `bytes`; the pickle; and the
+parts, each on new pages."""
 _SIZE_BYTES = 4
 
 files = FilePool()
@@ -69,11 +69,12 @@ _mappings: "WeakSet[mmap.mmap]" = WeakSet()
 """The mappings that objects still use."""
 
 _received: "WeakKeyDictionary[MemoryFile, ReceivedFile]" = WeakKeyDictionary()
-"""The objects that were created from each parcel, as long as the parcel exists."""
+"""The objects that were created from each memory file, as long as the memory file exists."""
 
 
 class MovingFile(MemoryFile):
-    """A parcel that is complete after `copy.finish()`. Before that call, its maker drops all references to the value.
+    """A memory file that is complete after `copy.finish()`. Before that call, its maker drops all references to the
+    value.
 
     Raises:
         OSError: there is no descriptor or memory for it.
@@ -119,7 +120,7 @@ class OutOfBandPickle:
 
     @classmethod
     def of(cls, memory_file: MemoryFile) -> "OutOfBandPickle":
-        """The value in a parcel."""
+        """The value in a memory file."""
         content = view_of(memory_file)
         pickled, spans = _read_table(content)
         return cls(pickled, *_parts(content, spans))
@@ -134,7 +135,7 @@ class OutOfBandPickle:
 
 
 class LazyFile:
-    """The content that the parcel of a value would have, without a copy. The value must not change meanwhile."""
+    """The content that the memory file of a value would have, without a copy. The value must not change meanwhile."""
 
     def __init__(self, parts: Sequence[bytes], large: Sequence[Large]) -> None:
         self._pieces = pieces_of(parts, large)
@@ -165,7 +166,7 @@ def from_remainder(file: MemoryFile, remainder: bytes) -> BorrowedValue:
 
 
 def dump(value: object) -> bytes | MemoryFile:
-    """The value as bytes, or as a parcel if it is large.
+    """The value as bytes, or as a memory file if it is large.
 
     Raises:
         PickleFailed: it, or something in it, cannot be pickled.
@@ -184,8 +185,8 @@ def dump_out_of_band(value: object, min_bytes: int) -> bytes | MemoryFile | OutO
 
 
 def dump_shared(value: object, uses: list[int] | None = None) -> bytes | MemoryFile | BorrowedValue:
-    """The arguments of a call as bytes or as a parcel. Large objects share a file with other calls that have the same
-    objects. `uses` is for `payload.dump_parts`.
+    """The arguments of a call as bytes or as a memory file. Large objects share a file with other calls that have the
+    same objects. `uses` is for `pickler.dump_parts`.
 
     Raises:
         PickleFailed: as `dump`.
@@ -303,13 +304,13 @@ def load(data: bytes | MemoryFile | BorrowedValue | OutOfBandPickle, *, is_own: 
 
 
 def locate_in(memory_file: MemoryFile, large: Sequence[Large]) -> list[Span] | None:
-    """The places of these objects in a parcel; None unless all were loaded from it, and are unchanged."""
+    """The places of these objects in a memory file; None unless all were loaded from it, and are unchanged."""
     return _received[memory_file].locate(large) if memory_file in _received else None
 
 
 def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple[bytes, list[int]]:
-    """A frame with the fields and values, and the descriptors of parcels among the values, which are sent beside it.
-    There are at most `max_files` descriptors. The frame contains the data of all further parcels."""
+    """A frame with the fields and values, and the descriptors of memory files among the values, which are sent beside
+    it. There are at most `max_files` descriptors. The frame contains the data of all further memory files."""
     filenos: list[int] = []
     packed: list[object] = []
     for value in values:
@@ -329,7 +330,7 @@ def pack(*fields: object, values: Sequence[object], max_files: int = 0) -> tuple
 
 
 def unpack(frame: bytes, filenos: Sequence[int] = ()) -> tuple[list[Any], list[Any]]:
-    """The fields and the values of a frame. The descriptors `filenos` belong to the parcels among the values."""
+    """The fields and the values of a frame. The descriptors `filenos` belong to the memory files among the values."""
     *fields, packed = msgpack.unpackb(frame)
     return fields, [
         _unpack_file(filenos, *value) if type(value) is list and type(value[0]) is int else value for value in packed
@@ -342,7 +343,7 @@ def _unpack_file(filenos: Sequence[int], number: int, size_bytes: int, *returned
 
 
 def view_of(memory_file: MemoryFile) -> memoryview:
-    """The bytes of a parcel, without a copy if possible."""
+    """The bytes of a memory file, without a copy if possible."""
     return _content(memory_file, mmap.MAP_PRIVATE)
 
 
@@ -361,7 +362,7 @@ def _content(memory_file: MemoryFile, flags: int) -> memoryview:
 
 
 def pieces_of(parts: Sequence[bytes], large: Sequence[Large]) -> list[Large]:
-    """The complete content of a parcel, in order."""
+    """The complete content of a memory file, in order."""
     table = msgpack.packb((sum(map(len, parts)), [(len(each), isinstance(each, bytes)) for each in large]))
     pieces: list[Large] = [_MAGIC + len(table).to_bytes(_SIZE_BYTES, "big") + table, *parts]
     end = sum(map(len, pieces))
@@ -372,7 +373,7 @@ def pieces_of(parts: Sequence[bytes], large: Sequence[Large]) -> list[Large]:
 
 
 def _read_table(content: memoryview) -> tuple[memoryview, list[Span]]:
-    """The pickle of a parcel, and the places of its large parts."""
+    """The pickle of a memory file, and the places of its large parts."""
     start = 1 + _SIZE_BYTES
     end = start + int.from_bytes(content[1:start], "big")
     pickled_bytes, sizes = msgpack.unpackb(content[start:end])

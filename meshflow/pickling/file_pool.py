@@ -51,7 +51,7 @@ class FilePool:
         self._max_bytes = max_bytes
         self._pid = os.getpid()
         self._files: deque[_PooledFile] = deque()
-        """A thread removes a file from here before it looks at it."""
+        """A thread removes a file from here before it checks it."""
 
     def __len__(self) -> int:
         return len(self._files)

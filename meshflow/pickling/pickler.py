@@ -3,7 +3,7 @@
 Nodes never unpickle this data; only the process that runs a task does.
 
 Definitions of a script are sent by value, and installed ones by name. This is cloudpickle's rule, because
-`sources/script.py` removes a loaded script and its neighbours from `sys.modules`. `packing/bundles.py` explains how
+`sources/script.py` removes a loaded script and its local modules from `sys.modules`. `packing/bundles.py` explains how
 tasks are pickled.
 """
 

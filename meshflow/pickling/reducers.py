@@ -1,8 +1,7 @@
 """Objects of scripts and notebooks that cloudpickle cannot send to another process correctly.
 
-Like `__reduce__`, each function here explains how to create one kind of object again in the other process.
-
-Classes that are sent by value, and their bases: a task finds the same subclasses and registries as its script.
+Like `__reduce__`, each function here explains how to create one kind of object again in the other process. A class that
+is sent by value keeps its subclasses and registries, so a task finds the same ones as its script.
 """
 
 import functools
@@ -32,7 +31,7 @@ def with_subclasses(kind: type, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
 
 @contextmanager
 def suppress_init_subclass(bases: Iterable[type]) -> Iterator[None]:
-    """Within the block, the user's classes among these bases are not told of a new subclass. An unpickled class is
+    """Within the block, the user's classes among these bases are not notified of a new subclass. An unpickled class is
     empty at first, and what `__init_subclass__` did with the original is sent too."""
     own = {each: vars(each)["__init_subclass__"] for base in bases for each in base.__mro__ if _has_subclass_hook(each)}
     for each in own:

@@ -96,7 +96,7 @@ def _empty_stdin() -> Iterator[None]:
 
 
 def check_client_allowed() -> None:
-    """Refuse to make a client if a script is imported to look at it.
+    """Refuse to make a client if a script is imported for inspection.
 
     Raises:
         OnlyImported: a script is being imported in this way.
@@ -133,8 +133,8 @@ def script_output_to_stderr() -> Iterator[None]:
 
 @contextmanager
 def redirect_output() -> Iterator[None]:
-    """Within the block, the output of a script, and of programs that it starts, goes to the stream that `script_output_to_stderr` has
-    selected."""
+    """Within the block, the output of a script, and of programs that it starts, goes to the stream that
+    `script_output_to_stderr` has selected."""
     if not _thread.prints_to_stderr:
         yield
         return

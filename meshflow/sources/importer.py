@@ -10,7 +10,7 @@ another process, this process imports the files.
 
 Invariants:
 1. A folder with the name of a snapshot is complete, and nobody changes it.
-2. After a snapshot was entered, all of it can be imported, and nothing of the previous one.
+2. After a snapshot was activated, all of it can be imported, and nothing of the previous one.
 """
 
 import linecache

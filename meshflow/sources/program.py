@@ -219,7 +219,8 @@ def _specs() -> dict[str, ModuleSpec]:
 
 
 class _SnapshotStamp:
-    """What a snapshot was made of, as far as a quick look shows it. `started_at`: the wall clock before it was made."""
+    """The times of the files of a snapshot, and the search path: a quick check whether it is current. `started_at`: the
+    wall clock before it was made."""
 
     def __init__(self, found: Snapshot, started_at: float) -> None:
         paths = dict.fromkeys(found.roots)
@@ -240,7 +241,7 @@ class _SnapshotStamp:
 
 
 class ProgramCode:
-    """The files from which functions of this program import when they are called on the mesh of one client. `keep`
+    """The files from which functions of this program import when they are called on the mesh of one client. `save`
     saves a snapshot in the mesh, and is called again when files have changed."""
 
     def __init__(self, save: Callable[[Snapshot], None]) -> None:
@@ -250,13 +251,13 @@ class ProgramCode:
         them are described together, so that a process that calls all functions has only one module of each name."""
         self._installed: set[str] = set()
         self._referenced_count = 0
-        """The number of entries of `payload.named` that were checked."""
+        """The number of entries of `pickler.referenced_modules` that were checked."""
         self._trailer_module_count = 0
         """The value of `module_count` when the trailer was created."""
         self._reload_count = 0
         self._is_script = _script() is not None
         self._saved, self._saved_until = "", 0.0
-        """The snapshot that the mesh has, and the time at which the mesh must be told again that it is needed."""
+        """The snapshot that the mesh has, and the time at which the mesh must be notified again that it is needed."""
         self._trailer = b""
         self._trailer_fields: tuple[Origin | None, ProcessEnvironment] = None, ProcessEnvironment({}, [])
         """What is in it, besides the values in modules."""
@@ -383,7 +384,7 @@ class ProgramCode:
                 return _encode_trailer(*self._trailer_fields)
         self._stamp = None if found is None else _SnapshotStamp(found, started_at)
         self._trailer_fields, values = (origin, program_environment), _module_values(found)
-        if not (is_same_snapshot and values.has_modules_of(self.values)):  # A look at all values takes long.
+        if not (is_same_snapshot and values.has_modules_of(self.values)):  # A scan of all values takes long.
             self.values = values
         return self._with_values()
 
@@ -437,7 +438,7 @@ def origin_of(code: bytes) -> Origin | None:
 
 
 def load_context(code: bytes) -> ProgramContext | None:
-    """Import from the files that a function brings, and create the circumstances of its program; None: the function
+    """Import from the files that a function brings, and apply the environment of its program; None: the function
     brings nothing."""
     if not (pickled := read_trailer(code, _MARK)):
         return None

@@ -3,8 +3,8 @@
 Invariants:
 1. The script is always compiled from its file. Neither an installed module with the same name nor an old `__pycache__`
    can replace it.
-2. After the import, neither the script nor its *neighbours* (modules and packages in its folder) are in `sys.modules`,
-   so the next import sees all changes. Neighbours that were imported before are restored.
+2. After the import, neither the script nor its *local modules* (modules and packages in its folder) are in
+   `sys.modules`, so the next import sees all changes. Local modules that were imported before are restored.
 3. While a script is imported, its folder is on `sys.path`: after the standard library (a workflow with the name
    `queue.py` must not break other modules), and before installed packages.
 """

@@ -15,7 +15,7 @@ A package that is installed in editable mode is included under its name, whereve
 
 Invariants:
 1. Equal names mean equal files under equal paths, wherever the roots are.
-2. The cost is limited, whatever the folders contain: in files looked at, files included, and bytes.
+2. The cost is limited, whatever the folders contain: in files scanned, files included, and bytes.
 """
 
 import logging
@@ -80,7 +80,7 @@ _ENVIRONMENT = ("pyvenv.cfg", "conda-meta")
 
 MOVED = "//="
 """Separates a file or folder from its path in the snapshot, if these do not follow from a root. Such an entry stands
-among the roots and contains no files, so that older nodes can import the module too."""
+among the roots and contains no files, so that nodes of version 0.1.0 can import the module too."""
 
 _PLUGINS = "importlib.metadata.entry_points"
 """Code that uses this function may import the entry points of any distribution."""
@@ -122,7 +122,7 @@ class Snapshot:
     name: str
     roots: tuple[str, ...]
     """The folders in which the files were found. Modules are imported from these folders."""
-    unpack_digests: Mapping[str, str]
+    digests: Mapping[str, str]
     """`{path: digest}`; paths begin with the number of the root."""
     packages: tuple[str, ...]
     """The top packages that have data files in them."""
@@ -206,8 +206,8 @@ def take_snapshot(
     pinned: "Mapping[str, PinnedFile]" = MappingProxyType({}),
 ) -> Snapshot:
     """The snapshot of the modules that can be imported from the folders. The first folder has priority. `script` is in
-    one of them. `loaded` are modules that are needed in any case. `is_complete`: include files that no code mentions, if
-    they are small. `only_imported`: of a large package, include only the imported modules. The files in `pinned` are
+    one of them. `loaded` are modules that are needed in any case. `is_complete`: include files that no code mentions,
+    if they are small. `only_imported`: of a large package, include only the imported modules. The files in `pinned` are
     included in their former state."""
     return _SnapshotBuilder(folders, _FEW_FILES if only_imported else MAX_FILES, pinned).build(
         script, loaded, include_all
@@ -239,8 +239,8 @@ def pop_shadowed_modules(
     script: str, folders: Iterable[str], others: Collection[str] = (), names: Iterable[str] = ()
 ) -> dict[str, ModuleType]:
     """Remove installed modules from `sys.modules` if the script imports other modules with their names, which are in
-    the folders. For example, the command line has loaded `click`. `data_files` are names of the standard library that are
-    treated in the same way. `names` are all modules in the folders, if the caller knows them."""
+    the folders. For example, the command line has loaded `click`. `data_files` are names of the standard library that
+    are treated in the same way. `names` are all modules in the folders, if the caller knows them."""
     found: dict[str, ModuleType] = {}
     for name in dict.fromkeys(map(_top_of, names or imports_of(script))):
         file = file_of(sys.modules.get(name))
@@ -273,7 +273,7 @@ _large_until: dict[tuple[str, ...], float] = {}
 
 
 class FileEntry(NamedTuple):
-    """A file that is there."""
+    """An existing file."""
 
     path: str
     state: os.stat_result
@@ -331,7 +331,7 @@ class _Package(NamedTuple):
 
 
 class _SnapshotBuilder:
-    """One snapshot in the making."""
+    """Collects the files of one snapshot."""
 
     def __init__(
         self,

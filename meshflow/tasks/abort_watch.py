@@ -11,7 +11,7 @@ def abort_watch(task_signal: TaskSignal) -> StopSignal | None:
     def is_aborted() -> bool:
         try:
             return task_signal.is_aborted
-        except RequestFailed:  # A node of an earlier build manages the run.
+        except RequestFailed:  # A node of version 0.1.0 manages the run.
             return False
 
     fileno = task_signal.stop_fileno()

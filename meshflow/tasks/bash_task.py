@@ -1,6 +1,7 @@
 """A task that runs a shell command.
 
-`process_group` runs the command, and `output` processes its output. This module has the options and their rules.
+`system/process_group.py` runs the command, and `system/output_stream.py` processes its output. This module has the
+options and their rules.
 
 Invariants:
 1. Callbacks run in the thread of the task, one at a time.

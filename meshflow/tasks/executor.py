@@ -96,4 +96,4 @@ def _mapping(fields: Mapping[str, Any], field: str) -> Any:
 
 
 Executor = StepExecutor
-"""Its name in earlier programs and in their pickles."""
+"""Its name in the programs and pickles of earlier versions."""

@@ -1,7 +1,8 @@
 """A task that runs commands with values of its run.
 
-`shell_template` inserts the values, and `process_group` runs a command and ends its processes. A `BashTask` passes
-everything to callbacks; this task needs none. It stops at the first command that fails, and returns the output.
+`shell_template.py` inserts the values, and `system/process_group.py` runs a command and ends its processes. A
+`BashTask` passes everything to callbacks; this task needs none. It stops at the first command that fails, and returns
+the output.
 """
 
 import os

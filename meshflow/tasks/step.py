@@ -26,7 +26,7 @@ from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileNames
 from meshflow.tasks.options import TaskOptions
 from meshflow.tasks.variables import Variables
-from meshflow.volumes.made_files import OUTPUTS_KEY, outputs_by_name, record_outputs
+from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name, record_outputs
 from meshflow.volumes.volume import Volume
 
 
@@ -228,9 +228,9 @@ class Step(BaseTask):
                 self.name,
                 {key: files if isinstance(files, tuple) else (files,) for key, files in outputs.items()},
             )
-            from meshflow.volumes import old_files  # Few steps need it.
+            from meshflow.volumes import stale_files  # Few steps need it.
 
-            old_files.warn_of_outputs(data, self.name)
+            stale_files.warn_of_outputs(data, self.name)
         return self._finalize_result(Action(data)).data
 
     def _checksums(self, data: MultiTaskData, variables: Variables) -> list[tuple[str, object]]:

@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from meshflow.volumes.kept_files import private_folder
+from meshflow.volumes.file_cache import private_folder
 
 RETENTION_DAYS = 7
 

@@ -95,7 +95,7 @@ def _load_yaml(file: BinaryIO) -> Any:
 
 
 def load_legacy_yaml(file: BinaryIO) -> Any:
-    """The first release, like PyYAML, wrote texts such as `12e3` without quotes."""
+    """Version 0.1.0, like PyYAML, wrote texts such as `12e3` without quotes."""
     import yaml
 
     text = _text_of(file)

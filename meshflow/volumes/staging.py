@@ -18,11 +18,11 @@ from pathlib import Path
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Kind
-from meshflow.volumes import kept_files, old_files
+from meshflow.volumes import file_cache, stale_files
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
 from meshflow.volumes.keys import ALL, covering, covers, is_tree
-from meshflow.volumes.made_files import OutputFiles, record_outputs
+from meshflow.volumes.output_files import OutputFiles, record_outputs
 from meshflow.volumes.storage import Draft, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
@@ -89,7 +89,7 @@ class Staging:
                 _log.warning(problem)
             if produced:
                 record_outputs(self._data, self._task, produced)
-                old_files.warn_of_outputs(self._data, self._task)
+                stale_files.warn_of_outputs(self._data, self._task)
 
     def _save_report(self, report: str | None, folder: Path) -> str:
         """Save one file on the volume. If this fails, return the reason."""
@@ -108,7 +108,7 @@ class Staging:
         try:
             yield
         finally:
-            kept_files.add([(path, sha256) for path, sha256, stamp in self._cacheable if _stamp(path) == stamp])
+            file_cache.add([(path, sha256) for path, sha256, stamp in self._cacheable if _stamp(path) == stamp])
 
     @cached_property
     def _earlier_outputs(self) -> OutputFiles:
@@ -133,7 +133,7 @@ class Staging:
             more = f" and {len(links) - 1} more" if len(links) > 1 else ""
             _log.warning("the input %r lacks links that lead to no file: %r%s", name, links[0], more)
         if found and others:
-            old_files.warn_of_input(self._task, wanted, [key for _, key in others])
+            stale_files.warn_of_input(self._task, wanted, [key for _, key in others])
         for storage, key in others:
             if not outputs.isdisjoint(covering(key)):
                 raise UsageError(

@@ -27,7 +27,7 @@ from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, WorkflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.volumes import kept_files
+from meshflow.volumes import file_cache
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem, put_file
 from meshflow.volumes.keys import RESERVED
@@ -124,7 +124,7 @@ class Storage:
         found = self._info(path, key)
         for _ in range(_TRIES):
             state = self._state(path, found)
-            if self.is_remote and (cached := kept_files.fetch(state, target, _settled_at(found))):
+            if self.is_remote and (cached := file_cache.fetch(state, target, _settled_at(found))):
                 self._copy_metadata(found, target)
                 return cached
             self._get(path, target, key)
@@ -155,7 +155,7 @@ class Storage:
                 if found["size"] != ref.size:
                     continue
                 state = self._state(path, found, ref.sha256)
-                if self.is_remote and kept_files.fetch(state, target) == (ref.size, ref.sha256):
+                if self.is_remote and file_cache.fetch(state, target) == (ref.size, ref.sha256):
                     self._copy_metadata(found, target, ref)
                     return
                 self._get(path, target, ref.key)
@@ -328,7 +328,7 @@ class Storage:
         seconds = changed_at if isinstance(changed_at, int | float) else time.time()
         # The last nanosecond shows a change even if it is within the same tick of the disk's clock as the original.
         os.utime(target, ns=(time.time_ns(), round(seconds * 1e6) * 1000 + 1))
-        mode = found["mode"] if self._is_local else getattr(ref, "mode", None)  # Older references have no permissions.
+        mode = found["mode"] if self._is_local else getattr(ref, "mode", None)  # Those of version 0.1.0 have none.
         if mode is not None:
             target.chmod(mode & _MODE | _OWNER_MODE)
 
@@ -390,7 +390,7 @@ class Storage:
 
     def _cache_checksum(self, state: str, sha256: str) -> None:
         if self.is_remote:
-            kept_files.record_checksum(state, sha256)
+            file_cache.record_checksum(state, sha256)
 
     def _missing(self, key: str) -> MissingFile:
         return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url})")

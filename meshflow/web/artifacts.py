@@ -35,7 +35,7 @@ from meshflow.session.runs.return_values import load_result, size_bytes, split_t
 from meshflow.strict_json import dumps
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.made_files import outputs_of, without_files
+from meshflow.volumes.output_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
 from meshflow.web.parts import MOST_BYTES, Part, inner_value, parts_of, parts_of_file, text_part
 

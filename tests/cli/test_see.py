@@ -24,7 +24,7 @@ from meshflow.protocol.records import (
     Value,
 )
 from meshflow.protocol.requests import Append, AskStop, UpdateRun
-from meshflow.volumes.made_files import OUTPUTS_KEY
+from meshflow.volumes.output_files import OUTPUTS_KEY
 from tests.cli.conftest import Run, as_terminal, document
 from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, OWNER, RECORD, RUN, batch, creation, printed, whole_run

@@ -21,8 +21,8 @@ def files() -> Iterator[FilePool]:
 
 def fill(files: FilePool, letter: bytes, size: int = SIZE, *, is_given_away: bool = False) -> int:
     """A file of one letter."""
-    parcel = (files.fill_writable if is_given_away else files.fill)([letter * size])
-    return os.dup(parcel.fileno)
+    memory_file = (files.fill_writable if is_given_away else files.fill)([letter * size])
+    return os.dup(memory_file.fileno)
 
 
 def inode(fileno: int) -> int:
@@ -32,8 +32,8 @@ def inode(fileno: int) -> int:
 
 @pytest.mark.parametrize("size", [10, SIZE])
 def test_pieces_lie_one_behind_the_other(files: FilePool, size: int) -> None:
-    parcel = files.fill([b"abc", memoryview(bytes(size)), b"de"])
-    assert parcel.flatten() == b"abc" + bytes(size) + b"de"
+    memory_file = files.fill([b"abc", memoryview(bytes(size)), b"de"])
+    assert memory_file.flatten() == b"abc" + bytes(size) + b"de"
 
 
 def test_a_file_that_nobody_has_is_filled_again(files: FilePool) -> None:
@@ -48,9 +48,9 @@ def test_a_file_that_nobody_has_is_filled_again(files: FilePool) -> None:
 
 def test_pieces_lie_one_behind_the_other_in_a_file_that_is_filled_again(files: FilePool) -> None:
     for size in (SIZE, SIZE - 5, SIZE - 7):
-        parcel = files.fill([b"abc", memoryview(bytes(size)), b"", b"de"])
-        assert parcel.flatten() == b"abc" + bytes(size) + b"de"
-        parcel.close()
+        memory_file = files.fill([b"abc", memoryview(bytes(size)), b"", b"de"])
+        assert memory_file.flatten() == b"abc" + bytes(size) + b"de"
+        memory_file.close()
         assert len(files) == 1
 
 

@@ -100,10 +100,10 @@ def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:
 
 def test_the_content_of_a_parcel_can_be_read_without_the_parcel() -> None:
     value = [np.arange(100_000), b"x" * 70_000, "text"]
-    content, parcel = LazyFile(*pickler.dump_parts(value, buffers.LARGE_BYTES)), buffers.dump(value)
-    assert isinstance(parcel, MemoryFile)
+    content, memory_file = LazyFile(*pickler.dump_parts(value, buffers.LARGE_BYTES)), buffers.dump(value)
+    assert isinstance(memory_file, MemoryFile)
     pieces = [content.read(start, min(4096, len(content) - start)) for start in range(0, len(content), 4096)]
-    assert b"".join(pieces) == parcel.flatten()
+    assert b"".join(pieces) == memory_file.flatten()
 
 
 def again(value: object) -> Any:

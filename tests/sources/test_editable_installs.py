@@ -18,23 +18,23 @@ TAKE = """
 import pickle, site, sys
 from pathlib import Path
 from meshflow.sources.importer import Origin
-from meshflow.sources.snapshot import taken
+from meshflow.sources.snapshot import take_snapshot
 
 site.addsitedir(str(Path("site-packages").resolve()))
 script = Path("flows/flow.py").resolve()
-found = taken(script, [str(script.parent)], is_whole=False)
+found = take_snapshot(script, [str(script.parent)], include_all=False)
 origin = Origin(found.name, found.roots, found.packages, left_out=found.left_out)
-sys.stdout.buffer.write(pickle.dumps((origin, found.packed()[0])))
+sys.stdout.buffer.write(pickle.dumps((origin, found.pack()[0])))
 """
 
 ENTER = """
 import pickle, sys
 from pathlib import Path
-from meshflow.sources import importer as entering
+from meshflow.sources import importer
 
 origin, files = pickle.load(sys.stdin.buffer)
-entering.provider = entering.Provider(lambda name: files, Path.cwd)
-entering.enter(origin)
+importer.provider = importer.SnapshotProvider(lambda name: files, Path.cwd)
+importer.activate(origin)
 import flow
 """
 

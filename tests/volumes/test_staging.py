@@ -14,7 +14,7 @@ from meshflow.tasks import FunctionTask, ShellTask
 from meshflow.tasks.step_result import StepFailed
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes import BadKey, MissingFile, Volume, load_file, save_file
-from meshflow.volumes.made_files import find_outputs
+from meshflow.volumes.output_files import find_outputs
 from meshflow.volumes.storage import Storage
 from tests.source_tree import ROOT
 from tests.tasks.task_fakes import FakeDocument

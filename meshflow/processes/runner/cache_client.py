@@ -12,7 +12,7 @@ from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, parts_name
 from meshflow.dependencies.check import are_valid_locally
 from meshflow.dependencies.observer import observer
-from meshflow.dependencies.places import CodeVersion, encode_record
+from meshflow.dependencies.paths import CodeVersion, encode_record
 from meshflow.errors import MeshflowError
 from meshflow.fingerprints.digest import digest_of
 from meshflow.ids import dag_run_name, workflow_of

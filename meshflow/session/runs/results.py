@@ -262,7 +262,7 @@ def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunF
     """The outputs of all completed steps, in the order of the tasks. If the results of a dag run were removed, its
     files are not known any more."""
     from meshflow.packing.datasets import load_data
-    from meshflow.volumes.made_files import outputs_of
+    from meshflow.volumes.output_files import outputs_of
 
     found: list[RunFile] = []
     for name, dag in view.dags.items():

@@ -19,7 +19,7 @@ from meshflow.session.runs.results import Pickle, available_results, failure_of,
 from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL
-from meshflow.volumes.made_files import find_outputs, without_files
+from meshflow.volumes.output_files import find_outputs, without_files
 
 if TYPE_CHECKING:
     from meshflow.views.run import DagView, RunView, TaskView

@@ -1,8 +1,8 @@
 """Finds the values in the user's modules that an import of their files may not give: what the script or program has
 set in them and in their classes, and what they have computed, such as a time. `module_values.py` sets them in tasks.
 
-The modules of a script are watched from their import (`WatchedModule`). A program has imported its modules before MeshFlow
-could look, so there everything simple is sent, except constants that the file shows (`unwatched_changes`).
+The modules of a script are watched from their import (`WatchedModule`). A program has imported its modules before
+MeshFlow could look, so there everything simple is sent, except constants that the file shows (`unwatched_changes`).
 """
 
 import ast

@@ -194,7 +194,7 @@ def _values(module: str) -> dict[str, Value]:
     found = pickler.loads(_by_module[module]) if _by_module.get(module) else {}
     if isinstance(found, Values):
         return found.pickled
-    return {name: Value(pickler.dumps(value), is_plain=True) for name, value in found.items()}  # From an earlier build.
+    return {name: Value(pickler.dumps(value), is_plain=True) for name, value in found.items()}  # From version 0.1.0.
 
 
 def _set_variable(module: ModuleType, dotted: str, value: Any, *, is_new: bool) -> tuple[object, object]:

@@ -95,8 +95,8 @@ def _restore(name: str, values: Values) -> None:
 
 
 def _sendable_settings(host_settings: Mapping[str, Values] | None) -> dict[str, Any]:
-    """The settings of this process, without seeds. `host_settings` are those that the program around a script had; None: it
-    is unknown which are its own."""
+    """The settings of this process, without seeds. `host_settings` are those that the program around a script had;
+    None: it is unknown which are its own."""
     found: dict[str, Any] = {}
     for name, (group, _, defaults) in sorted(_loaded.items()):
         if group.is_host_owned and host_settings is None:

@@ -9,7 +9,7 @@ import pytest
 
 from meshflow.dependencies import recording
 from meshflow.dependencies.check import are_valid_locally
-from meshflow.dependencies.places import CodeVersion
+from meshflow.dependencies.paths import CodeVersion
 from meshflow.protocol.dependencies import Kind, decode
 from meshflow.tasks.pipes import guard_pipes
 from tests.processes.supervisor_bench import SupervisorBench, data_of

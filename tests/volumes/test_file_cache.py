@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.tasks import ShellTask
-from meshflow.volumes import Volume, kept_files, save_file
+from meshflow.volumes import Volume, file_cache, save_file
 from meshflow.volumes.storage import Storage
 from tests.volumes.conftest import MakeVolume, Run
 
@@ -67,10 +67,10 @@ def test_what_is_not_the_same_any_more_comes_from_the_volume(
 
 
 def test_there_is_room_for_the_latest(tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kept_files, "_MAX_COUNT", 2)
+    monkeypatch.setattr(file_cache, "_MAX_COUNT", 2)
     for number in range(4):
         (tmp_path / "file").write_text(str(number))
-        kept_files.add([(tmp_path / "file", str(number))])
+        file_cache.add([(tmp_path / "file", str(number))])
         os.utime(scratch / f"meshflow-files-{os.getuid()}" / str(number), (number, number))
     assert sorted(path.name for path in scratch.glob("*/*")) == ["2", "3"]
 
@@ -79,5 +79,5 @@ def test_a_folder_that_others_could_write_to_is_not_used(tmp_path: Path, scratch
     (scratch / f"meshflow-files-{os.getuid()}").mkdir(mode=0o777)
     (scratch / f"meshflow-files-{os.getuid()}").chmod(0o777)
     (tmp_path / "file").touch()
-    kept_files.add([(tmp_path / "file", "0")])
+    file_cache.add([(tmp_path / "file", "0")])
     assert (tmp_path / "file").exists()

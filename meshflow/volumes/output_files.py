@@ -20,7 +20,7 @@ OUTPUTS_KEY = "meshflow.files"
 """The key in the data for the files that steps have made."""
 
 LEGACY_INPUTS_KEY = "meshflow.inputs"
-"""A key in the data of builds of format 1 and 2."""
+"""A key in the data that stores of format 1 and 2 contain."""
 
 Entries = dict[tuple[int, str, str], tuple[FileRef, ...]]
 """Files by number, task, and the key that the task has declared."""

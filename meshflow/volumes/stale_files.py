@@ -1,4 +1,4 @@
-"""Names the files in a step's folders that are not of its run. They are never removed, because they may be measured
+"""Warns of the files in a step's folders that are not of its run. They are never removed, because they may be measured
 data, or the results of other samples."""
 
 import logging
@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from meshflow.models.task_data import MultiTaskData
 from meshflow.volumes.keys import format_keys
-from meshflow.volumes.made_files import OUTPUTS_KEY, outputs_by_name, outputs_of
+from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name, outputs_of
 from meshflow.volumes.storage import Storage, VolumeFailed
 
 _log = logging.getLogger(__name__)

@@ -34,8 +34,8 @@ def record_checksum(state: str, sha256: str) -> None:
 
 
 def fetch(state: str, target: Path, changed_at: float = 0.0) -> tuple[int, str] | None:
-    """Copy the file with this `state` (see `record_checksum`) into a new one. Returns its size and checksum, or None if it is not
-    here. Notes count only if they are later than `changed_at`, in seconds since the epoch."""
+    """Copy the file with this `state` (see `record_checksum`) into a new one. Returns its size and checksum, or None if
+    it is not here. Notes count only if they are later than `changed_at`, in seconds since the epoch."""
     with suppress(OSError):
         folder = _folder()
         link = folder / f"@{state}"
