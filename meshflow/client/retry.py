@@ -159,7 +159,8 @@ class PlannedRetry:
     def __str__(self) -> str:
         """The tasks that will run again and the reasons, and any doubts."""
         started = f", and the dags that they start: {', '.join(self._plan.sub_dags)}" if self._plan.sub_dags else ""
-        summary = f"runs again: {'; '.join(_format_reasons(self.again)) or 'nothing'}{started}. Tasks that keep their results: "
+        reasons = "; ".join(_format_reasons(self.again)) or "nothing"
+        summary = f"runs again: {reasons}{started}. Tasks that keep their results: "
         code = f"The code is that of the old run: {self.note}.\n" if self.note else ""
         versions = f", made with {', '.join(self.other_versions)}" if self.kept_count and self.other_versions else ""
         reusing = ", ".join(self._plan.reusing)

@@ -166,7 +166,8 @@ def load_registered(client: Session, registration: Registration) -> tuple[Mappin
         return description, {name: ShippedFlow.from_plain(name, plain) for name, plain in flows.items()}
     except Exception as exc:  # It may import missing modules.
         raise RegisteredFlowUnreadable(
-            f"flow {registration} cannot be loaded here: {pickler.format_error(exc)}; install the packages that it imports"
+            f"flow {registration} cannot be loaded here: {pickler.format_error(exc)}; "
+            "install the packages that it imports"
         ) from exc
 
 

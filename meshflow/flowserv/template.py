@@ -170,8 +170,8 @@ def _entries(flow: Mapping[str, Any]) -> list[Entry]:
     open_count = own.count(None)
     if unassigned and not open_count:
         raise BadTemplate(
-            f"workflow.files has the outputs {', '.join(map(repr, unassigned))}, but no step has them; add them to the files "
-            "of the step that writes them"
+            f"workflow.files has the outputs {', '.join(map(repr, unassigned))}, but no step has them; add them to "
+            "the files of the step that writes them"
         )
     shared = [ALL] if open_count > 1 and (available or wanted) else []
     entries = []

@@ -119,8 +119,8 @@ class KnownHost:
         if known and key not in (each.key for each in known):
             old = next((each for each in known if each.kind == kind), known[0])
             raise HostKeyRefused(
-                f"{description} has changed: it is not the one in {old.file}, line {old.line}. Somebody may pose as the "
-                f"server. If its administrator confirms the new key, run this on {os.uname().nodename}: "
+                f"{description} has changed: it is not the one in {old.file}, line {old.line}. Somebody may pose as "
+                f"the server. If its administrator confirms the new key, run this on {os.uname().nodename}: "
                 f"{shlex.join(['ssh-keygen', '-f', old.file, '-R', self.name])}"
             )
         return bool(known)

@@ -264,8 +264,8 @@ class Storage:
                 uploaded_bytes = self._fs.info(draft.path)["size"]
                 if uploaded_bytes != size:
                     raise VolumeFailed(
-                        f"file {key!r} has {size} bytes, of which {uploaded_bytes} arrived on volume {self._volume.name!r}; "
-                        "check that there is room on it"
+                        f"file {key!r} has {size} bytes, of which {uploaded_bytes} arrived on volume "
+                        f"{self._volume.name!r}; check that there is room on it"
                     )
             except BaseException:
                 self.discard(draft)
