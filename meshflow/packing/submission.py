@@ -127,19 +127,17 @@ def pack(
         given = rebase_arguments(workflow.parameters, given, base_folder, script.working_folder)
     native = {name: encode(value, name) for name, value in workflow.parameters.document(given).items()}
     persist = not workflow.clear_data_store
-    with working_in(base_folder), nullcontext() if script is None else script.import_context():
-        built = workflow.make_dags(given)
+    import_context = nullcontext if script is None else script.import_context
+    with working_in(base_folder), import_context():
+        dags = workflow.make_dags(given)
         code = code or _code_of(workflow, warm)
         if program_code is not None:
-            environment, own = (
-                {**program_code.environment, **code.environment},
-                {**program_code.settings, **code.settings},
-            )
-            code = code._replace(environment=environment, settings=own)
-        dags = {
-            name: _definition(workflow.name, dag, max_bytes, persist, code, base_folder) for name, dag in built.items()
+            environment = {**program_code.environment, **code.environment}
+            code = code._replace(environment=environment, settings={**program_code.settings, **code.settings})
+        definitions = {
+            name: _definition(workflow.name, dag, max_bytes, persist, code, base_folder) for name, dag in dags.items()
         }
-    _check_files(workflow.name, [*built.values()], workflow.parameters.document(given))
+    _check_files(workflow.name, [*dags.values()], workflow.parameters.document(given))
     submitted = workflow.submitted_as(given)
     if submitted is not None:
         installed = () if code.snapshot is None else code.snapshot.installed
@@ -150,15 +148,16 @@ def pack(
         name=workflow.name,
         queue=workflow.queue,
         dags=tuple(dags),
-        autostart=tuple(name for name, dag in dags.items() if dag.spec.autostart),
-        dag_queues=tuple(dag.spec.queue for dag in dags.values()),
+        autostart=tuple(name for name, dag in dags.items() if dag.autostart),
+        dag_queues=tuple(dag.queue for dag in dags.values()),
         clear_data_store=workflow.clear_data_store,
         submitted=submitted,
         imported=_imported_paths(code),
     )
     recipe = Recipe(workflow, given, base_folder, code)
-    import_context = nullcontext if workflow.script is None else workflow.script.import_context
-    return Submission(spec, dags, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context)
+    return Submission(
+        spec, definitions, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context
+    )
 
 
 def _code_of(workflow: Workflow, warm: bool) -> CodeSource:

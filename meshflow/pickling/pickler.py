@@ -308,7 +308,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, type) and lacks_id(obj):
             guard_classes()
             class_states.local_classes.add(obj)
-            import_module("meshflow.fingerprints.class_ids").identify(obj)  # It describes classes by pickling.
+            import_module("meshflow.fingerprints.class_ids").assign_id(obj)  # It describes classes by pickling.
         if annotations.ARE_LAZY and isinstance(obj, type | FunctionType):
             reduced = reducers.reduce_annotated(obj, super().reducer_override)
         else:
