@@ -38,7 +38,7 @@ vars(sys.modules["__main__"]).setdefault("__file__", str(Path(pytest.__file__).w
 @pytest.fixture(scope="module", autouse=True)
 def _own_modules_only() -> None:
     """Calls carry each module whose objects this process has ever pickled. Those of other files are not needed."""
-    pickler.named.clear()
+    pickler.referenced_modules.clear()
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
