@@ -129,7 +129,7 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
             os.dup2(pipe, fileno)
             os.close(pipe)
         progress = Progress(endpoints.progress)
-        jobs, channel = socket.socket(fileno=endpoints.jobs), socket.socket(fileno=endpoints.channel)
+        jobs, channel = _NodeSocket(fileno=endpoints.jobs), _NodeSocket(fileno=endpoints.channel)
         link = node_link = NodeLink(jobs, channel, progress)
         module_count = len(sys.modules)
         runner.attach(link, progress)
@@ -143,6 +143,15 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
         exit.exit_quickly(module_count)
     except Terminated:
         _exit_terminated()
+
+
+class _NodeSocket(socket.socket):
+    """A connection to the node. It stays open until the process ends, because threads and exit handlers may use it."""
+
+    __slots__ = ()
+
+    def __del__(self) -> None:
+        """Python would warn of an unclosed socket, in the output of the user's task."""
 
 
 def _is_readable(jobs: socket.socket) -> bool:

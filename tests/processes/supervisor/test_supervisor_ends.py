@@ -278,3 +278,19 @@ def test_a_template_that_cannot_start_fails_the_tasks_with_the_reason(
 
     monkeypatch.undo()
     assert data_of(bench.run(lambda *_: None)) == {}
+
+
+def test_a_forked_child_that_exits_does_not_warn_of_the_connection_to_the_node(bench: SupervisorBench) -> None:
+    def fork(*_: Given) -> None:
+        import warnings
+
+        if not (child := os.fork()):
+            warnings.simplefilter("always")
+            print("child", file=sys.stderr)
+            sys.exit(0)
+        os.waitpid(child, 0)
+
+    attempt = bench.start(fork)
+
+    assert bench.end(attempt).state is State.COMPLETED
+    assert bench.printed(attempt, "stderr").split() == ["child"]
