@@ -42,8 +42,8 @@ check: lint ## Format, lint, types and house rules, without changing anything
 	@$(BIN)/mypy
 	@$(PYTEST) tests/test_tidy.py
 
-# The tests of these folders start processes or servers, or simulate a mesh. Elsewhere, such tests have a marker.
-NOT_UNIT := $(addprefix tests/,containers libraries notebooks processes sim system volumes)
+# The tests of these folders start processes or servers, fuzz, or simulate a mesh. Elsewhere, such tests have a marker.
+NOT_UNIT := $(addprefix tests/,containers fuzz libraries notebooks processes sim system volumes)
 
 unit: WORKERS = auto
 unit: $(VENV)/.test ## Run the tests that need no mesh, server or long simulation: in a minute

@@ -7,7 +7,7 @@ from collections.abc import Generator
 from pathlib import Path
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 
 from meshflow.pickling import pickler
@@ -41,6 +41,13 @@ def _own_modules_only() -> None:
     pickler.referenced_modules.clear()
 
 
+@pytest.fixture
+def without_suite(monkeypatch: pytest.MonkeyPatch) -> None:
+    """For tests that play a program or a prompt, which would take the hundreds of modules of this suite along."""
+    for name in [name for name in sys.modules if name.partition(".")[0] in ("tests", "benchmarks", "examples")]:
+        monkeypatch.delitem(sys.modules, name)
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--require",
@@ -66,7 +73,17 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+_SERVERS = frozenset({"mongod", "redis"})
+"""Fixtures that start a server."""
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Workers take whole files in this order. Those with long tests come first, so that all workers end together."""
-    long_files = {item.path for item in items if item.get_closest_marker("system") or item.get_closest_marker("slow")}
-    items.sort(key=lambda item: item.path not in long_files)
+    """Mark as slow the simulations, the property-based tests and those with a server. Then put the files with a mesh
+    first, and those with slow tests next: workers take whole files in this order, and so they end together."""
+    for item in items:
+        is_generated = item.path.parent.name == "sim" or is_hypothesis_test(getattr(item, "obj", None))
+        if is_generated or not _SERVERS.isdisjoint(getattr(item, "fixturenames", ())):
+            item.add_marker("slow")
+    with_mesh, slow = ({item.path for item in items if item.get_closest_marker(name)} for name in ("system", "slow"))
+    items.sort(key=lambda item: 0 if item.path in with_mesh else 1 if item.path in slow else 2)

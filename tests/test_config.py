@@ -397,6 +397,7 @@ def test_the_limits_of_a_node_are_those_of_its_settings() -> None:
 # --- what is not YAML, and what is not shown ---
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "text", ["a: \x05", "a: 2026-99-99", "a: !!timestamp x", "a: !!int ''", "? [a]\n: 1", "[" * 5000]
 )

@@ -124,6 +124,7 @@ def settings(*, of_users: bool) -> Iterator[tuple[str, bool]]:
                         yield f"{node.name}.{ast.unparse(field.target)}", isinstance(following, ast.Expr)
 
 
+@pytest.mark.slow
 def test_every_setting_of_users_is_in_the_manual() -> None:
     words = words_in_code(document("docs/configuration.md"))
     names = [name for name, _ in settings(of_users=True)]
@@ -131,6 +132,7 @@ def test_every_setting_of_users_is_in_the_manual() -> None:
     require([name for name in names if name.rpartition(".")[2] not in words], "docs/configuration.md, as code")
 
 
+@pytest.mark.slow
 def test_every_other_setting_has_a_docstring() -> None:
     require([name for name, has_docstring in settings(of_users=False) if not has_docstring], "a docstring")
 

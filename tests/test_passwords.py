@@ -107,6 +107,7 @@ def test_other_texts_stay(text):
     assert hide_passwords(text) == text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "piece", ["://", "a://a:", "a:", "a", "@", "@a.", "?a", "password=", "password='", "password={", " a:b", ",a", "1"]
 )

@@ -8,6 +8,8 @@ import pytest
 
 from meshflow.rare_collection import Collector, RareCollection
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def setting() -> Iterator[tuple[int, int, int]]:

@@ -108,6 +108,7 @@ def test_a_circle_is_named_and_an_abyss_is_refused() -> None:
         jsonable(deep)
 
 
+@pytest.mark.slow
 def test_tables_of_pandas_keep_their_index() -> None:
     pd = pytest.importorskip("pandas")
     frame = pd.DataFrame({"scan": ["a", "b"], "T": [1, 2], "x": [0.5, math.nan]})

@@ -10,6 +10,8 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
+import pytest
+
 from tests.source_tree import ROOT, Module, check, imports, modules, refuse
 
 EXECUTORS = ("eval", "exec", "compile", "__import__")
@@ -33,6 +35,7 @@ def loaded_by_a_node() -> list[str]:
     return done.stdout.split()
 
 
+@pytest.mark.slow
 def test_what_a_node_has_loaded_holds_nothing_of_ours_that_unpickles() -> None:
     loaded = loaded_by_a_node()
     assert "meshflow.node.serve" in loaded

@@ -122,6 +122,7 @@ def test_mistakes_are_refused_at_once(
         client.on(*arguments, **options)
 
 
+@pytest.mark.slow
 def test_without_traces_and_alerts_nothing_is_loaded_for_them() -> None:
     program = """\
 import sys, meshflow.client.client, meshflow.session.runs.creation

@@ -178,6 +178,7 @@ def test_what_was_handed_out_is_taken_back_if_a_node_fails_after_all(way: FakeWa
     assert all(each.ring.keys == ring.keys == (OLD,) for each in way.nodes_there)
 
 
+@pytest.mark.slow
 def test_a_node_that_never_confirms_stops_the_change_before_anything_is_cut(way: FakeWay) -> None:
     changing, ring = change(way)
     new, _ = changing.add()

@@ -117,6 +117,7 @@ def test_a_mongodb_that_is_not_there_need_not_be(monkeypatch: pytest.MonkeyPatch
     assert "leave out the section 'store'" in caught.value.hint
 
 
+@pytest.mark.slow
 def test_without_nodes_the_functions_answer_from_the_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for folder in ("STATE", "RUNTIME"):
         monkeypatch.setenv(f"MESHFLOW_{folder}_DIR", str(tmp_path / folder))

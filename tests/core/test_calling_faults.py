@@ -10,6 +10,8 @@ from meshflow.ids import NodeId, calls_of
 from tests.core.calling_actors import Client
 from tests.core.calling_world import DEADLY, World
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(300 if os.environ.get("MESHFLOW_LONG") else 3)
 SHORT, OTHER, URGENT = Function("1", "short"), Function("2", "other"), Function("3", "urgent", priority=1)
 TIMED = Function("4", "timed", timeout_s=10.0)

@@ -122,6 +122,7 @@ def test_swim_3_1_every_ping_is_answered() -> None:
     assert machine(ANN).handle(ANN, Probe(9), 1.0) == [Send(ANN, ProbeAck(9))]
 
 
+@pytest.mark.slow
 def test_swim_3_1_the_time_to_first_detection_does_not_depend_on_the_size() -> None:
     """The expected number of periods in which a failed member is not pinged by anyone is the same in any group: whole
     periods up to the one that detects it are e/(e-1), 1.58, in the mean. Members that are not in step ping it after 1

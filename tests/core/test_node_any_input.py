@@ -159,6 +159,7 @@ def test_nothing_that_anybody_sends_raises(steps: list[tuple[NodeId, Message, fl
     assert noding.node.status.member.id == ME
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind", [Signal, Reports, Holding, Work, Owned, SignalAnswer, StoreAsk], ids=lambda kind: kind.__name__
 )

@@ -288,6 +288,7 @@ def test_a_run_that_is_removed_meanwhile_is_not_retried_or_is_retried_wholly(ste
         assert old.perform(LoadRun(NEW)) == whole.perform(LoadRun(NEW))
 
 
+@pytest.mark.slow
 def test_long_logs_are_written_in_batches() -> None:
     names = " ".join(f"t{index}" for index in range(10_000))
     spec = dag(names)

@@ -109,6 +109,7 @@ def fingerprints_in(folder: Path, script: str = SCRIPT, helpers: str = HELPERS, 
     return {task.name: fingerprints.of(task)[0] for task in tasks}
 
 
+@pytest.mark.slow
 def test_what_the_same_code_makes_is_the_same_in_every_process(tmp_path: Path) -> None:
     found = fingerprints_in(tmp_path)
     assert all(found.values())
@@ -124,6 +125,7 @@ def test_what_the_same_code_makes_is_the_same_in_every_process(tmp_path: Path) -
         assert done.stdout.strip() == str(found)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "changed"),
     [

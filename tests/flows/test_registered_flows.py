@@ -132,6 +132,7 @@ for name in sys.argv[2:]:
 """
 
 
+@pytest.mark.slow
 def test_content_is_the_same_in_every_process_and_folder(tmp_path: Path, config: object) -> None:
     """Otherwise each registration would be a new version."""
     (other := tmp_path / "other/place").mkdir(parents=True)

@@ -62,6 +62,7 @@ def test_another_result_is_another_record(store_client: Client) -> None:
     assert len(saved_results("a", client=store_client, limit=3)) == 3
 
 
+@pytest.mark.slow
 def test_arrays_and_numbers_of_numpy_come_back(store_client: Client) -> None:
     """Also those too large for a document of MongoDB."""
     arrays = {

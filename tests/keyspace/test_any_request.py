@@ -18,6 +18,7 @@ WORDS = b"""
 WORDS += [b"", b"\xff\0\n", b"x" * 300]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_no_request_raises(seed: int) -> None:
     rng = random.Random(seed)

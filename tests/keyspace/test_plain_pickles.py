@@ -143,6 +143,7 @@ def test_pickles_that_are_too_large_are_refused() -> None:
         read(pickle.dumps("x" * MAX_BYTES))
 
 
+@pytest.mark.slow
 def test_a_pickle_that_nests_deeply_does_not_end_the_process() -> None:
     """To hash or to show a tuple in a tuple in a tuple... takes more stack than there is."""
     program = """if True:

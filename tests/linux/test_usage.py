@@ -24,6 +24,7 @@ def busy(size_bytes):
     return lambda *_: exec(source, {})
 
 
+@pytest.mark.slow
 def test_each_task_of_a_process_has_its_own_time_and_peak(bench):
     large, small = (bench.run(busy(size)).usage for size in (150 * MB, 0))
     assert min(large.cpu_s, small.cpu_s) >= 0.1

@@ -22,6 +22,8 @@ from tests.network.loopback import KEY, LOOPBACK, OTHER_KEY, SETTINGS, node_id
 from tests.patience import PATIENCE_S
 from tests.store.contract import StoreContract, StoreFactory
 
+pytestmark = pytest.mark.slow
+
 _RUN = RunId("5f" * 12)
 _SMALL = TransportSettings(max_message_bytes=10_000, linger_s=0.1)
 

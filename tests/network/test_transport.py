@@ -33,6 +33,7 @@ def loopback() -> Iterator[Loopback]:
 # --- messages between nodes ---
 
 
+@pytest.mark.slow
 def test_ten_thousand_messages_arrive_in_order_both_ways(loopback: Loopback) -> None:
     one, two = loopback.pair()
     for number in range(10_000):
@@ -276,6 +277,7 @@ def test_without_sockets_to_spare_messages_are_dropped_and_the_limit_is_named(lo
     loopback.run(until=lambda: node.send(peers[-1].me, Probe(2)))
 
 
+@pytest.mark.slow
 def test_a_client_that_does_not_read_loses_what_does_not_fit_and_holds_up_nobody(loopback: Loopback) -> None:
     settings = TransportSettings(max_queued_messages=5, linger_s=0.01)
     node = loopback.node(settings=settings)

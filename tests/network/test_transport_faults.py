@@ -310,6 +310,7 @@ def test_a_client_that_is_gone_leaves_no_way_to_it_and_somebody_is_known_to_have
     assert not node.lost_any()
 
 
+@pytest.mark.slow
 def test_a_peer_that_is_only_silent_is_not_reported(loopback: Loopback) -> None:
     """It may be stopped for a moment; how long to wait is for the membership to say."""
     node = loopback.node(settings=HASTY)
@@ -325,6 +326,7 @@ def test_a_peer_that_is_only_silent_is_not_reported(loopback: Loopback) -> None:
     assert node.problems() == []
 
 
+@pytest.mark.slow
 def test_a_peer_whose_port_takes_in_nobody_is_reported(loopback: Loopback) -> None:
     """As behind a firewall, while the peer may be heard. Here the queue of those who wait for the port is full."""
     node = loopback.node(settings=HASTY)

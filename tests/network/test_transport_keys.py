@@ -148,6 +148,7 @@ def test_what_is_held_back_waits_and_then_arrives_in_order(loopback: Loopback) -
     assert [each for each in loopback.messages(two) if isinstance(each, Demand)] == [Demand(n, 0) for n in range(3)]
 
 
+@pytest.mark.slow
 def test_changing_keys_again_and_again_leaves_no_descriptors_behind(loopback: Loopback) -> None:
     one, two = loopback.pair()
     counts = []

@@ -26,6 +26,7 @@ def arguments(data: Any) -> Any:
     return load(data)[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "value",
     [

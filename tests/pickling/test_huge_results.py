@@ -17,6 +17,8 @@ from meshflow.pickling.buffers import HUGE_BYTES, BorrowedValue, LazyFile, Movin
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.move import Move
 
+pytestmark = pytest.mark.slow
+
 MB = 1024 * 1024
 
 

@@ -117,6 +117,7 @@ def test_packing_twice_gives_the_same_digests(pack: Pack, script: ModuleType) ->
     assert pack(*functions) == pack(*functions)
 
 
+@pytest.mark.slow
 def test_ten_thousand_tasks_with_one_callback_pickle_it_once(
     script: ModuleType, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -86,6 +86,7 @@ def test_rows_of_a_map_wait_each_for_its_own(calls: Calls, sender: FakeSender) -
     assert len(made) == 3
 
 
+@pytest.mark.slow
 def test_an_error_is_handed_on_at_once_through_any_number_of_calls(calls: Calls, sender: FakeSender) -> None:
     first = futures.Future[int]()
     last = first

@@ -116,6 +116,7 @@ def _end(some: list[CallFuture[int]]) -> None:
             each.set_result(index)
 
 
+@pytest.mark.slow
 def test_whoever_comes_in_the_very_moment_of_the_end_is_not_left_waiting() -> None:
     """Two threads, one that waits and one that ends, begin together, again and again."""
     for number in range(2000):

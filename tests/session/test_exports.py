@@ -86,6 +86,7 @@ def test_what_does_not_fit_is_refused_and_the_old_file_stays(
     assert [each.read_text() for each in tmp_path.iterdir()] == ["old"]
 
 
+@pytest.mark.slow
 def test_a_table_of_pandas_keeps_its_index_in_each_format(tmp_path: Path) -> None:
     pd = pytest.importorskip("pandas")
     pytest.importorskip("pyarrow")

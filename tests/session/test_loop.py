@@ -152,6 +152,7 @@ def test_if_the_thread_fails_no_call_hangs(start: Callable[..., ClientLoop], mon
         too_late.result(0.0)
 
 
+@pytest.mark.slow
 def test_a_program_whose_mesh_does_not_answer_is_told_once(
     start: Callable[..., ClientLoop], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,6 +14,8 @@ from meshflow.dependencies.states import module_state
 from meshflow.sources.snapshot import take_snapshot, unpack_files
 from tests.skips import needs
 
+pytestmark = pytest.mark.slow
+
 TAKE = """
 import pickle, site, sys
 from pathlib import Path

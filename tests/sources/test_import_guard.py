@@ -49,6 +49,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program", ["meshflow.Client().submit(measure)", "meshflow.shared_client().submit(measure)", ASYNC]
 )

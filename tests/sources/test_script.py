@@ -352,6 +352,7 @@ NEIGHBOURS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", NEIGHBOURS)
 def test_functions_of_a_script_and_of_its_neighbours_are_shipped_by_value(kind: str, write_script: WriteScript) -> None:
     for name, text in NEIGHBOURS[kind].items():

@@ -22,6 +22,7 @@ def on_host(monkeypatch: pytest.MonkeyPatch):
     return lambda name: monkeypatch.setattr(host_file, "_here", lambda: name)
 
 
+@pytest.mark.slow
 def test_each_host_has_an_embedded_store_of_its_own_in_a_shared_home(tmp_path: Path, on_host) -> None:
     path = tmp_path / "store.sqlite"
     for host in ("a", "b"):

@@ -16,6 +16,7 @@ from tests.store.contract_base import ask, create
 HERE = socket.gethostname()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("url", ["", "embedded", "sqlite://{path}", "{path}", "store.sqlite", "./store.sqlite"])
 def test_these_mean_a_sqlite_file(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)

@@ -70,6 +70,7 @@ def test_a_file_that_was_made_without_this_keeps_its_size_and_uses_the_space_aga
     assert sizes[-1] < 1.05 * sizes[0]
 
 
+@pytest.mark.slow
 def test_no_sweep_keeps_others_waiting_for_long_however_large_the_run(store: SqliteStore) -> None:
     fill(store, tasks=20_000, blobs=400)
     ask(store, RemoveRun(RUN))

@@ -17,6 +17,8 @@ from itertools import count
 from pathlib import Path
 from typing import Any, assert_never
 
+import pytest
+
 from meshflow.errors import StoreUnavailable
 from meshflow.ids import RunId
 from meshflow.protocol.records import State, Stop
@@ -225,6 +227,7 @@ def test_every_kind_of_write_of_a_node_is_in_the_play() -> None:
     }, kinds  # and ForgetNode, which is a node's last word; RemoveRun, which no node asks for
 
 
+@pytest.mark.slow
 def test_a_lost_reply_changes_nothing_whichever_it_was() -> None:
     assert_same_whatever_is_lost(MemoryStore, 1)
 

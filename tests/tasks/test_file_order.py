@@ -82,6 +82,7 @@ def test_another_dag_is_before_a_step_only_if_something_can_wait_for_it() -> Non
     Step.check_order("flow", [Dag("a", schema={writer: None}), Dag("b", autostart=False, schema={reader: None})], {})
 
 
+@pytest.mark.slow
 def test_a_long_row_of_steps_is_checked_quickly() -> None:
     steps = [step(f"s{at}", [f"out/{at // 2}", "raw/"] if at else [], [f"out/{at}"]) for at in range(10_000)]
     check(dict(pairwise([*steps, step("merge", ["out/"])])))

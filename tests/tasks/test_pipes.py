@@ -49,7 +49,7 @@ def shell(request: pytest.FixtureRequest, tmp_path: Path) -> Shell:
         ("(exit 3) | true", 3),
         ("sh -c 'kill -9 $$' | cat", 137),
         ("grep a missing | cat", 2),
-        ("ls missing | cat", 2),
+        ("sort missing | cat", 2),
         ("/bin/true $(false | cat)", 1),
         ("{ (exit 3) | cat; } >a 2>b </dev/null", 3),
         ("no-such-program | cat", 127),

@@ -62,6 +62,7 @@ def test_an_unknown_command_and_a_signal_have_the_codes_of_the_shell(run: Run) -
     assert str(failure.value) == "task 'task' ended with code -9 (Killed)"
 
 
+@pytest.mark.slow
 def test_a_list_may_be_longer_than_an_argument(run: Run, data: MultiTaskData) -> None:
     data["files"] = [f"/data/run/{number:060}.dat" for number in range(5000)]
     assert said(run, "ls $files 2>&1 | wc -l") == "5000"
@@ -140,6 +141,7 @@ def test_22_two_dollars_are_one_for_the_shell(run: Run, monkeypatch: pytest.Monk
     assert said(run, ["echo", "$$HOME"]) == "$HOME"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", AWKWARD)
 def test_22_a_value_is_one_argument_whatever_it_contains(run: Run, data: MultiTaskData, value: str) -> None:
     data["x"] = value

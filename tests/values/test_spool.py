@@ -151,6 +151,7 @@ def test_a_value_that_cannot_be_read_back_is_none_and_is_said(
     assert "cannot be read back" in caplog.text
 
 
+@pytest.mark.slow
 def test_20000_results_whose_owner_is_gone_take_no_more_memory_than_allowed(spool: FileSpool) -> None:
     """200 MB of results; 64 MB without the spool would be all that fits."""
     outbox = Outbox(RUN, ANN, 1, 1, backlog=Backlog(spool, 8 * 1024 * 1024))

@@ -19,6 +19,8 @@ from meshflow.protocol.jobs import BatchJob, ChainJob, InstanceJob, LeaseJob, Pa
 from meshflow.protocol.messages import Message
 from meshflow.protocol.structs import TAG_OF, TAGS
 
+pytestmark = pytest.mark.slow
+
 MAX_BYTES = 1 << 20
 repeatable = settings(derandomize=True, deadline=None)
 MESSAGES: tuple[type, ...] = typing.get_args(Message)

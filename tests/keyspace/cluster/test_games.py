@@ -3,6 +3,8 @@
 import random
 from functools import partial
 
+import pytest
+
 from tests.keyspace.cluster.world import Client, Node, World
 
 
@@ -93,6 +95,7 @@ class Game:
         return {int(each) for key in self.keys for each in client.ask("LRANGE", key, 0, -1)}
 
 
+@pytest.mark.slow
 def test_every_element_is_popped_or_still_there() -> None:
     game = Game(0)
     game.world.run(10.0)
