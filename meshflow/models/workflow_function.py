@@ -166,7 +166,7 @@ def without_parts(found: Sequence[T]) -> list[T]:
     """The dags and workflow functions of a script, except the functions that are only parts of others."""
     functions = [each for each in found if isinstance(each, WorkflowFunction)]
     parts: dict[object, Sequence[object]] = {each: each.parts() for each in functions} if len(functions) > 1 else {}
-    inner = [part for outer, of in parts.items() for part in of if outer not in parts.get(part, ())]
+    inner = [part for outer, own in parts.items() for part in own if outer not in parts.get(part, ())]
     return [each for each in found if each not in inner]
 
 

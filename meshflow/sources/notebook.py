@@ -98,8 +98,8 @@ def _frame(file: str, line: int, name: str, inner: TracebackType | None) -> Trac
     code = code.replace(co_name=name, co_qualname=name, co_firstlineno=first)
     try:
         exec(code, {"__name__": name})
-    except StopIteration as made:
-        trace = made.__traceback__ and made.__traceback__.tb_next
+    except StopIteration as raised:
+        trace = raised.__traceback__ and raised.__traceback__.tb_next
         return trace and TracebackType(inner, trace.tb_frame, trace.tb_lasti, trace.tb_lineno)
     return None
 

@@ -250,7 +250,7 @@ class Staging:
                 storage.discard(draft)
             raise
         produced = {output: tuple(refs[key] for key in keys) for output, keys in files.items()}
-        self.sizes |= {output: sum(ref.size for ref in of) for output, of in produced.items()}
+        self.sizes |= {output: sum(ref.size for ref in own) for output, own in produced.items()}
         if storage.is_remote:
             self._cacheable += [(folder / key, ref.sha256, _stamp(folder / key)) for key, ref in refs.items()]
         return produced

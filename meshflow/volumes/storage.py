@@ -105,7 +105,7 @@ class Storage:
             except FileNotFoundError:
                 return []
             # The target of a link may be a directory, or missing.
-            paths = [path for path, of in found.items() if not is_link(of) or self._fs.isfile(path)]
+            paths = [path for path, info in found.items() if not is_link(info) or self._fs.isfile(path)]
         start = f"{self._top}/"
         self.ignored_links = sorted(path.removeprefix(start) for path in found.keys() - paths)
         # Some filesystems return a file of that name, and some list markers of empty directories.
