@@ -57,9 +57,9 @@ def _asked(requests: Iterable[Any]) -> str:
 _IS_ABOUT_LIFE = ("Probe", "ProbeAck", "ProbeRequest", "ProbeNack", "Gossip", "Sync")
 
 WATCHED: dict[str, dict[str, Callable[[Sequence[Any], Any], list[str]]]] = {
-    "meshflow.network.line": {
-        "Line.send": lambda given, _: [f"sends {_told(given[1])}"],
-        "Line.receive": lambda _, got: [f"hears {_told(got)}"] if got is not None else [],
+    "meshflow.network.client_connection": {
+        "ClientConnection.send": lambda given, _: [f"sends {_told(given[1])}"],
+        "ClientConnection.receive": lambda _, got: [f"hears {_told(got)}"] if got is not None else [],
     },
     "meshflow.network.transport": {
         "Transport.send": lambda given, _: [f"sends {_told(given[2])} to {given[1][:_SHORT_ID]}"],
@@ -68,7 +68,7 @@ WATCHED: dict[str, dict[str, Callable[[Sequence[Any], Any], list[str]]]] = {
         ],
     },
     "meshflow.store.store_thread": {
-        "Storage._commit": lambda given, _: [f"store: {_asked([r for asked in given[1] for r in asked.requests])}"]
+        "StoreThread._commit": lambda given, _: [f"store: {_asked([r for asked in given[1] for r in asked.requests])}"]
     },
     "meshflow.node.loop": {"NodeLoop._turn": lambda *_: ["turn"]},
     "meshflow.processes.runner.fork_server": {"ForkServer._fork": lambda _, is_new: ["is born" if is_new else "forks"]},

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 from meshflow.errors import UsageError
 
 _SIMPLE = frozenset({NoneType, bool, float, str})
-_WRITTEN_WHOLE = frozenset(
+_LOSSLESS_AS_TEXT = frozenset(
     {
         "complex",
         "Decimal",
@@ -41,7 +41,7 @@ _WRITTEN_WHOLE = frozenset(
     }
 )
 """The classes whose text is their whole value."""
-_MOST_BITS = 14_000
+_MAX_BITS = 14_000
 """Python neither writes nor reads integers of more than 4,300 digits, so these become texts."""
 
 
@@ -52,7 +52,7 @@ class Table(NamedTuple):
     columns: list[list[Any]]
 
 
-class _Name(str):
+class _LossyText(str):
     """The text of an object that does not have all its content, such as a figure."""
 
     __slots__ = ()
@@ -65,7 +65,7 @@ def jsonable(value: object, *, is_exact: bool = False) -> Any:
         UsageError: it is nested too deeply; or, with `is_exact`, it has an object that would only be named.
     """
     try:
-        return _converted(value, set(), is_exact)
+        return _convert(value, set(), is_exact)
     except RecursionError:
         raise UsageError("the value is nested too deeply for JSON; save it as .pkl") from None
 
@@ -93,15 +93,15 @@ def table_of(value: Any) -> Table | None:
 def labels(keys: Iterable[object]) -> list[str]:
     """Different texts for these keys."""
     texts = [key if type(key) is str else _label(key) for key in keys]
-    taken = set(texts)
-    if len(taken) < len(texts):
+    used = set(texts)
+    if len(used) < len(texts):
         counts: dict[str, int] = {}
         for place, text in enumerate(texts):
             counts[text] = counts.get(text, 0) + 1
-            while counts[text] > 1 and (numbered := f"{text} ({counts[text]})") in taken:
+            while counts[text] > 1 and (numbered := f"{text} ({counts[text]})") in used:
                 counts[text] += 1
             if counts[text] > 1:
-                taken.add(numbered)
+                used.add(numbered)
                 texts[place] = numbered
     return texts
 
@@ -115,30 +115,32 @@ def _label(key: object) -> str:
     return str(key if isinstance(plain, list | dict) or isinstance(key, bytes) else plain)
 
 
-def _converted(value: Any, above: set[int], is_exact: bool) -> Any:
-    """`above` has the ids of the values that contain this one."""
+def _convert(value: Any, ancestors: set[int], is_exact: bool) -> Any:
+    """`ancestors` has the ids of the values that contain this one."""
     kind = type(value)
-    if kind in _SIMPLE or (kind is int and value.bit_length() <= _MOST_BITS):
+    if kind in _SIMPLE or (kind is int and value.bit_length() <= _MAX_BITS):
         return value
     if kind is list and _SIMPLE.issuperset(map(type, value)):
         return value
-    if id(value) in above:
-        return _converted(_Name(f"<the {kind.__name__} that contains this>"), above, is_exact)
-    if kind is _Name and is_exact:
+    if id(value) in ancestors:
+        return _convert(_LossyText(f"<the {kind.__name__} that contains this>"), ancestors, is_exact)
+    if kind is _LossyText and is_exact:
         raise UsageError(f"{value:.80} has no form in numbers and texts; .pkl holds any value")
-    above.add(id(value))
-    opened = value if kind in (list, dict) else _opened(value)
-    if isinstance(opened, dict):
-        opened = dict(zip(labels(opened), [_converted(each, above, is_exact) for each in opened.values()], strict=True))
-    elif isinstance(opened, list):
-        opened = [_converted(each, above, is_exact) for each in opened]
+    ancestors.add(id(value))
+    unwrapped = value if kind in (list, dict) else _unwrap(value)
+    if isinstance(unwrapped, dict):
+        unwrapped = dict(
+            zip(labels(unwrapped), [_convert(each, ancestors, is_exact) for each in unwrapped.values()], strict=True)
+        )
+    elif isinstance(unwrapped, list):
+        unwrapped = [_convert(each, ancestors, is_exact) for each in unwrapped]
     else:
-        opened = _converted(opened, above, is_exact)
-    above.remove(id(value))
-    return opened
+        unwrapped = _convert(unwrapped, ancestors, is_exact)
+    ancestors.remove(id(value))
+    return unwrapped
 
 
-def _opened(value: Any) -> Any:
+def _unwrap(value: Any) -> Any:
     """A value that is one step closer to the plain forms."""
     match value:
         case _ if type(value).__name__ in ("NAType", "NaTType"):
@@ -150,7 +152,7 @@ def _opened(value: Any) -> Any:
         case int():
             from decimal import Decimal
 
-            return int(value) if value.bit_length() <= _MOST_BITS else str(Decimal(value))
+            return int(value) if value.bit_length() <= _MAX_BITS else str(Decimal(value))
         case bytes() | bytearray() if not library_of(value):  # Those of numpy are the texts of HDF5 and FITS.
             return base64.b64encode(value).decode()
         case date() | time():
@@ -228,14 +230,14 @@ def _text(value: object) -> str:
     """Arrays in the text of an object are not shortened."""
     numpy = sys.modules.get("numpy")
     try:
-        if not _WRITTEN_WHOLE.isdisjoint(each.__name__ for each in type(value).__mro__):
+        if not _LOSSLESS_AS_TEXT.isdisjoint(each.__name__ for each in type(value).__mro__):
             return str(value)
         if numpy is None:
-            return _Name(value)
+            return _LossyText(value)
         with numpy.printoptions(threshold=sys.maxsize, floatmode="unique"):
-            return _Name(value)
+            return _LossyText(value)
     except Exception as problem:  # `__str__` is code of users.
-        return _Name(f"<a {type(value).__name__} without a text: {type(problem).__name__}>")
+        return _LossyText(f"<a {type(value).__name__} without a text: {type(problem).__name__}>")
 
 
 def _of_numpy(array: Any) -> Any:

@@ -18,19 +18,19 @@ from uuid import UUID
 
 from meshflow.passwords import HIDDEN, hide_passwords, is_secret_name
 
-_MORE = "…"
+_ELLIPSIS = "…"
 _VALUE_CHARS = 40
 _ROW_CHARS = 64
 _ALL_ROWS_CHARS = 4_000_000
 """The labels of a map are a part of one entry of the log."""
 _LONG_TEXT = 4096
-_MOST_ITEMS = 6
-_MOST_FIELDS = 4
-_MOST_COMPARED = 50
+_MAX_ITEMS = 6
+_MAX_FIELDS = 4
+_MAX_COMPARED = 50
 _DEPTH = 2
 
-_WRITTEN = (Number, date, time, timedelta, UUID, range, slice)
-_SINGLE = (*_WRITTEN, str, Enum, os.PathLike)
+_PRINTABLE_TYPES = (Number, date, time, timedelta, UUID, range, slice)
+_SCALAR_TYPES = (*_PRINTABLE_TYPES, str, Enum, os.PathLike)
 
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)|[ -/]*[0-~])")
 
@@ -53,8 +53,8 @@ def without_secrets(value: Any, name: object = "") -> Any:
 
 def label_of(values: Mapping[str, object], most: int = 80) -> str:
     """Named values in at most `most` characters. Those without room are left out."""
-    room = max(_VALUE_CHARS, most // max(1, len(values)) - _VALUE_CHARS // 2)
-    return _joined([f"{_line(str(name))}={_cut(_text(each, name), room)}" for name, each in values.items()], most)
+    width = max(_VALUE_CHARS, most // max(1, len(values)) - _VALUE_CHARS // 2)
+    return _join([f"{_line(str(name))}={_shorten(_text(each, name), width)}" for name, each in values.items()], most)
 
 
 def labels_of(columns: Mapping[str, Sequence[object]]) -> list[str]:
@@ -62,15 +62,15 @@ def labels_of(columns: Mapping[str, Sequence[object]]) -> list[str]:
     fields = [field for name, cells in columns.items() for field in _fields(name, cells)]
     if not fields:
         return []
-    differing = [field for field in fields if len(set(_texts(field[0], _some(field[1])))) > 1]
-    fields = (differing or fields)[:_MOST_FIELDS]
+    differing = [field for field in fields if len(set(_texts(field[0], _sample(field[1])))) > 1]
+    fields = (differing or fields)[:_MAX_FIELDS]
     most = min(_ROW_CHARS, _ALL_ROWS_CHARS // max(1, len(fields[0][1])))
     parts = []
     for name, cells in fields:
-        start = f"{_cut(_line(name), most // 3)}="
-        room = min(_VALUE_CHARS, most - len(start))
-        parts.append([start + text for text in _fitted(_texts(name, cells), room)])
-    return parts[0] if len(parts) == 1 else [_joined(row, most) for row in zip(*parts, strict=True)]
+        start = f"{_shorten(_line(name), most // 3)}="
+        width = min(_VALUE_CHARS, most - len(start))
+        parts.append([start + text for text in _fit(_texts(name, cells), width)])
+    return parts[0] if len(parts) == 1 else [_join(row, most) for row in zip(*parts, strict=True)]
 
 
 def labels_after(earlier: Sequence[str], own: Sequence[str]) -> list[str]:
@@ -82,20 +82,20 @@ def labels_after(earlier: Sequence[str], own: Sequence[str]) -> list[str]:
     ]
 
 
-def _some(cells: Sequence[object]) -> Sequence[object]:
-    return cells[:: len(cells) // _MOST_COMPARED + 1]
+def _sample(cells: Sequence[object]) -> Sequence[object]:
+    return cells[:: len(cells) // _MAX_COMPARED + 1]
 
 
 def _fields(name: str, cells: Sequence[object]) -> list[tuple[str, Sequence[object]]]:
     """A column of records as a column for each of their fields that differ."""
     try:
-        some = [_record(cell) for cell in _some(cells)]
-        if not some or not all(some) or is_secret_name(name):
+        sample = [_record(cell) for cell in _sample(cells)]
+        if not sample or not all(sample) or is_secret_name(name):
             return [(name, cells)]
-        keys = [*islice(some[0], _MOST_COMPARED)]
-        differing = [key for key in keys if len({_text(each.get(key), key) for each in some}) > 1]
+        keys = [*islice(sample[0], _MAX_COMPARED)]
+        differing = [key for key in keys if len({_text(each.get(key), key) for each in sample}) > 1]
         records = [_record(cell) for cell in cells]
-        return [(str(key), [each.get(key) for each in records]) for key in (differing or keys)[:_MOST_FIELDS]]
+        return [(str(key), [each.get(key) for each in records]) for key in (differing or keys)[:_MAX_FIELDS]]
     except Exception:
         return [(name, cells)]
 
@@ -108,12 +108,12 @@ def _record(value: Any) -> Mapping[Any, object]:
         return dict(zip(value._fields, value, strict=True))
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {each.name: getattr(value, each.name) for each in dataclasses.fields(value) if each.repr}
-    is_row = type(value).__name__ == "Series" and hasattr(value, "index") and len(value) <= _MOST_COMPARED
+    is_row = type(value).__name__ == "Series" and hasattr(value, "index") and len(value) <= _MAX_COMPARED
     if is_row:
         return dict(value.items())
-    if callable(value) or hasattr(value, "shape") or isinstance(value, _SINGLE):
+    if callable(value) or hasattr(value, "shape") or isinstance(value, _SCALAR_TYPES):
         return {}
-    own = islice(getattr(value, "__dict__", {}).items(), _MOST_COMPARED)
+    own = islice(getattr(value, "__dict__", {}).items(), _MAX_COMPARED)
     return {name: each for name, each in own if not name.startswith("_")}
 
 
@@ -122,37 +122,37 @@ def _texts(name: str, cells: Sequence[object]) -> list[str]:
     return [_text(cell, name) for cell in cells]
 
 
-def _fitted(texts: list[str], room: int) -> list[str]:
-    """Texts of at most `room` characters. Long ones lose what all of them share: folders, their end, their start."""
+def _fit(texts: list[str], width: int) -> list[str]:
+    """Texts of at most `width` characters. Long ones lose what all of them share: folders, their end, their start."""
     for pattern, step in ((r".+(?=/)", 1), (r".+(?=[\W_])|.+", -1), (r".+(?<=[\W_])|.+", 1)):
-        if max(map(len, texts), default=0) <= room:
+        if max(map(len, texts), default=0) <= width:
             return texts
         shared = os.path.commonprefix([text[::step] for text in texts])  # noqa: RUF071
         if (found := re.match(pattern, shared)) and len(shared) < max(map(len, texts)) and found.end() > 1:
-            texts = [(_MORE + text[::step][found.end() :])[::step] for text in texts]
-    return [_cut(text, room) for text in texts]
+            texts = [(_ELLIPSIS + text[::step][found.end() :])[::step] for text in texts]
+    return [_shorten(text, width) for text in texts]
 
 
-def _cut(text: str, room: int) -> str:
+def _shorten(text: str, width: int) -> str:
     """A text without its middle. Numbers at the gap are left out whole."""
-    if len(text) <= room:
+    if len(text) <= width:
         return text
-    head, tail = room // 3, len(text) - (room - room // 3 - 1)
+    head, tail = width // 3, len(text) - (width - width // 3 - 1)
     start = text[:head].rstrip("0123456789.") if text[head] in "0123456789.e" else text[:head]
     end = text[tail:].lstrip("0123456789.") if text[tail - 1] in "0123456789.-" else text[tail:]
-    return f"{start}{_MORE}{end}"
+    return f"{start}{_ELLIPSIS}{end}"
 
 
-def _joined(parts: Sequence[str], most: int) -> str:
+def _join(parts: Sequence[str], most: int) -> str:
     text = " ".join(parts)
     if len(text) <= most:
         return text
-    shown, room = [], most - len(_MORE)
+    included, width = [], most - len(_ELLIPSIS)
     for part in parts:
-        if len(part) < room:
-            shown.append(part)
-            room -= len(part) + 1
-    return " ".join([*shown, _MORE]) if shown else _cut(parts[0], most)
+        if len(part) < width:
+            included.append(part)
+            width -= len(part) + 1
+    return " ".join([*included, _ELLIPSIS]) if included else _shorten(parts[0], most)
 
 
 def _line(text: str) -> str:
@@ -172,41 +172,41 @@ def _text(value: Any, name: object = "", depth: int = 0) -> str:
             if len(value) > _LONG_TEXT:
                 return f"<{len(value)} characters>"
             return _line(hide_passwords(value)) or "''"
-        return _composed(value, depth)
+        return _format_object(value, depth)
     except Exception:
         return f"<{_line(kind.__name__)}>"
 
 
-def _composed(value: Any, depth: int) -> str:
+def _format_object(value: Any, depth: int) -> str:
     kind = _line(type(value).__name__)
     if isinstance(value, os.PathLike):
         return _text(os.fsdecode(value))
     if isinstance(value, Enum):
         return _text(value.name)
-    if isinstance(value, _WRITTEN) or getattr(value, "ndim", 1) == 0:
+    if isinstance(value, _PRINTABLE_TYPES) or getattr(value, "ndim", 1) == 0:
         return _text(value.item() if kind == "Tensor" else str(value))
     if isinstance(value, bytes | bytearray):
         is_text = len(value) <= _ROW_CHARS and value.isascii() and value.decode().isprintable()
         return _text(value.decode()) if is_text else f"<{len(value)} bytes>"
     if isinstance(shape := getattr(value, "shape", None), tuple):
-        if len(shape) == 1 and shape[0] <= _MOST_FIELDS and hasattr(value, "tolist"):
+        if len(shape) == 1 and shape[0] <= _MAX_FIELDS and hasattr(value, "tolist"):
             return _text(value.tolist(), "", depth)
         return f"<{kind} {'x'.join(map(str, shape))}>"
     if (record := _record(value)) and depth < _DEPTH:
-        pairs = islice(record.items(), _MOST_ITEMS)
+        pairs = islice(record.items(), _MAX_ITEMS)
         return _items([f"{_text(key)}={_text(each, key, depth + 1)}" for key, each in pairs], len(record), "{}")
     if isinstance(value, list | tuple | set | frozenset | dict) and depth < _DEPTH:
-        items = [_text(each, "", depth + 1) for each in islice(value, _MOST_ITEMS)]
+        items = [_text(each, "", depth + 1) for each in islice(value, _MAX_ITEMS)]
         return _items(items, len(value), "[]" if isinstance(value, list) else "()" if kind == "tuple" else "{}")
     name = getattr(value, "__name__", None) or getattr(value, "name", None)
     return _text(name) if isinstance(name, str) else f"<{kind}>"
 
 
 def _items(items: Sequence[str], count: int, brackets: str) -> str:
-    shown, room = list[str](), _VALUE_CHARS - len(f"[, {_MORE}]")
+    included, width = list[str](), _VALUE_CHARS - len(f"[, {_ELLIPSIS}]")
     for item in items:
-        if shown and len(item) > room:
+        if included and len(item) > width:
             break
-        shown.append(item)
-        room -= len(item) + len(", ")
-    return brackets[0] + ", ".join([*shown, *([_MORE] if len(shown) < count else [])]) + brackets[1]
+        included.append(item)
+        width -= len(item) + len(", ")
+    return brackets[0] + ", ".join([*included, *([_ELLIPSIS] if len(included) < count else [])]) + brackets[1]

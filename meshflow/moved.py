@@ -36,13 +36,12 @@ _ROOMS = (
     ("", "session.runs", "clean:gc durable results run_handle:handle start_times"),
     ("", "system", "parcel:memory_file progress:shared_progress"),
     ("", "views", "follow:follower node_report:nodes printed:output references run_view:run troubles:nodes"),
-    ("cli", "cli", "accepted:follow page_process:web_process receipt:follow"),
+    ("cli", "cli", "accepted:follow page_process:web_process page_values:web_worker receipt:follow"),
     (
         "cli",
         "cli.commands",
-        "about chaos configuration demo events explain ext files gc graph key lightflow logs node nodes page_values "
-        "pause register report result retry run schedule status stop submit timeline top top_screen "
-        "unregister:register web workflows",
+        "about chaos configuration demo events explain ext files gc graph key lightflow logs node nodes pause "
+        "register report result retry run schedule status stop submit timeline top unregister:register web workflows",
     ),
     ("cli", "client", "exit_codes"),
     (
@@ -121,16 +120,17 @@ _ROOMS = (
         "keyspace",
         "keyspace",
         "handing:undo inline:resp monitor:engine observing:engine pausing:pause scans:database script_calls:engine "
-        "script_watch:keeper scripting:lua waiting:waiters",
+        "script_watch:keeper scripting:lua snapshots:saver waiting:waiters",
     ),
     ("keyspace", "keyspace.cluster", "places:slots"),
     ("keyspace", "keyspace.commands", "expiry:strings"),
     ("keyspace", "services", "keeper_process run_events"),
-    ("keyspace.cluster", "keyspace", "parts:snapshots"),
+    ("keyspace.cluster", "keyspace", "parts:saver"),
     (
         "keyspace.cluster",
         "keyspace.cluster",
-        "endings:member follower:holdings following:holdings fronting:front leading:leader outgoing:outbox spans:slots",
+        "council:coordinator endings:member follower:replica following:replica front:forwarder fronting:forwarder "
+        "holdings:replica leading:leader outgoing:outbox spans:slots",
     ),
     ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
     ("models", "fingerprints", "description:digest"),
@@ -151,7 +151,11 @@ _ROOMS = (
         "program script snapshot",
     ),
     ("models", "sources.state", "caller:call_settings module_values"),
-    ("network", "network", "pieces:transport zap:doors"),
+    (
+        "network",
+        "network",
+        "crowd:connection_limit doors:listener ends:dealers line:client_connection pieces:transport zap:listener",
+    ),
     ("node", "node", "aide:monitor key_keeper:key_manager service_manager:loop"),
     ("processes", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
     (
@@ -173,7 +177,7 @@ _ROOMS = (
         "out_of_memory process_tree",
     ),
     ("runtime", "", "event_log"),
-    ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots vote_file"),
+    ("runtime", "keyspace", "keeper plain_pickles redis_port run_keys run_requests snapshots:saver vote_file"),
     ("runtime", "network", "address folder key_files key_ring keys:mesh_key private"),
     ("runtime", "node", "alarm:timer keeper_options key_keeper:key_manager loop redis_service serve"),
     ("runtime", "processes.ipc", "notes:pack_results orders:fork_requests pipes:frames"),
@@ -199,10 +203,13 @@ _ROOMS = (
     (
         "runtime.transport",
         "network",
-        "calls:store_calls connections crowd curve diagnosis doors ends line node:transport pieces:transport "
-        "problems routes settings:limits sockets wakeups zap:doors",
+        "calls:store_calls connections crowd:connection_limit curve diagnosis doors:listener ends:dealers "
+        "line:client_connection node:transport pieces:transport problems routes settings:limits sockets wakeups "
+        "zap:listener",
     ),
+    ("store", "store", "mongo_forms:mongo_encoding sqlite_turn:sqlite_lock"),
     ("tasks", "system", "afterwards:reaper identity:credentials output:output_stream process_group"),
+    ("testing.chaos", "testing.chaos", "game:experiment"),
     ("testing.sim", "testing.sim", "clock:world mapped:checks message_bytes:membership_mesh omniscient:steady"),
     ("values", "system", "parcel:memory_file"),
     ("values", "values", "far_store:store_proxy"),
@@ -214,18 +221,43 @@ unchanged."""
 
 _DEFINITIONS = {
     "cli.arguments": ("load_submission:cli.submission.load_submission"),
+    "cli.commands.explain": ("failure_lines:core.reasons.failure_lines"),
+    "cli.commands.result": ("show:print_result"),
     "cli.output": (
         "document:client.documents.document elapsed:client.documents.elapsed "
         "event_document:client.documents.event_document line_document:client.documents.line_document "
-        "listing:client.documents.listing node_document:client.documents.node_document "
+        "listing:client.documents.listing node_document:client.documents.node_document plain:client.documents.plain "
         "registration_document:client.documents.registration_document run_document:client.documents.run_document "
         "task_document:client.documents.task_document"
     ),
+    "cli.terminal": ("broken:wrap_text"),
+    "cli.top_screen": ("Seen:MeshStatus"),
+    "cli.web_process": ("page_of:serve_page"),
     "client.adapters": ("Kind:NamedFunction"),
     "client.alerts": ("Outlook:RunPoller alert_of:start_alert"),
+    "client.exit_codes": ("of_error:exit_code_for_error of_state:exit_code_for_state"),
     "client.http_client": ("PageClient:client.client.PageClient"),
     "client.local_mesh": ("LocalMesh:LocalClient"),
     "client.offline": ("StoreAlone:OfflineMesh reach:connect_or_offline"),
+    "client.retry": ("submitted_as:infer_origin"),
+    "config.config": ("passed_over:shadowed_file"),
+    "config.cron": ("zone_named:find_zone"),
+    "config.document": (
+        "DoubledKey:DuplicateKey POWER:EXPONENT_FLOAT refuse_doubles:check_duplicate_keys "
+        "with_plain_blanks:normalize_spaces"
+    ),
+    "config.settings": ("Given:SourcedValue"),
+    "config.yes_no": ("truth:parse_bool"),
+    "containers.order": ("Order:ContainerSpec"),
+    "containers.running": (
+        "Record:ContainerState TIME_IS_OVER:TIMED_OUT abandoned:orphan_names new_name:new_container_name "
+        "parsed:parse_state ready_runtime:find_runtime reason:describe_exit run_order:run_container "
+        "suited:adapt_spec"
+    ),
+    "containers.runtimes": (
+        "LACKS_CALL:DOCKER_INFO_COMMAND inspect_call:inspect_command names_call:list_command "
+        "remove_call:remove_command run_call:run_command"
+    ),
     "core.caller.call_batches": ("Line:CallQueue"),
     "core.caller.lease_supply": ("Feed:SendCalls HangUp:EndLease Leasing:LeaseSupply"),
     "core.caller.leases": ("Reach:LeaseControl"),
@@ -264,12 +296,73 @@ _DEFINITIONS = {
     "core.worker.pace": ("usual_s:median_s"),
     "core.worker.signals": ("Call:PendingSignal Calls:PendingSignals WANT_SLOT:RECLAIM_SLOT"),
     "core.worker.worker": ("Codes:CodeCache Searches:OwnerLookups"),
+    "flows.flow_task": ("cancel_with:propagate_cancel note_failure:record_failure"),
+    "flows.result_removal": ("take_out_results:remove_result_records"),
+    "flows.running": ("asked:run_arguments"),
+    "flows.stopping": ("ending_with:propagate_stop"),
+    "flowserv.template": ("SHOWN_ONLY:DISPLAY_SECTIONS"),
+    "interpreter.byte_code": ("reads_texts:reads_documentation texts_of:documentation_of"),
+    "interpreter.import_hooks": ("has_been_imported:run_import_hooks"),
+    "interpreter.process_environment": (
+        "Circumstances:ProcessEnvironment changed:changed_variables set_by_program:program_variables"
+    ),
+    "keyspace.cluster.ballots": ("learned:learn"),
+    "keyspace.cluster.coordinator": (
+        "Council:Coordinator CouncilMessage:CoordinatorMessage STRANGER_S:STARTUP_S Tell:SendMessage"
+    ),
+    "keyspace.cluster.forwarder": ("Front:Forwarder Fronting:Forwarder"),
+    "keyspace.cluster.layouts": ("is_spread:is_sharded"),
+    "keyspace.cluster.member": ("Endings:DeliveryReporter"),
+    "keyspace.cluster.outbox": ("Outgoing:Outbox"),
+    "keyspace.cluster.replica": ("Copy:FollowerCopy Holdings:Replica Tell:SendData"),
+    "keyspace.cluster.shard": ("Incoming:ShardReceiver take_keys:move_keys"),
+    "keyspace.commands.lists": ("take:pop_elements"),
+    "keyspace.commands.sorted_sets": ("take:pop_members"),
+    "keyspace.commands.stream_reads": ("shown_entries:format_entries"),
+    "keyspace.engine": ("OWN:RESERVED_PREFIXES Slow:SlowRequest observed:format_monitor_line"),
+    "keyspace.lua": ("Look:ScriptCheck"),
+    "keyspace.numbers": ("shown:format_float"),
+    "keyspace.plain_pickles": ("Thing:PickledObject"),
+    "keyspace.saver": ("Snapshots:Saver"),
+    "keyspace.upkeep": ("make_room:evict weigh:reset_meter"),
+    "models.conversion": ("plain:to_builtins settle:resolve_field_types typed:convert_to"),
+    "models.job_options": ("checked_options:validate_options"),
+    "models.task_data": (
+        "add_item:append_instance_result no_items:empty_map_result put_together:from_parts taken_apart:to_parts"
+    ),
+    "models.task_series": ("apart:singleton_series series:find_series"),
+    "models.wiring": ("current:current_wiring recording:record_wiring replaced:map_leaves"),
+    "network.address": ("moved_to:current_address reachable:advertised_address takes_ipv6:needs_ipv6"),
+    "network.client_connection": ("Line:ClientConnection"),
+    "network.connection_limit": ("Crowd:ConnectionLimiter"),
+    "network.dealers": ("End:Dealer open_ends:open_dealers"),
+    "network.key_files": ("keep_keys:create_key_file why_fixed:read_only_reason"),
+    "network.listener": ("Door:Listener Doorkeeper:ZapHandler"),
+    "network.private": ("runtime_place:runtime_location state_place:state_location"),
+    "network.sockets": ("Sign:SocketEvent"),
+    "network.transport": ("MOST_BYTES:MAX_BYTES Pieces:Reassembler cut:split_message"),
     "node.key_manager": ("KeyKeeper:KeyManager"),
     "node.loop": ("tell_ready:notify_ready"),
     "node.monitor": ("Aide:MonitorProcess Done:MonitorReply Setup:MonitorSetup"),
     "node.timer": ("Alarm:Timer"),
-    "pickling.buffers": ("dump_data:packing.datasets.dump_data load_data:packing.datasets.load_data"),
-    "pickling.pickler": ("dump_data:packing.datasets.dump_inline load_data:packing.datasets.load_data"),
+    "notebooks.excerpt": ("MOST_BYTES:MAX_BYTES"),
+    "notebooks.kernel_session": ("show:print_output"),
+    "packing.calls": ("ArgumentsAwaited:PendingArguments here:with_current_folder shown_results:buffered_results"),
+    "packing.copies": ("moulded:task_factory remaker:code_factory"),
+    "packing.placeholders": ("Blank:FuturePlaceholder replaced:map_leaves taken_apart:extract_futures"),
+    "pickling.buffer_reuse": ("Arrived:ReceivedFile"),
+    "pickling.buffers": (
+        "Returned:BorrowedValue beside:from_remainder dump_data:packing.datasets.dump_data "
+        "load_data:packing.datasets.load_data parts_of:kept_parts sent:sent_files"
+    ),
+    "pickling.file_pool": ("MemoryFiles:FilePool"),
+    "pickling.kept_value": ("Awaited:FutureLike StandIn:ArgumentProxy"),
+    "pickling.manager_proxies": ("is_managed:is_proxy reduced:reduce_proxy"),
+    "pickling.pickler": (
+        "dump_data:packing.datasets.dump_inline load_data:packing.datasets.load_data load_harmless:load_restricted "
+        "mentioned:referenced_names named:referenced_modules reason_of:format_error refusal_of:explain_unpicklable"
+    ),
+    "pickling.user_modules": ("tracker_of:class_id"),
     "processes.ipc.fork_requests": ("Birth:ProcessSetup ORDER:COMMAND Order:Command"),
     "processes.ipc.frames": (
         "Answered:Reply NotBegun:NotStarted Signalled:SignalRequest StopAsked:StopRequest StoreAsked:StoreCall "
@@ -339,6 +432,33 @@ _DEFINITIONS = {
     "session.runs.session": ("shared:shared_clients started:find_shared_client"),
     "session.runs.start_times": ("read_delay:parse_delay read_moment:parse_time"),
     "session.runs.unserved_queues": ("Lookout:QueueMonitor"),
+    "sources.import_guard": (
+        "OnlyImported:RefusedDuringImport apart:script_output_to_stderr check_looking:check_client_allowed "
+        "check_own:check_not_importing looking:inspecting printing:redirect_output script_at:importing_script"
+    ),
+    "sources.importer": (
+        "Entered:ActiveSnapshot Provider:SnapshotProvider enter:activate entered:active note_on:failure_hint"
+    ),
+    "sources.local_modules": ("Neighbours:LocalModuleFinder"),
+    "sources.module_state": ("patches_by:find_patches"),
+    "sources.notebook": ("named:with_cell_names"),
+    "sources.program": ("Brought:ProgramContext brought_by:load_context"),
+    "sources.script": ("place_of:describe_error"),
+    "sources.snapshot": (
+        "Found:FileEntry Held:PinnedFile digests:unpack_digests hidden:shadowing_warning hold:pin_file "
+        "set_aside:pop_shadowed_modules taken:take_snapshot unpacked:unpack_files"
+    ),
+    "store.document": ("what:describe_type"),
+    "store.mongo_encoding": (
+        "escaped:escape_field passable:path_conditions place:field_path restored:decode_tree run_form:encode_run "
+        "run_record:decode_run stored:encode_tree unescaped:unescape_field"
+    ),
+    "store.mongo_table": ("Form:Bson"),
+    "store.mongo_url": ("shown:redacted_url"),
+    "store.rules": ("TOKENS_KEPT:MAX_TOKENS as_asked:log_answer paused:with_pause spelled_out:escape_surrogates"),
+    "store.sqlite_lock": ("Turns:WriteLock"),
+    "store.store_thread": ("Storage:StoreThread"),
+    "store.values": ("Kept:LargeValueRef copied:copy_tree"),
     "system.memory_file": ("Parcel:MemoryFile filed:write_memory_file"),
     "system.out_of_memory": ("Victims:OomKills"),
     "system.output_stream": ("KeptOutput:RecordedOutput MAX_KEPT_BYTES:MAX_RECORDED_BYTES"),
@@ -346,6 +466,23 @@ _DEFINITIONS = {
     "system.reaper": ("afterwards:run_at_exit not_for_forks:close_in_forks"),
     "system.shared_progress": ("BEGUN:STARTED MAX_SHOWN:MAX_RESULTS NOTED:BUFFERED SHOWN:RESULT_ENDS"),
     "system.usage": ("OwnTime:ProcessClock"),
+    "tasks.options": ("Given:ValueOrCallable"),
+    "testing.chaos.checker": ("Judged:Verdict"),
+    "testing.chaos.experiment": ("Game:Experiment PATIENCE_S:RECOVERY_S play:run_experiment"),
+    "testing.chaos.faults": ("Injury:ActiveFault"),
+    "testing.chaos.sandbox": ("why_not:unavailable_reason"),
+    "testing.chaos.steps": ("patiently:with_retries"),
+    "testing.chaos.workflows.once": ("tell:finish"),
+    "testing.chaos.workflows.retries": ("tell:finish"),
+    "testing.sim.checks": ("members_seen:alive_in_view"),
+    "testing.sim.commits": ("StoreTrouble:StoreFaults"),
+    "testing.sim.faults": ("TROUBLES:FAULT_PROFILES Trouble:FaultProfile"),
+    "testing.sim.membership": ("peace:idle"),
+    "testing.sim.programs": ("mended:without_failures"),
+    "testing.sim.report": ("tell:format_report"),
+    "testing.sim.scenario": ("Story:Simulation"),
+    "testing.sim.steady": ("starts:ideal_starts"),
+    "testing.sim.world": ("Life:Lifecycle"),
     "values.blobs": ("Lacking:MissingInputs"),
     "values.exchange": ("Surroundings:ExchangeHost"),
     "values.large_rows": ("keep_rows:save_rows"),
@@ -357,6 +494,19 @@ _DEFINITIONS = {
     "views.graph": ("critical:critical_tasks drawn:draw_dag folded:draw_folded"),
     "views.nodes": ("Trouble:Problem find_troubles:find_problems node_troubles:node_problems"),
     "views.output": ("Printed:LineAssembler Texts:ChunkDecoder"),
+    "volumes.file_cache": ("keep:add note:record_checksum take:fetch"),
+    "volumes.filesystems": ("give_up:close_filesystem"),
+    "volumes.keys": ("checked_key:validate_key"),
+    "volumes.output_files": (
+        "HAD:LEGACY_INPUTS_KEY MADE:OUTPUTS_KEY made_by:outputs_of made_files:find_outputs note_made:record_outputs "
+        "own_files:outputs_by_name"
+    ),
+    "volumes.storage": ("NoRoom:DiskFull digest_of:size_and_checksum"),
+    "web.artifacts": ("made:list_artifacts"),
+    "web.changes": ("Changes:ChangeSubscription News:ChangeFeed"),
+    "web.parts": ("MOST_BYTES:MAX_BYTES"),
+    "web.queries": ("Asked:QueryRequest Look:Query Site:QueryContext"),
+    "web.views": ("Seen:CachedRun Views:ViewCache"),
 }
 """By current module: what version 0.1.0 had there under another name, `before:today`. If it has left the module,
 today's name begins with its module."""

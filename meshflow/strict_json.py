@@ -60,28 +60,28 @@ def loads(text: str) -> Any:
         ValueError: it is not JSON.
     """
     if "NaN" in text or "Infinity" in text:
-        text = _masked(text)
+        text = _mask_escapes(text)
         for word in _ESCAPED:
             text = text.replace(f'"{word}"', word)
-        text = _unmasked(text)
+        text = _unmask_escapes(text)
     return json.loads(text)
 
 
 def _strict(text: str) -> str:
     """The output of `json.dumps`, without the constants and the halves of characters that it may have."""
     if "NaN" in text or "Infinity" in text:
-        pieces = _masked(text).split('"')
+        pieces = _mask_escapes(text).split('"')
         outside = "\0".join(pieces[::2]).replace("NaN", '"NaN"').replace("Infinity", '"Infinity"').replace('-"', '"-')
         pieces[::2] = outside.split("\0")
         pieces[1::2] = [_ESCAPED.get(each, each) for each in pieces[1::2]]
-        text = _unmasked('"'.join(pieces))
+        text = _unmask_escapes('"'.join(pieces))
     return text if text.isascii() else text.encode(errors="backslashreplace").decode()
 
 
-def _masked(text: str) -> str:
+def _mask_escapes(text: str) -> str:
     """JSON in which each quote begins or ends a text. It has no control characters of its own but white space."""
     return text.replace("\\\\", "\1").replace('\\"', "\2")
 
 
-def _unmasked(text: str) -> str:
+def _unmask_escapes(text: str) -> str:
     return text.replace("\2", '\\"').replace("\1", "\\\\")

@@ -292,7 +292,7 @@ def test_what_is_shown_has_no_secrets() -> None:
         "signal: {password: sesame}\n"
         "extensions: {rest: {api_token: sesame, users: [{password: sesame}]}}\n"
     )
-    shown = str(config.shown())
+    shown = str(config.redacted())
     assert "sesame" not in shown
     assert "mongodb://user:***@lab9/runs" in shown
 
@@ -321,7 +321,7 @@ def test_the_password_may_stand_in_a_file_of_its_own() -> None:
     Path("secret").write_text("sesame\n")
     config = loaded("store: {url: 'mongodb://u@h/d', password_file: secret}")
     assert store_url(config.settings.store) == "mongodb://u:sesame@h/d"
-    assert "sesame" not in str(config.shown())
+    assert "sesame" not in str(config.redacted())
     Path("secret").unlink()
     with pytest.raises(ConfigLoadError, match=r"'store\.password_file' cannot be read"):
         store_url(config.settings.store)
@@ -449,7 +449,7 @@ def test_an_alias_of_something_sensible_is_fine() -> None:
 def test_secrets_of_a_url_are_not_shown(url: str, shown: str) -> None:
     config = Config()
     config.load_from_dict({"store": {"url": url}})
-    assert config.shown()["store"]["url"] == shown
+    assert config.redacted()["store"]["url"] == shown
 
 
 # --- notices ---

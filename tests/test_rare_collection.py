@@ -63,5 +63,5 @@ def test_a_collector_removes_garbage_far_below_the_thresholds() -> None:
 
     gc.set_threshold(500_000)
     circles = [weakref.ref(Circle()) for _ in range(1000)]
-    Collector().look()
+    Collector().collect_if_due()
     assert not any(circle() for circle in circles)

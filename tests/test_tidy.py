@@ -76,7 +76,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "nbclient": ("notebooks/kernel_session.py",),
     "nbformat": ("notebooks/kernel_session.py",),
     "starlette": ("web/",),
-    "textual": ("cli/commands/top_screen.py",),
+    "textual": ("cli/top_screen.py",),
     "rich": ("cli/",),
     "prometheus_client": ("web/metrics.py",),
     "opentelemetry": ("session/calls/calls.py", "session/runs/tracing.py", "processes/runner/tracing.py"),

@@ -1,8 +1,9 @@
 """The command line: `meshflow`. Only this package uses click. It displays results, and leaves the work to other
 packages.
 
-stdout carries data only; progress, hints and warnings go to stderr. `app.py` has the table of commands. The file of a
-command is imported when the command is called, so `meshflow --help` is fast.
+stdout carries data only; progress, hints and warnings go to stderr. `app.py` has the table of commands, `commands/` a
+file for each, and the other files the parts that they share. The file of a command is imported when the command is
+called, so `meshflow --help` is fast.
 """
 
 import codecs
@@ -19,10 +20,10 @@ def main() -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     from meshflow.rare_collection import rarely_collected
 
-    codecs.register_error(_SHOWN, _shown)
+    codecs.register_error(_ERROR_HANDLER, _encode_error)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(errors=_SHOWN)
+            stream.reconfigure(errors=_ERROR_HANDLER)
     with rarely_collected:
         from meshflow.cli.app import cli
 
@@ -36,11 +37,11 @@ def main() -> None:
         cli(prog_name="meshflow")
 
 
-_SHOWN = "meshflow.shown"
+_ERROR_HANDLER = "meshflow.terminal"
 
 
-def _shown(problem: UnicodeError) -> tuple[str | bytes, int]:
+def _encode_error(problem: UnicodeError) -> tuple[str | bytes, int]:
     """The output for a character that the terminal cannot display. Bytes that were not valid text are not changed."""
     assert isinstance(problem, UnicodeEncodeError)
-    sign = problem.object[problem.start]
-    return (os.fsencode(sign) if "\udc80" <= sign <= "\udcff" else "?"), problem.start + 1
+    character = problem.object[problem.start]
+    return (os.fsencode(character) if "\udc80" <= character <= "\udcff" else "?"), problem.start + 1

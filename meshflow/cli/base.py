@@ -33,8 +33,8 @@ class Command(click.Command):
         given = list(args)
         if dash := next((each for each in given if each.startswith(_DASHES) and len(each) > 1), None):
             name = dash.lstrip("".join(_DASHES))
-            meant = f"-{name}" if len(name) == 1 else f"--{name}"
-            raise click.UsageError(f"{dash!r} begins with the dash of a printed text; type {meant}", ctx)
+            suggestion = f"-{name}" if len(name) == 1 else f"--{name}"
+            raise click.UsageError(f"{dash!r} begins with the dash of a printed text; type {suggestion}", ctx)
         try:
             return super().parse_args(ctx, args)
         except click.NoSuchOption as problem:
@@ -42,9 +42,9 @@ class Command(click.Command):
                 raise
             name = problem.option_name.lstrip("-")
             value = next((each.partition("=")[2] for each in given if each.startswith(f"--{name}=")), "VALUE")
-            meant = f", or did you mean {problem.possibilities[0]}?" if problem.possibilities else ""
-            written = f"an argument of the workflow is written {name}={value}"
-            raise click.UsageError(f"no option {problem.option_name!r}; {written}{meant}", ctx) from None
+            suggestion = f", or did you mean {problem.possibilities[0]}?" if problem.possibilities else ""
+            usage = f"an argument of the workflow is written {name}={value}"
+            raise click.UsageError(f"no option {problem.option_name!r}; {usage}{suggestion}", ctx) from None
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command."""
@@ -143,8 +143,8 @@ def load_config() -> "Config":
         config.settings = replace(config.settings, mesh=mesh)
     if config.ignored_sections:
         sections = ", ".join(config.ignored_sections)
-        but = ", but for celery.worker_concurrency" if "worker_concurrency" in config.celery else ""
-        hint(f"note: {config.path}: Lightflow's settings under {sections} have no effect here{but}")
+        exception = ", but for celery.worker_concurrency" if "worker_concurrency" in config.celery else ""
+        hint(f"note: {config.path}: Lightflow's settings under {sections} have no effect here{exception}")
     return config
 
 
@@ -176,11 +176,11 @@ def echo(text: str, file: IO[str] | None = None) -> None:
     if stream is not None and stream.isatty():
         import shutil
 
-        room = shutil.get_terminal_size().columns
-        if len(text) > room or "\t" in text or not text.isascii():
-            from meshflow.cli.terminal import folded
+        width = shutil.get_terminal_size().columns
+        if len(text) > width or "\t" in text or not text.isascii():
+            from meshflow.cli.terminal import wrap_line
 
-            text = "\n".join(folded(line, room) for line in text.split("\n"))
+            text = "\n".join(wrap_line(line, width) for line in text.split("\n"))
     click.echo(text, file)
 
 

@@ -30,7 +30,7 @@ class Bash(BashComplete):
     """Also answers the script of click, which users may have saved."""
 
     source_template = _SOURCE
-    _kept = 0
+    _prefix_length = 0
     """The length of that beginning of the word which bash does not replace."""
     _escapes = False
 
@@ -41,12 +41,12 @@ class Bash(BashComplete):
             return super().get_completion_args()
         *before, incomplete = split_arg_string(f"{line}.")  # The point keeps an empty word.
         self._escapes = not line.removesuffix(word).endswith(("'", '"'))
-        self._kept = len(incomplete) - 1 - len(re.sub(r"\\(.)", r"\1", word) if self._escapes else word)
+        self._prefix_length = len(incomplete) - 1 - len(re.sub(r"\\(.)", r"\1", word) if self._escapes else word)
         if incomplete.startswith("-") and "=" in incomplete:  # click completes only the value.
-            self._kept -= incomplete.index("=") + 1
+            self._prefix_length -= incomplete.index("=") + 1
         return before[1:], incomplete[:-1]
 
     def format_completion(self, item: CompletionItem) -> str:
         """A line for the script."""
-        value = str(item.value)[max(0, self._kept) :]
+        value = str(item.value)[max(0, self._prefix_length) :]
         return f"{item.type}," + (re.sub(r"[^\w@%+=:,./-]", r"\\\g<0>", value) if self._escapes else value)

@@ -18,27 +18,27 @@ if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.config.config import Config
 
-Offers = Iterator[tuple[str, str]]
+Candidates = Iterator[tuple[str, str]]
 """Values, each with its help."""
 Completer = Callable[[click.Context, click.Parameter, str], "list[CompletionItem]"]
 
-_MOST_RUNS = 500
-_MOST_IDS = 50
+_MAX_RUNS = 500
+_MAX_IDS = 50
 _TIMEOUT_S = 1.0
 _WORKFLOW = re.compile(rb"Dag\(|@[\w.]*workflow\b|from_flowserv")
 
 
-def _completer(*, or_files: bool = False) -> Callable[[Callable[[click.Context, str], Offers]], Completer]:
+def _completer(*, or_files: bool = False) -> Callable[[Callable[[click.Context, str], Candidates]], Completer]:
     """Make a callback for click. `or_files`: if nothing fits, the shell offers files."""
 
-    def decorate(offer: Callable[[click.Context, str], Offers]) -> Completer:
-        @wraps(offer)
+    def decorate(candidates: Callable[[click.Context, str], Candidates]) -> Completer:
+        @wraps(candidates)
         def complete(ctx: click.Context, parameter: click.Parameter, incomplete: str) -> "list[CompletionItem]":
             from click.shell_completion import CompletionItem
 
             found: dict[str, str] = {}
             with suppress(Exception):
-                found.update(each for each in offer(ctx, incomplete) if each[0].startswith(incomplete))
+                found.update(each for each in candidates(ctx, incomplete) if each[0].startswith(incomplete))
             items = [CompletionItem(value, help=text) for value, text in found.items() if value.isprintable()]
             return items or ([CompletionItem(incomplete, type="file")] if or_files else [])
 
@@ -65,25 +65,25 @@ def _client(ctx: click.Context) -> "Client":
     return open_client(_config(ctx))
 
 
-def _runs(client: "Client", incomplete: str) -> Offers:
-    name, slash, begun = incomplete.partition("/")
+def _runs(client: "Client", incomplete: str) -> Candidates:
+    name, slash, prefix = incomplete.partition("/")
     if slash:
-        yield from ((f"{name}/{task}", text) for task, text in _tasks(client, name, begun))
+        yield from ((f"{name}/{task}", text) for task, text in _tasks(client, name, prefix))
         return
-    found = client.runs(limit=_MOST_RUNS)
+    found = client.runs(limit=_MAX_RUNS)
     yield "@last", "the newest run"
     yield from ((record.name, "its newest run") for record in found)
-    fitting = [record for record in found if record.run.startswith(incomplete)][:_MOST_IDS]
-    yield from ((record.run[: max(8, len(incomplete))], f"{record.name}, {record.state.value}") for record in fitting)
+    matching = [record for record in found if record.run.startswith(incomplete)][:_MAX_IDS]
+    yield from ((record.run[: max(8, len(incomplete))], f"{record.name}, {record.state.value}") for record in matching)
 
 
-def _tasks(client: "Client", run: str, begun: str) -> Offers:
+def _tasks(client: "Client", run: str, prefix: str) -> Candidates:
     """The instances of a mapped task come only after its bracket."""
     names = (task.name for task in client.run(run).view().tasks)
-    return ((name, "a task") for name in names if "[" in begun or not name.endswith("]"))
+    return ((name, "a task") for name in names if "[" in prefix or not name.endswith("]"))
 
 
-def _workflows(ctx: click.Context, incomplete: str) -> Offers:
+def _workflows(ctx: click.Context, incomplete: str) -> Candidates:
     from meshflow.config.config import workflow_folders
     from meshflow.sources.script import list_scripts
 
@@ -94,27 +94,27 @@ def _workflows(ctx: click.Context, incomplete: str) -> Offers:
 
 
 @_completer()
-def runs(ctx: click.Context, incomplete: str) -> Offers:
+def runs(ctx: click.Context, incomplete: str) -> Candidates:
     """Names of workflows that were run, and ids of runs; after a slash, the tasks of that run."""
     with _client(ctx) as client:
         yield from _runs(client, incomplete)
 
 
 @_completer()
-def tasks(ctx: click.Context, incomplete: str) -> Offers:
+def tasks(ctx: click.Context, incomplete: str) -> Candidates:
     """The tasks of the run in the argument `reference`."""
     with _client(ctx) as client:
         yield from _tasks(client, ctx.params["reference"], incomplete)
 
 
 @_completer(or_files=True)
-def workflows(ctx: click.Context, incomplete: str) -> Offers:
+def workflows(ctx: click.Context, incomplete: str) -> Candidates:
     """Names of scripts that look like workflows. None of them is imported."""
     return _workflows(ctx, incomplete)
 
 
 @_completer(or_files=True)
-def workflows_and_runs(ctx: click.Context, incomplete: str) -> Offers:
+def workflows_and_runs(ctx: click.Context, incomplete: str) -> Candidates:
     """As `workflows` and `runs`."""
     yield from _workflows(ctx, incomplete)
     with _client(ctx) as client:
@@ -122,7 +122,7 @@ def workflows_and_runs(ctx: click.Context, incomplete: str) -> Offers:
 
 
 @_completer()
-def runs_and_nodes(ctx: click.Context, incomplete: str) -> Offers:
+def runs_and_nodes(ctx: click.Context, incomplete: str) -> Candidates:
     """As `runs`, and also the names of nodes."""
     with _client(ctx) as client:
         yield from _runs(client, incomplete)

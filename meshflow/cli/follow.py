@@ -1,7 +1,4 @@
-"""Following a run in the terminal until it ends.
-
-The end of every command that submits a run: it prints the id and, with `--wait` or `--follow`, waits.
-"""
+"""Follows a run in the terminal until it ends, and ends the commands that submit one (`--wait`, `--follow`)."""
 
 import sys
 import time
@@ -30,6 +27,63 @@ if TYPE_CHECKING:
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_REDRAW_S = 0.2
+
+
+def follow_run(
+    run: "RunHandle",
+    output: str = "text",
+    timeout_s: float | None = None,
+    *,
+    out: IO[str] | None = None,
+    err: IO[str] | None = None,
+    on_end: "Callable[[RunView], None] | None" = None,
+) -> State:
+    """Show the run until it ends, and return its final state. The output of tasks goes to `out` (None: stdout),
+    progress to `err` (None: stderr). With `output` "json", everything is printed as JSON lines. `timeout_s` None: no
+    time limit. `on_end` is called before the last line is printed.
+
+    Raises:
+        WaitTimeout: the time is over; the run continues.
+        NotFound: the run was removed.
+    """
+    started_at = time.monotonic()
+    subscription = run.follow()
+    out, err = out or sys.stdout, err or sys.stderr
+    display = JsonLines(run.id) if output == "json" else progress_of(run, subscription, out, err)
+    problem = ""
+    try:
+        while not subscription.is_done:
+            for update in subscription.step(_REDRAW_S):
+                display.show(update, time.monotonic())
+            if bool(subscription.problem) != bool(problem):
+                problem = subscription.problem
+                display.show_problem(problem, time.monotonic())
+            if not subscription.is_done:
+                display.tick(time.monotonic(), subscription.bars())
+            if timeout_s is not None and time.monotonic() - started_at > timeout_s:
+                raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
+    finally:
+        display.clear()
+    run.record_end(subscription.view)
+    ended_at = time.monotonic()
+    try:
+        if on_end is not None:
+            on_end(subscription.view)
+    finally:
+        if output == "json":
+            print_json(run_document(run.record), is_stream=True)
+        else:
+            display.finish(ended_at)
+    return subscription.view.state
+
+
+def progress_of(run: "RunHandle", subscription: "RunSubscription", out: IO[str], err: IO[str]) -> Progress:
+    """The progress of a followed run from now on, with the reasons why it waits."""
+    explainer = Explainer(subscription.view, run.session.nodes)
+    earlier = partial(history_of, run.session, subscription.view)
+    return Progress(subscription.view, out, err, started_at=time.monotonic(), explain=explainer.reason, history=earlier)
+
 
 def waiting_options(function: F) -> F:
     """`[--follow] [--wait] [--timeout SECONDS]`."""
@@ -45,9 +99,9 @@ def waiting_options(function: F) -> F:
 
 
 def show_accepted(
-    client: "Client", run: "RunHandle", said: str, output: str, *, follow: bool, wait: bool, timeout: float | None
+    client: "Client", run: "RunHandle", summary: str, output: str, *, follow: bool, wait: bool, timeout: float | None
 ) -> None:
-    """Show an accepted run, wait for its end if requested, and end the command. `said` describes the event."""
+    """Show an accepted run, wait for its end if requested, and end the command. `summary` describes the event."""
     from meshflow.protocol.records import State
 
     context = click.get_current_context()
@@ -72,7 +126,7 @@ def show_accepted(
     elif output == "json":
         print_json(run_document(run.record, client.mesh.node_name))
     else:
-        hint(f"{said}      follow: meshflow logs -f {run.id}      state: meshflow status {run.id}")
+        hint(f"{summary}      follow: meshflow logs -f {run.id}      state: meshflow status {run.id}")
 
 
 def _show_end(client: "Client", run: "RunHandle", output: str) -> None:
@@ -80,61 +134,3 @@ def _show_end(client: "Client", run: "RunHandle", output: str) -> None:
         print_json(run_document(run.record, client.mesh.node_name))
     else:
         hint(f"{run.name} {run.state.value}" + (f": {run.reason}" if run.reason else ""))
-
-
-_REDRAW_S = 0.2
-
-
-def follow_run(
-    run: "RunHandle",
-    output: str = "text",
-    timeout_s: float | None = None,
-    *,
-    out: IO[str] | None = None,
-    err: IO[str] | None = None,
-    on_end: "Callable[[RunView], None] | None" = None,
-) -> State:
-    """Show the run until it ends, and return its final state. The output of tasks goes to `out` (None: stdout),
-    progress to `err` (None: stderr). With `output` "json", everything is printed as JSON lines. `timeout_s` None: no
-    time limit. `on_end` is called before the last line is printed.
-
-    Raises:
-        WaitTimeout: the time is over; the run continues.
-        NotFound: the run was removed.
-    """
-    started_at = time.monotonic()
-    following = run.follow()
-    out, err = out or sys.stdout, err or sys.stderr
-    shown = JsonLines(run.id) if output == "json" else progress_of(run, following, out, err)
-    problem = ""
-    try:
-        while not following.is_done:
-            for news in following.step(_REDRAW_S):
-                shown.tell(news, time.monotonic())
-            if bool(following.problem) != bool(problem):
-                problem = following.problem
-                shown.trouble(problem, time.monotonic())
-            if not following.is_done:
-                shown.tick(time.monotonic(), following.bars())
-            if timeout_s is not None and time.monotonic() - started_at > timeout_s:
-                raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
-    finally:
-        shown.clear()
-    run.record_end(following.view)
-    ended_at = time.monotonic()
-    try:
-        if on_end is not None:
-            on_end(following.view)
-    finally:
-        if output == "json":
-            print_json(run_document(run.record), is_stream=True)
-        else:
-            shown.finish(ended_at)
-    return following.view.state
-
-
-def progress_of(run: "RunHandle", following: "RunSubscription", out: IO[str], err: IO[str]) -> Progress:
-    """The progress of a followed run from now on, with the reasons why it waits."""
-    explainer = Explainer(following.view, run.session.nodes)
-    earlier = partial(history_of, run.session, following.view)
-    return Progress(following.view, out, err, started_at=time.monotonic(), why=explainer.reason, earlier=earlier)

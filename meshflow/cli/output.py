@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 _ID = re.compile("[0-9a-f]{24}")
 _SHORT_ID = 8
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
-_MOST_DRAWN = 500
+_MAX_DRAWN = 500
 """Tables with more rows are plain in a terminal too, because rich needs about a millisecond for a row."""
 
 STATE_COLORS = {
@@ -106,15 +106,15 @@ def table(headers: Sequence[str], rows: Sequence[Sequence[str]], *, has_notes: i
     is the number of last columns with sentences, which go below their rows if they have no room beside them."""
     columns = [_plain_cells(column) for column in _columns([headers, *rows])]
     widths = [_width(column) for column in columns]
-    room = terminal_width()
-    if room == math.inf or len(rows) > _MOST_DRAWN:
+    available = terminal_width()
+    if available == math.inf or len(rows) > _MAX_DRAWN:
         click.echo("\n".join(_plain_lines(columns, widths)))
         return
     from meshflow.cli.terminal import fitted_table
 
-    if sum(widths) + len("  ") * (len(headers) - 1) > room:
+    if sum(widths) + len("  ") * (len(headers) - 1) > available:
         columns = [[cell[:_SHORT_ID] if _ID.fullmatch(cell) else cell for cell in column] for column in columns]
-    click.echo(fitted_table(list(zip(*columns, strict=True)), int(room), STATE_COLORS, has_notes=has_notes))
+    click.echo(fitted_table(list(zip(*columns, strict=True)), int(available), STATE_COLORS, has_notes=has_notes))
 
 
 def _columns(lines: Sequence[Sequence[str]]) -> list[list[str]]:

@@ -26,7 +26,7 @@ from meshflow.views.run import RunView
 if TYPE_CHECKING:
     from meshflow.cli.terminal import Footer
 
-_STILL_S = 2.0
+_SILENCE_S = 2.0
 """Longer waits are explained, because users begin to wonder."""
 
 _BAR_S = 0.5
@@ -42,13 +42,13 @@ _REDRAW_TASK_S = 5e-6
 _FIRST_DRAW_S = 0.5
 """Shorter runs draw nothing, so they do not wait for the import of rich."""
 
-_TOLD_EVENTS = ("started", "succeeded", "stopped", "aborted", "failed", "skipped", "lost", "cancelled", "noted")
+_PRINTED_EVENTS = ("started", "succeeded", "stopped", "aborted", "failed", "skipped", "lost", "cancelled", "noted")
 _WORDS = {"succeeded": "completed", "noted": "note:"}
 
 
 class Progress:
-    """Prints the news of one run. `now` is monotonic seconds. `why` returns the reason for the state of the run, as
-    `Explainer.reason` does, and `earlier` the history of its workflow."""
+    """Prints the updates of one run. `now` is monotonic seconds. `explain` returns the reason for the state of the run,
+    as `Explainer.reason` does, and `history` the history of its workflow."""
 
     def __init__(
         self,
@@ -57,65 +57,69 @@ class Progress:
         err: IO[str],
         *,
         started_at: float,
-        why: Callable[[str], Reason | None] = lambda _: None,
-        earlier: Callable[[], History] = History,
+        explain: Callable[[str], Reason | None] = lambda _: None,
+        history: Callable[[], History] = History,
     ) -> None:
-        self._earlier = cache(earlier)
+        self._history = cache(history)
         self._view = view
-        self._why = why
-        self._trouble = ""
+        self._explain = explain
+        self._problem = ""
         """The sentence for the problem of the follower; empty: it has none."""
         self._out = out
         self._err = err
         self._is_live = err.isatty() and os.environ.get("TERM", "").lower() not in ("dumb", "unknown")
         self._started_at = started_at
-        self._still_s = _STILL_S
-        self._told_at = started_at
+        self._silence_s = _SILENCE_S
+        self._printed_at = started_at
         self._bar_s = _BAR_S
         self._bar_at = started_at
         """The time from which the next state of a progress bar may be printed."""
         self._footer: Footer | None = None
         self._draw_at = started_at + _FIRST_DRAW_S
-        self._told_ends: set[tuple[str, str]] = set()
+        self._printed_ends: set[tuple[str, str]] = set()
         """The ended tasks that were printed, by the names of their dag runs and their own."""
 
-    def tell(self, news: RunUpdate, now: float) -> None:
+    def show(self, update: RunUpdate, now: float) -> None:
         """Print one event or line."""
         self.clear()
-        if isinstance(news, Line):
-            echo(f"{self._label(news)} | {news.exact or news.text}", file=self._out)
+        if isinstance(update, Line):
+            echo(f"{self._label(update)} | {update.exact or update.text}", file=self._out)
             return
-        if news.word == "started":
-            self._told_ends.discard((news.dag, news.name))  # It runs once more, because its result was lost.
-        if news.type == JobType.Task and news.word in _TOLD_EVENTS and not (self._is_live and news.word == "started"):
-            self._say(f"{self._task(news)} {self._outcome(news)}{self._count(news)}", now)
-            if traceback := news.reason.partition("\n")[2]:
+        if update.word == "started":
+            self._printed_ends.discard((update.dag, update.name))  # It runs once more, because its result was lost.
+        if (
+            update.type == JobType.Task
+            and update.word in _PRINTED_EVENTS
+            and not (self._is_live and update.word == "started")
+        ):
+            self._print(f"{self._task(update)} {self._outcome(update)}{self._count(update)}", now)
+            if traceback := update.reason.partition("\n")[2]:
                 echo(traceback, file=self._err)
-        elif news.word in ("lost", "noted"):
-            self._say(f"{news.type} {news.name} {self._outcome(news)}", now)
+        elif update.word in ("lost", "noted"):
+            self._print(f"{update.type} {update.name} {self._outcome(update)}", now)
 
     def tick(self, now: float, bars: Sequence[Line] = ()) -> None:
         """Update the lines at the bottom, or print that the run takes long. Call this a few times a second. `bars` are
         the current progress bars of tasks."""
-        moving = [f"{self._label(bar)} | {bar.text}" for bar in bars if bar.text.strip()]
+        bar_lines = [f"{self._label(bar)} | {bar.text}" for bar in bars if bar.text.strip()]
         if self._is_live:
             if now >= self._draw_at:
                 self._draw_at = now + max(_REDRAW_S, _REDRAW_TASK_S * self._view.task_count)
-                self._draw(moving, now)
-        elif moving:
+                self._draw(bar_lines, now)
+        elif bar_lines:
             if now >= self._bar_at:
                 self._bar_at, self._bar_s = now + self._bar_s, 2 * self._bar_s
-                echo("\n".join(moving), file=self._err)
-        elif now - self._told_at >= self._still_s:
-            self._still_s *= 2
-            self._say(self.summary(now), now)
+                echo("\n".join(bar_lines), file=self._err)
+        elif now - self._printed_at >= self._silence_s:
+            self._silence_s *= 2
+            self._print(self.summary(now), now)
 
-    def _draw(self, moving: Sequence[str], now: float) -> None:
+    def _draw(self, bar_lines: Sequence[str], now: float) -> None:
         from meshflow.cli.terminal import Footer
 
         self._footer = self._footer or Footer(self._err)
-        if moving:
-            self._footer.show_bars([one_line(each) for each in moving])
+        if bar_lines:
+            self._footer.show_bars([one_line(each) for each in bar_lines])
         else:
             head, reasons = self._state(now)
             counts = self._view.counts
@@ -126,17 +130,17 @@ class Progress:
         if self._footer is not None:
             self._footer.clear()
 
-    def make_room(self, now: float) -> None:
+    def before_output(self, now: float) -> None:
         """The caller prints something itself, so the run does not count as silent."""
         self.clear()
-        self._told_at = now
+        self._printed_at = now
 
-    def trouble(self, problem: str, now: float) -> None:
+    def show_problem(self, problem: str, now: float) -> None:
         """Print that the mesh or its store does not answer, and the reason; with an empty text, that it answers
         again."""
-        self._trouble = str(self._why(problem) or f"waiting for the mesh: {problem}") if problem else ""
+        self._problem = str(self._explain(problem) or f"waiting for the mesh: {problem}") if problem else ""
         self.clear()
-        self._say(self._trouble or "the mesh answers again", now)
+        self._print(self._problem or "the mesh answers again", now)
 
     def finish(self, now: float) -> None:
         """Print how the run ended."""
@@ -156,23 +160,23 @@ class Progress:
 
     def _state(self, now: float) -> tuple[str, list[str]]:
         """How far the run has come, and the reasons why it goes on or waits."""
-        reason = None if self._trouble else self._why("")
-        summary = summary_of(self._view, reason, self._earlier)
+        reason = None if self._problem else self._explain("")
+        summary = summary_of(self._view, reason, self._history)
         counts, left = summary.counts, time_left(summary.likely_end_at, time.time())
         head = (
             f"{self._view.name or 'run'} {counts.done}/{counts.total} done  {seconds(now - self._started_at)}  {left}"
         )
         reasons = [] if reason is None or reason.is_over else sentences(reason)  # `finish` tells the end.
-        return head.rstrip(), [self._trouble] if self._trouble else reasons
+        return head.rstrip(), [self._problem] if self._problem else reasons
 
     def _count(self, event: JobEvent) -> str:
         """The number of tasks that are done up to this event. The view may contain later ones."""
         if event.word in ("started", "noted") or event.retry or event.instances:
             return ""
         if event.word in ("succeeded", "skipped") or (event.word == "stopped" and event.duration is not None):
-            self._told_ends.add((event.dag, event.name))
+            self._printed_ends.add((event.dag, event.name))
         counts = self._view.counts
-        return f"  [{min(counts.done, self._view.reused + len(self._told_ends))}/{counts.total}]"
+        return f"  [{min(counts.done, self._view.reused + len(self._printed_ends))}/{counts.total}]"
 
     def _label(self, line: Line) -> str:
         return line.task if len(self._view.dags) < 2 and not line.flow else line.place
@@ -195,23 +199,23 @@ class Progress:
             text += f": {reason}" if event.word != "noted" else f" {reason}"
         return text + ("; will be tried again" if event.retry else "")
 
-    def _say(self, text: str, now: float) -> None:
-        self._told_at = now
+    def _print(self, text: str, now: float) -> None:
+        self._printed_at = now
         echo(f"{now - self._started_at:8.3f} s  {text}", file=self._err)
 
 
 class JsonLines:
-    """Prints the news of one run, including its progress, as JSON lines."""
+    """Prints the updates of one run, including its progress, as JSON lines."""
 
     def __init__(self, run: str) -> None:
         self._run = run
 
-    def tell(self, news: RunUpdate, now: float) -> None:
+    def show(self, update: RunUpdate, now: float) -> None:
         """Print one event or line."""
-        content = line_document(self._run, news) if isinstance(news, Line) else event_document(news)
+        content = line_document(self._run, update) if isinstance(update, Line) else event_document(update)
         print_json(content, is_stream=True)
 
-    def trouble(self, problem: str, now: float) -> None:
+    def show_problem(self, problem: str, now: float) -> None:
         """Print nothing, because the command waits for the mesh."""
 
     def clear(self) -> None:

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshflow.cli.base import hint
-from meshflow.cli.commands.result import result_document, show, write
 from meshflow.cli.output import print_json
+from meshflow.cli.results import print_result, result_document, write_result
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.jsonable import jsonable
 from meshflow.models.task_data import MultiTaskData
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import RunView
 
-_MOST_PRINTED_BYTES = 16 * 1024 * 1024
-_MOST_NAMED_FILES = 20
+_MAX_PRINTED_BYTES = 16 * 1024 * 1024
+_MAX_NAMED_FILES = 20
 
 
-def hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
+def report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
     """Print the result of an ended run, or write it to `path`. The results of several tasks are a dictionary. What a
     run has made that did not complete is never written to `path`, where it would pass for the whole.
 
@@ -40,62 +40,62 @@ def hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str)
         MeshflowError: the run has completed, and its result cannot be written to `path`.
     """
     try:
-        _hand_over(run, view, path, output)
+        _report_result(run, view, path, output)
     except MeshflowError as problem:
         if path is not None and view.state is State.COMPLETED:
             raise
         hint(f"warning: {problem}")
 
 
-def _hand_over(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
-    gone: list[str] = []
+def _report_result(run: "RunHandle", view: "RunView", path: Path | None, output: str) -> None:
+    missing: list[str] = []
     with redirect_output():  # Modules of users may print when they are imported.
-        results = final_results(run, view, gone)
-    if gone:
-        more = f" and {len(gone) - 1} more" if len(gone) > 1 else ""
-        hint(f"warning: the large result of {gone[0]}{more} was not kept; persist=True on a task keeps it")
+        results = final_results(run, view, missing)
+    if missing:
+        more = f" and {len(missing) - 1} more" if len(missing) > 1 else ""
+        hint(f"warning: the large result of {missing[0]}{more} was not kept; persist=True on a task keeps it")
     is_complete = view.state is State.COMPLETED
     if output == "text":
-        _name_files(results)
-    filled = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
+        _list_files(results)
+    nonempty = {name: user_data(each) for name, each in results.items() if not _is_empty(each)}
     is_single = is_complete and len(results) == 1
-    value = next(iter(results.values())) if is_single else filled
+    value = next(iter(results.values())) if is_single else nonempty
     if path is not None and is_complete:
         if not results:
             raise UsageError(f"{path} was not written, because the workflow has returned nothing")
         try:
-            write(value, path)
+            write_result(value, path)
         except UsageError:
-            if filled:
-                _keep(run, user_data(value))
+            if nonempty:
+                _save_to_file(run, user_data(value))
             raise
-    elif filled:
+    elif nonempty:
         if not is_complete:
             hint("the run did not complete; results of the last tasks that did:")
-        if size_bytes(user_data(value)) > _MOST_PRINTED_BYTES or not _print(run, value, output):
-            _keep(run, user_data(value))
+        if size_bytes(user_data(value)) > _MAX_PRINTED_BYTES or not _print(run, value, output):
+            _save_to_file(run, user_data(value))
 
 
 def _is_empty(value: Any) -> bool:
     return isinstance(value, MultiTaskData) and not user_data(value)
 
 
-def _name_files(results: Mapping[str, Any]) -> None:
+def _list_files(results: Mapping[str, Any]) -> None:
     steps = [each for each in results.values() if isinstance(each, MultiTaskData)]
     files = {
         f"{file.volume.url.rstrip('/')}/{key}": 0 for each in steps for key, file in find_outputs(each, ALL)[0].items()
     }
-    for place in list(files)[:_MOST_NAMED_FILES]:
+    for place in list(files)[:_MAX_NAMED_FILES]:
         hint(f"made {place}")
-    if len(files) > _MOST_NAMED_FILES:
-        hint(f"and {len(files) - _MOST_NAMED_FILES} more files")
+    if len(files) > _MAX_NAMED_FILES:
+        hint(f"and {len(files) - _MAX_NAMED_FILES} more files")
 
 
 def _print(run: "RunHandle", value: Any, output: str) -> bool:
     """Returns whether all of the value was printed."""
     try:
         if output == "text":
-            return show(user_data(value))
+            return print_result(user_data(value))
         print_json(result_document(run.id, "", value), is_stream=True)
         jsonable(user_data(value), is_exact=True)
     except UsageError:
@@ -103,7 +103,7 @@ def _print(run: "RunHandle", value: Any, output: str) -> bool:
     return True
 
 
-def _keep(run: "RunHandle", value: Any) -> None:
+def _save_to_file(run: "RunHandle", value: Any) -> None:
     """Write the value to a new file, here or among the temporary files."""
     own = "npy" if type(value).__name__ == "ndarray" else ""
     with suppress(Exception):  # Drawing runs code of users.
@@ -113,6 +113,6 @@ def _keep(run: "RunHandle", value: Any) -> None:
     hint("the whole result is kept in a file; -O FILE chooses its name and format")
     if own:
         with suppress(MeshflowError):
-            write(value, folder / f"{name}-{run.id}.{own}")
+            write_result(value, folder / f"{name}-{run.id}.{own}")
             return
-    write(value, folder / f"{name}-{run.id}.pkl")
+    write_result(value, folder / f"{name}-{run.id}.pkl")

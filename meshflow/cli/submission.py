@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from meshflow.models.workflow import Workflow
     from meshflow.packing.submission import Submission
 
-_NEEDED_NEXT = ("meshflow.client.client", "meshflow.network.line")
+_PRELOADED = ("meshflow.client.client", "meshflow.network.client_connection")
 """The modules that send a workflow. They are imported before the script, because the process then ends faster."""
 
 
@@ -30,7 +30,7 @@ def load_submission(
     arguments = parse_pairs(pairs)
     from meshflow.client.resolver import prepare
 
-    for name in _NEEDED_NEXT:
+    for name in _PRELOADED:
         import_module(name)
     rarely_collected.settle()
     connect = partial(open_client, config) if may_connect else None
@@ -44,5 +44,5 @@ def _warn_of_undeclared(workflow: "Workflow") -> None:
     for name in workflow.provided_arguments if workflow.dags else ():
         if name not in declared:
             close = difflib.get_close_matches(name, declared, 1)
-            meant = f"; did you mean {close[0]!r}?" if close else ""
-            hint(f"note: workflow {workflow.name!r} declares no parameter {name!r}{meant}")
+            suggestion = f"; did you mean {close[0]!r}?" if close else ""
+            hint(f"note: workflow {workflow.name!r} declares no parameter {name!r}{suggestion}")

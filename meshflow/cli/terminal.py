@@ -34,27 +34,27 @@ _GAP = 2
 _MIN_COLUMN = 4
 _NOTE_INDENT = 4
 _BAR_WIDTH = 24
-_MOST_LINES = 6
+_MAX_LINES = 6
 """The number of reasons or progress bars below a followed run."""
 
 
-def fitted_table(lines: Sequence[Sequence[str]], room: int, colors: Mapping[str, str], *, has_notes: int) -> str:
-    """A table of at most `room` columns; the first line holds the headers. `colors` are those of single words.
+def fitted_table(lines: Sequence[Sequence[str]], max_width: int, colors: Mapping[str, str], *, has_notes: int) -> str:
+    """A table of at most `max_width` columns; the first line holds the headers. `colors` are those of single words.
     `has_notes`: see `output.table`. Columns that have no room for their numbers follow as a further table."""
     columns = list(zip(*lines, strict=True))
     widths = [max(map(cell_len, column)) for column in columns]
     count = len(widths)
-    while count > len(widths) - has_notes and _total(widths[:count]) > room:
+    while count > len(widths) - has_notes and _total(widths[:count]) > max_width:
         count -= 1
-    least = [min(width, _least(column)) for width, column in zip(widths, columns, strict=True)]
+    minimums = [min(width, _min_width(column)) for width, column in zip(widths, columns, strict=True)]
     drawn: list[str] = []
-    for number, places in enumerate(_blocks(least[:count], room)):
-        own = _narrowed([widths[each] for each in places], [least[each] for each in places], room)
+    for number, places in enumerate(_blocks(minimums[:count], max_width)):
+        own = _shrink([widths[each] for each in places], [minimums[each] for each in places], max_width)
         drawn += [""] if number else []
         for row, line in enumerate(lines):
             drawn += _row([line[each] for each in places], own, colors, is_head=not row)
             for note in line[count:] if row and not number else ():
-                parts = broken(note, room - _NOTE_INDENT) if note else ()
+                parts = wrap_text(note, max_width - _NOTE_INDENT) if note else ()
                 drawn += [" " * _NOTE_INDENT + click.style(part, dim=True) for part in parts]
     return "\n".join(drawn)
 
@@ -63,25 +63,25 @@ def _total(widths: Sequence[int]) -> int:
     return sum(widths) + _GAP * (len(widths) - 1)
 
 
-def _least(column: Sequence[str]) -> int:
+def _min_width(column: Sequence[str]) -> int:
     """The width that the numbers of a column need."""
     return max([_MIN_COLUMN, *(cell_len(number) for cell in column for number in _NUMBER.findall(cell))])
 
 
-def _blocks(widths: Sequence[int], room: int) -> list[list[int]]:
+def _blocks(widths: Sequence[int], max_width: int) -> list[list[int]]:
     """The places of the columns that fit side by side. Each block begins with the first column, if there is room."""
     blocks: list[list[int]] = [[]]
     for place, width in enumerate(widths):
-        if blocks[-1] and _total([*(widths[each] for each in blocks[-1]), width]) > room:
-            blocks.append([0] if _total([widths[0], width]) <= room else [])
+        if blocks[-1] and _total([*(widths[each] for each in blocks[-1]), width]) > max_width:
+            blocks.append([0] if _total([widths[0], width]) <= max_width else [])
         blocks[-1].append(place)
     return blocks
 
 
-def _narrowed(widths: list[int], least: Sequence[int], room: int) -> list[int]:
+def _shrink(widths: list[int], minimums: Sequence[int], max_width: int) -> list[int]:
     """The widest columns give way first."""
-    widths = [max(low, min(width, room)) for width, low in zip(widths, least, strict=True)]
-    while _total(widths) > room and (wide := [place for place, low in enumerate(least) if widths[place] > low]):
+    widths = [max(low, min(width, max_width)) for width, low in zip(widths, minimums, strict=True)]
+    while _total(widths) > max_width and (wide := [place for place, low in enumerate(minimums) if widths[place] > low]):
         widths[max(wide, key=widths.__getitem__)] -= 1
     return widths
 
@@ -101,23 +101,23 @@ def _row(cells: Sequence[str], widths: Sequence[int], colors: Mapping[str, str],
 def _cell_lines(cell: str, width: int) -> list[str]:
     """The lines of a cell. If it is indented, all of them are."""
     indent = cell[: len(cell) - len(cell.lstrip(" "))]
-    if not indent or width - len(indent) < _least([cell]):
-        return broken(cell, width)
-    return [indent + line for line in broken(cell.lstrip(" "), width - len(indent))]
+    if not indent or width - len(indent) < _min_width([cell]):
+        return wrap_text(cell, width)
+    return [indent + line for line in wrap_text(cell.lstrip(" "), width - len(indent))]
 
 
-def broken(text: str, room: int) -> list[str]:
-    """A text as lines of at most `room` columns, broken between words where possible, and never within a number. It may
-    contain colours."""
-    room = max(_MIN_COLUMN, room)
-    if "\x1b" not in text and "\n" not in text and cell_len(text) <= room:
+def wrap_text(text: str, max_width: int) -> list[str]:
+    """A text as lines of at most `max_width` columns, broken between words where possible, and never within a number.
+    It may contain colours."""
+    max_width = max(_MIN_COLUMN, max_width)
+    if "\x1b" not in text and "\n" not in text and cell_len(text) <= max_width:
         return [text]
     lines, used = [""], 0
-    for word in _words(text, room):
-        fits_alone = cell_len(click.unstyle(word).rstrip()) <= room
+    for word in _words(text, max_width):
+        fits_alone = cell_len(click.unstyle(word).rstrip()) <= max_width
         for piece in [word] if fits_alone and "\n" not in word else _PIECE.findall(word):
             plain = click.unstyle(piece)
-            if piece == "\n" or (used and plain.strip() and used + cell_len(plain.rstrip()) > room):
+            if piece == "\n" or (used and plain.strip() and used + cell_len(plain.rstrip()) > max_width):
                 lines.append("")
                 used = 0
             if piece != "\n":
@@ -126,24 +126,24 @@ def broken(text: str, room: int) -> list[str]:
     return [line.rstrip() for line in lines]
 
 
-def _words(text: str, room: int) -> Iterator[str]:
+def _words(text: str, max_width: int) -> Iterator[str]:
     """A command is one word if it fits on a line, so that it can be copied."""
     for place, part in enumerate(_COMMAND.split(text)):
-        yield from [part] if place % 2 and cell_len(part.rstrip()) <= room else _WORD.findall(part)
+        yield from [part] if place % 2 and cell_len(part.rstrip()) <= max_width else _WORD.findall(part)
 
 
-def folded(line: str, room: int) -> str:
-    """A line as several of at most `room` columns; the further ones are indented more. A line that redraws itself, or
-    has a link that would be broken, is left to the terminal."""
-    if cell_len(click.unstyle(line).expandtabs()) <= room or "\r" in line:
+def wrap_line(line: str, max_width: int) -> str:
+    """A line as several of at most `max_width` columns; the further ones are indented more. A line that redraws itself,
+    or has a link that would be broken, is left to the terminal."""
+    if cell_len(click.unstyle(line).expandtabs()) <= max_width or "\r" in line:
         return line
     line = line.expandtabs()
     text = line.lstrip(" ")
-    indent = " " * min(len(line) - len(text), room // 4)
+    indent = " " * min(len(line) - len(text), max_width // 4)
     further = indent + " " * _NOTE_INDENT
-    if any(len(address) > room - len(further) for address in _ADDRESS.findall(text)):
+    if any(len(address) > max_width - len(further) for address in _ADDRESS.findall(text)):
         return line
-    return indent + f"\n{further}".join(broken(text, room - len(further)))
+    return indent + f"\n{further}".join(wrap_text(text, max_width - len(further)))
 
 
 def _console(file: IO[str], width: int, *, has_color: bool) -> Console:
@@ -168,12 +168,14 @@ class Footer:
 
     def show_run(self, head: str, done: int, total: int, reasons: Sequence[str]) -> None:
         """Show the progress of a run, and the reasons below it."""
-        room = shutil.get_terminal_size().columns - 1 - _GAP
+        max_width = shutil.get_terminal_size().columns - 1 - _GAP
         first = Table.grid(Column(no_wrap=True), padding=(0, _GAP, 0, 0))
         has_bar = total > 0 and cell_len(head) + _GAP + _BAR_WIDTH < shutil.get_terminal_size().columns
         bar = ProgressBar(total, done, _BAR_WIDTH, style="bright_black", complete_style="green", finished_style="green")
         first.add_row(Text(head), *([bar] if has_bar else []))
-        self._show(Group(first, *(Text(" " * _GAP + line) for each in _first(reasons) for line in broken(each, room))))
+        self._show(
+            Group(first, *(Text(" " * _GAP + line) for each in _first(reasons) for line in wrap_text(each, max_width)))
+        )
 
     def show_bars(self, bars: Sequence[str]) -> None:
         """Show the progress bars that tasks print."""
@@ -195,5 +197,5 @@ class Footer:
 
 
 def _first(lines: Sequence[str]) -> Sequence[str]:
-    more = len(lines) - _MOST_LINES + 1
-    return lines if len(lines) <= _MOST_LINES else [*lines[: _MOST_LINES - 1], f"and {more} more"]
+    more = len(lines) - _MAX_LINES + 1
+    return lines if len(lines) <= _MAX_LINES else [*lines[: _MAX_LINES - 1], f"and {more} more"]

@@ -29,7 +29,7 @@ def check_packages() -> None:
 
 
 @contextmanager
-def page_of(node: "NodeOptions", port: int, log_format: str) -> Iterator[None]:
+def serve_page(node: "NodeOptions", port: int, log_format: str) -> Iterator[None]:
     """Serve the page for this computer alone, until the block or this process ends."""
     settings = {"MESHFLOW_MESH__NAME": node.mesh, "MESHFLOW_MESH__KEY_FILE": node.key_file or ""}
     options = {**_options(), "log-format": log_format}

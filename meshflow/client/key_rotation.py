@@ -45,7 +45,7 @@ class KeyChange:
             KeyChangeRefused: a change is under way, or a node or this host cannot take part.
             NoMesh: no node answers.
         """
-        self._ring.look()
+        self._ring.reload()
         if len(self._ring.keys) > 1:
             raise KeyChangeRefused(
                 f"the key is already being changed: the nodes have the keys {' and '.join(self._ring.fingerprints)}, "
@@ -82,7 +82,7 @@ class KeyChange:
             KeyChangeRefused: there is no such key, no other key, or a node or this host cannot take part.
             NoMesh: no node answers.
         """
-        self._ring.look()
+        self._ring.reload()
         keys = self._ring.keys
         rest = tuple(key for key in keys if key.fingerprint != fingerprint)
         if len(rest) == len(keys):
@@ -108,7 +108,7 @@ class KeyChange:
 
     def _check(self, state_text: str) -> None:
         """Check whether a change is possible, before anything is changed."""
-        if reason := self._ring.why_fixed():
+        if reason := self._ring.read_only_reason():
             raise KeyChangeRefused(
                 f"{reason}; {state_text}; put the keys into this file yourself (SECURITY.md says how)"
             )

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshflow.client.load_task import with_loader
 from meshflow.client.resolver import find_and_pack
-from meshflow.config.cron import CronCalendar, check_steps, zone_named
+from meshflow.config.cron import CronCalendar, check_steps, find_zone
 from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import as_schedule, last_run
 from meshflow.errors import StoreUnavailable, UsageError
@@ -209,7 +209,7 @@ def _plan(record: RunRecord, last: RunRecord | None) -> Plan:
         schedule=record.schedule,
         arguments=record.arguments,
         is_paused=is_paused,
-        next_at=None if next_at == math.inf else datetime.fromtimestamp(next_at, zone_named(record.schedule.timezone)),
+        next_at=None if next_at == math.inf else datetime.fromtimestamp(next_at, find_zone(record.schedule.timezone)),
         last=last,
         reason=of_schedule(record, last, CronCalendar().next_time(record.schedule, record.epoch), time.time()),
     )

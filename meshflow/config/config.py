@@ -18,16 +18,16 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from meshflow.config.default_settings import DEFAULT_TEXT
-from meshflow.config.document import YAML_PASSES_ON, DoubledKey, load_yaml
+from meshflow.config.document import YAML_VALUE_ERRORS, DuplicateKey, load_yaml
 from meshflow.config.redaction import redact
 from meshflow.config.settings import (
     LEGACY_SECTIONS,
     SECTIONS,
-    Given,
     Key,
     NotifySettings,
     RedisSettings,
     Settings,
+    SourcedValue,
     StoreSettings,
     build,
     expand_env_var,
@@ -35,6 +35,7 @@ from meshflow.config.settings import (
 )
 from meshflow.config.texts import BadText, read_text
 from meshflow.errors import ConfigFieldError, ConfigLoadError
+from meshflow.moved import former_names
 
 __all__ = [
     "LIGHTFLOW_CONFIG_ENV",
@@ -66,6 +67,7 @@ EXAMPLES = Path(__file__).parents[1] / "examples"
 """The workflows that come with MeshFlow."""
 
 
+@former_names(shown="redacted")
 class Config:
     """The configuration, with Lightflow's members. A new one has the default values.
 
@@ -101,7 +103,7 @@ class Config:
         given = dict(_read_file(path)) if path is not None else {}
         variables = dict(_read_environment(os.environ))
         if ("store", "url") in variables:
-            given = {key: what for key, what in given.items() if key[0] != "store"}
+            given = {key: given_value for key, given_value in given.items() if key[0] != "store"}
         self._set({**given, **variables}, path)
         self._extend_module_path()
 
@@ -118,15 +120,17 @@ class Config:
         """Restore the defaults."""
         self._set({}, None)
 
-    def _set(self, given: Mapping[Key, Given], path: Path | None) -> None:
+    def _set(self, given: Mapping[Key, SourcedValue], path: Path | None) -> None:
         given = with_slots_of_celery(given)
         self.settings: Settings = build(given)
         """The complete settings, after the checks."""
         self.path = path
         """The file that was read; None: no file."""
-        self.origins = {".".join(key): what.origin for key, what in given.items() if what.value is not None}
+        self.origins = {
+            ".".join(key): given_value.origin for key, given_value in given.items() if given_value.value is not None
+        }
         """`{dotted key: source of its value}`, for values that are not defaults."""
-        self._legacy = {key[0]: what.value for key, what in given.items() if key[0] in LEGACY_SECTIONS}
+        self._legacy = {key[0]: given_value.value for key, given_value in given.items() if key[0] in LEGACY_SECTIONS}
 
     def _extend_module_path(self) -> None:
         for folder in (*self.settings.workflows, *self.settings.libraries):
@@ -161,10 +165,10 @@ class Config:
             **self._legacy,
         }
 
-    def shown(self) -> dict[str, Any]:
+    def redacted(self) -> dict[str, Any]:
         """`to_dict` with every secret replaced by `***`."""
-        shown: dict[str, Any] = redact(self.to_dict())
-        return shown
+        redacted: dict[str, Any] = redact(self.to_dict())
+        return redacted
 
     @property
     def workflows(self) -> list[str]:
@@ -316,7 +320,7 @@ def find_file() -> Path | None:
     return next(filter(None, map(_file_at, _candidates())), None)
 
 
-def passed_over(path: Path) -> Path | None:
+def shadowed_file(path: Path) -> Path | None:
     """The configuration file that is used now in the folder of `path`, and no longer used when `path` exists. None:
     there is no such file."""
     places = [place.absolute() for place in _candidates(path.parent)]
@@ -341,7 +345,7 @@ def _file_at(path: Path) -> Path | None:
     return next((each for each in (path, *map(path.with_suffix, endings)) if each.is_file()), None)
 
 
-def _read_file(path: Path) -> Iterator[tuple[Key, Given]]:
+def _read_file(path: Path) -> Iterator[tuple[Key, SourcedValue]]:
     import yaml  # The import takes 30 ms, and most users have no file.
 
     try:
@@ -350,14 +354,14 @@ def _read_file(path: Path) -> Iterator[tuple[Key, Given]]:
         raise ConfigLoadError(f"configuration file {str(path)!r} cannot be read: {problem}") from problem
     lines: dict[Key, int] = {}
     try:
-        content = load_yaml(text, look=lambda root: _note_lines(root, (), lines, path))
+        content = load_yaml(text, on_parsed=lambda root: _note_lines(root, (), lines, path))
     except yaml.MarkedYAMLError as problem:
         mark = problem.problem_mark
         line = f" line {mark.line + 1}" if mark is not None else ""
         raise ConfigLoadError(f"{path}{line}: not valid YAML: {problem.problem}") from problem
-    except DoubledKey as problem:
+    except DuplicateKey as problem:
         raise ConfigLoadError(f"{path} {problem}") from None
-    except (yaml.YAMLError, *YAML_PASSES_ON) as problem:
+    except (yaml.YAMLError, *YAML_VALUE_ERRORS) as problem:
         raise ConfigLoadError(f"{path}: not valid YAML: {type(problem).__name__}: {problem}") from problem
     if not isinstance(content, dict | None):
         raise ConfigLoadError(f"{path}: expected `key: value` lines, got {type(content).__name__}")
@@ -370,24 +374,24 @@ def _note_lines(node: Any, key: Key, lines: dict[Key, int], path: Path) -> None:
 
     if not isinstance(node, yaml.MappingNode) or len(key) > 1:
         return
-    for word, below in node.value:
+    for word, child in node.value:
         place = (*key, str(word.value))
         line = word.start_mark.line + 1
         if place in lines:
             raise ConfigLoadError(f"{path} line {line}: {'.'.join(place)!r} was set on line {lines[place]} already")
         lines[place] = line
-        _note_lines(below, place, lines, path)
+        _note_lines(child, place, lines, path)
 
 
-def _flatten(content: Mapping[Any, Any], origin: Any, folder: Path) -> Iterator[tuple[Key, Given]]:
+def _flatten(content: Mapping[Any, Any], origin: Any, folder: Path) -> Iterator[tuple[Key, SourcedValue]]:
     """The keys of sections, one by one, and all other values unchanged."""
     for word, value in content.items():
         key = (str(word),)
         if word in SECTIONS and isinstance(value, dict):
-            for below, leaf in value.items():
-                yield (*key, str(below)), Given(leaf, origin((*key, str(below))), folder)
+            for child, leaf in value.items():
+                yield (*key, str(child)), SourcedValue(leaf, origin((*key, str(child))), folder)
         elif value is not None:
-            yield key, Given(value, origin(key), folder)
+            yield key, SourcedValue(value, origin(key), folder)
 
 
 def _with_one_underscore(name: str) -> Key | None:
@@ -397,7 +401,7 @@ def _with_one_underscore(name: str) -> Key | None:
     return (section, word) if known else None
 
 
-def _read_environment(environment: Mapping[str, str]) -> Iterator[tuple[Key, Given]]:
+def _read_environment(environment: Mapping[str, str]) -> Iterator[tuple[Key, SourcedValue]]:
     folder = Path.cwd()
     for name, text in sorted(environment.items()):
         if name in _SHORT_VARIABLES:
@@ -409,7 +413,7 @@ def _read_environment(environment: Mapping[str, str]) -> Iterator[tuple[Key, Giv
         else:
             continue
         text = text.rstrip("\r")  # This remains from a file `.env` that Windows has saved.
-        yield key, Given(text, f"environment variable {name}", folder, is_text=True)
+        yield key, SourcedValue(text, f"environment variable {name}", folder, is_text=True)
 
 
 def _fields_of(section: Any) -> dict[str, Any]:

@@ -61,7 +61,7 @@ def _times(schedule: Schedule, start: int, *, is_backwards: bool) -> Iterator[in
     # Loaded only if there is a schedule, because most nodes start without one.
     from cronsim import CronSim, CronSimError
 
-    zone = zone_named(schedule.timezone)
+    zone = find_zone(schedule.timezone)
     try:
         readings = CronSim(schedule.cron, _first_reading(start, zone, is_backwards=is_backwards), is_backwards)
     except CronSimError as problem:
@@ -79,16 +79,16 @@ def _first_reading(start: int, zone: tzinfo, *, is_backwards: bool) -> datetime:
     """The reading to begin with. It includes all readings that the clocks repeat after `start`, or have shown before
     it."""
     day_s = -_DAY_S if is_backwards else _DAY_S
-    shown = [
+    readings = [
         datetime.fromtimestamp(start, zone).replace(tzinfo=None),
         datetime.fromtimestamp(start + day_s, zone).replace(tzinfo=None) - timedelta(seconds=day_s),
     ]
-    return max(shown) + timedelta(seconds=1) if is_backwards else min(shown)
+    return max(readings) + timedelta(seconds=1) if is_backwards else min(readings)
 
 
 def _moments(readings: Iterable[datetime], zone: tzinfo, *, is_fixed: bool, is_backwards: bool) -> Iterator[int]:
     """The moments at which the clocks show these readings, in order. With `is_fixed`, each reading counts once."""
-    again: deque[int] = deque()
+    repeated: deque[int] = deque()
     """The other moments of readings that the clocks show twice."""
     last = None
     for reading in readings:
@@ -102,13 +102,13 @@ def _moments(readings: Iterable[datetime], zone: tzinfo, *, is_fixed: bool, is_b
         now, other = (second, first) if is_backwards else (first, second)
         if now == last:  # The clocks skip several readings at once.
             continue
-        while again and (again[0] > now if is_backwards else again[0] < now):
-            yield again.popleft()
+        while repeated and (repeated[0] > now if is_backwards else repeated[0] < now):
+            yield repeated.popleft()
         yield now
         last = now
         if other != now:
-            again.append(other)
-    yield from again
+            repeated.append(other)
+    yield from repeated
 
 
 def _change(before: int, after: int, zone: tzinfo) -> int:
@@ -120,7 +120,7 @@ def _change(before: int, after: int, zone: tzinfo) -> int:
     return before + bisect_left(range(before, after), offset(after), key=offset)
 
 
-def zone_named(name: str) -> tzinfo:
+def find_zone(name: str) -> tzinfo:
     """A time zone.
 
     Raises:

@@ -1,10 +1,7 @@
-"""YAML documents from any source, and checks of their entries.
+"""Reads YAML documents from files, texts and mappings, and checks their entries.
 
-Calculates by how much a YAML file grows if every alias is replaced by a copy.
-
-An alias is a single word in the file, but its content may contain more aliases. So a few lines can expand to billions
-of values when a program reads all of them, to print or to merge them. For this reason they are counted before they are
-created.
+Duplicate keys are refused. So are aliases that stand for too much: an alias is a single word, but its content may
+contain more aliases, so a few lines can expand to billions of values. They are counted before any is created.
 """
 
 import re
@@ -29,40 +26,39 @@ MAX_DATA_VALUES = 10_000_000
 _VALUE_CHARS = 100
 """A longer text counts as several values."""
 
+_ENDINGS = (".yaml", ".yml", ".json")
+
+Form: TypeAlias = Literal["values", "spelled", "texts", "data", "dumped"]
+"""How YAML is read. `spelled`: numbers, truth values, dates and null are `Spelled`, except plain whole numbers.
+`texts`: all scalars are texts. `data`: a program may have written the text, so each blank matters. `dumped`: the
+same, with the numbers of YAML 1.1."""
+
+YAML_VALUE_ERRORS = (ValueError, TypeError, LookupError, AttributeError, RecursionError)
+"""Errors from the creation of values, for example for the date 2026-99-99."""
+
+_INT, FLOAT, _TEXT, _BOOL, _TIME, _NULL = (
+    f"tag:yaml.org,2002:{x}" for x in ("int", "float", "str", "bool", "timestamp", "null")
+)
+EXPONENT_FLOAT = re.compile(r"[-+]?\d+(\.\d*)?e[-+]?\d+", re.IGNORECASE)
+_NO_NUMBER = re.compile(r".*:|[-+]?(0[\d_]|(?!\d{1,3}(_\d{3})+(\.|$))\d+_)")
+
+_NO_BREAK_SPACES = re.compile("^[ \\xa0-]*\\xa0|:\\xa0+", re.MULTILINE)
+"""No-break spaces, which YAML does not accept as spaces. They come from text that was copied from web pages."""
+
+_ZERO_WIDTH = re.compile("(?:^|(?<=[\\s'\"]))[\\u200b\\ufeff]+|[\\u200b\\ufeff]+(?=$|[\\s:'\"])", re.MULTILINE)
+"""Spaces without a width at the ends of keys and values. Inside texts, they may separate words and are kept."""
+
+
+class BadDocument(UsageError):
+    """A document is not YAML, or not a mapping."""
+
+
+class DuplicateKey(ValueError):
+    """A mapping in YAML has a duplicate key, for example because lines were copied."""
+
 
 class TooManyValues(ValueError):
     """The aliases of a document stand for more values than it can need, or for an infinite number."""
-
-
-def check_size(root: Any, limit: int = MAX_VALUES) -> None:
-    """Check the aliases in a tree of YAML nodes.
-
-    Raises:
-        TooManyValues: they stand for more than `limit` values, or a value contains itself.
-        RecursionError: the tree is nested too deeply.
-    """
-    known: dict[int, int] = {}
-    copied = 0
-
-    def size(node: Any) -> int:
-        nonlocal copied
-        if id(node) in known:
-            line = node.start_mark.line + 1
-            if not known[id(node)]:
-                raise TooManyValues(f"the value on line {line} contains an alias of itself")
-            copied += known[id(node)]
-            if copied > limit:
-                found = f"the value on line {line} expands to {copied} values with all its aliases"
-                raise TooManyValues(f"{found}; expected {limit} at most")
-        elif isinstance(node.value, list):
-            known[id(node)] = 0  # Not counted completely yet.
-            below = [each for item in node.value for each in (item if isinstance(item, tuple) else (item,))]
-            known[id(node)] = 1 + sum(map(size, below))
-        else:
-            known[id(node)] = 1 + len(node.value) // _VALUE_CHARS
-        return known[id(node)]
-
-    size(root)
 
 
 class YamlFile(NamedTuple):
@@ -79,36 +75,6 @@ class YamlFile(NamedTuple):
 
 Source: TypeAlias = str | PathLike[str] | YamlFile | Mapping[str, Any]
 """The path of a file, a text in YAML, or a mapping with the same content."""
-
-_ENDINGS = (".yaml", ".yml", ".json")
-
-Form: TypeAlias = Literal["values", "spelled", "texts", "data", "dumped"]
-"""How YAML is read. `spelled`: numbers, truth values, dates and null are `Spelled`, except plain whole numbers.
-`texts`: all scalars are texts. `data`: a program may have written the text, so each blank matters. `dumped`: the
-same, with the numbers of YAML 1.1."""
-
-YAML_PASSES_ON = (ValueError, TypeError, LookupError, AttributeError, RecursionError)
-"""Errors from the creation of values, for example for the date 2026-99-99."""
-
-_INT, FLOAT, _TEXT, _TRUTH, _TIME, _NULL = (
-    f"tag:yaml.org,2002:{x}" for x in ("int", "float", "str", "bool", "timestamp", "null")
-)
-POWER = re.compile(r"[-+]?\d+(\.\d*)?e[-+]?\d+", re.IGNORECASE)
-_NO_NUMBER = re.compile(r".*:|[-+]?(0[\d_]|(?!\d{1,3}(_\d{3})+(\.|$))\d+_)")
-
-_STRAY_BLANKS = re.compile("^[ \\xa0-]*\\xa0|:\\xa0+", re.MULTILINE)
-"""No-break spaces, which YAML does not accept as spaces. They come from text that was copied from web pages."""
-
-_ZERO_WIDTH = re.compile("(?:^|(?<=[\\s'\"]))[\\u200b\\ufeff]+|[\\u200b\\ufeff]+(?=$|[\\s:'\"])", re.MULTILINE)
-"""Spaces without a width at the ends of keys and values. Inside texts, they may separate words and are kept."""
-
-
-class BadDocument(UsageError):
-    """A document is not YAML, or not a mapping."""
-
-
-class DoubledKey(ValueError):
-    """A mapping in YAML has a duplicate key, for example because lines were copied."""
 
 
 def read_document(source: Source, *, spelled: Collection[str] = ()) -> Mapping[str, Any]:
@@ -134,7 +100,7 @@ def read_document(source: Source, *, spelled: Collection[str] = ()) -> Mapping[s
 
 
 @contextmanager
-def naming(
+def errors_in_file(
     file: object, kind: type[Exception] | tuple[type[Exception], ...] = UsageError, *, is_yaml: bool = False
 ) -> Iterator[None]:
     """Errors of this kind within the block name the file, and keep their class. None: there is no file. For a YAML
@@ -157,7 +123,7 @@ def _line_of(message: str, path: Path) -> str:
 
     with suppress(OSError, UsageError, yaml.YAMLError):
         if quoted := re.search(r"(?<!\w)'([^']+)'", message):
-            tokens = yaml.scan(with_plain_blanks(read_text(path)))
+            tokens = yaml.scan(normalize_spaces(read_text(path)))
             lines = {each.start_mark.line + 1 for each in tokens if getattr(each, "value", None) == quoted[1]}
             return f" (line {lines.pop()})" if len(lines) == 1 else ""
     return ""
@@ -185,38 +151,38 @@ def parse_yaml(text: str, place: str, form: Form = "values") -> Any:
 
     try:
         return load_yaml(text, form)
-    except DoubledKey as exc:
+    except DuplicateKey as exc:
         raise BadDocument(f"{place}, {exc}") from None
     except TooManyValues as exc:
         raise BadDocument(f"{place} cannot be read: {exc}") from None
     except yaml.MarkedYAMLError as exc:
         steps = ((exc.context, exc.context_mark), (exc.problem, exc.problem_mark))
-        said = [
+        messages = [
             words + (f" on line {at.line + 1}, column {at.column + 1}" if at else "") for words, at in steps if words
         ]
-        raise BadDocument(f"{place} is not valid YAML: {': '.join(said)}") from exc
-    except (yaml.YAMLError, *YAML_PASSES_ON) as exc:
+        raise BadDocument(f"{place} is not valid YAML: {': '.join(messages)}") from exc
+    except (yaml.YAMLError, *YAML_VALUE_ERRORS) as exc:
         raise BadDocument(f"{place} is not valid YAML: {exc}") from exc
 
 
-def load_yaml(text: str, form: Form = "values", look: Callable[[Any], None] = lambda root: None) -> Any:
-    """The one reader of YAML. `look` gets the tree of nodes.
+def load_yaml(text: str, form: Form = "values", on_parsed: Callable[[Any], None] = lambda root: None) -> Any:
+    """The one reader of YAML. `on_parsed` gets the tree of nodes.
 
     Raises:
-        DoubledKey, TooManyValues, YAMLError, and those in `YAML_PASSES_ON`.
+        DoubledKey, TooManyValues, YAMLError, and those in `YAML_VALUE_ERRORS`.
     """
     import yaml
 
     is_data = form in ("data", "dumped")
-    loader = _loader(form)(text if is_data else with_plain_blanks(text))
+    loader = _loader(form)(text if is_data else normalize_spaces(text))
     try:
         root = loader.get_single_node()
         if root is None:
             return None
-        look(root)
+        on_parsed(root)
         check_size(root, MAX_DATA_VALUES if is_data else MAX_VALUES)
-        refuse_doubles(root)
-        return _constructed(loader, root)
+        check_duplicate_keys(root)
+        return _construct(loader, root)
     except yaml.MarkedYAMLError as exc:
         # It quotes a cut line, in which a password cannot be recognized. A password may also begin with * or !.
         for mark in filter(None, (exc.context_mark, exc.problem_mark)):
@@ -227,7 +193,7 @@ def load_yaml(text: str, form: Form = "values", look: Callable[[Any], None] = la
         raise
 
 
-def _constructed(loader: Any, root: Any) -> Any:
+def _construct(loader: Any, root: Any) -> Any:
     """The value of a tree of nodes. An error has the place of the value that cannot be created."""
     from yaml.constructor import ConstructorError
 
@@ -252,7 +218,7 @@ def _loader(form: Form) -> Any:
         def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
             """The tag of a node. For a plain scalar, `implicit` begins with True."""
             tag = super().resolve(kind, value, implicit)
-            if tag == _TEXT and implicit[0] and POWER.fullmatch(value):
+            if tag == _TEXT and implicit[0] and EXPONENT_FLOAT.fullmatch(value):
                 return FLOAT
             return _TEXT if tag in (_INT, FLOAT) and _NO_NUMBER.match(value) else tag
 
@@ -260,19 +226,19 @@ def _loader(form: Form) -> Any:
         value = yaml.SafeLoader.yaml_constructors[node.tag](loader, node)
         return value if node.tag == _INT and str(value) == node.value else Spelled(node.value, value)
 
-    for tag in (_INT, FLOAT, _TRUTH, _TIME, _NULL) if form == "spelled" else ():
+    for tag in (_INT, FLOAT, _BOOL, _TIME, _NULL) if form == "spelled" else ():
         Loader.add_constructor(tag, spelled)
     return Loader
 
 
-def with_plain_blanks(text: str) -> str:
+def normalize_spaces(text: str) -> str:
     """A text in YAML without no-break spaces before and directly after its keys, and without invisible characters
     there."""
     text = _ZERO_WIDTH.sub("", text)
-    return _STRAY_BLANKS.sub(lambda found: found[0].replace("\xa0", " "), text)
+    return _NO_BREAK_SPACES.sub(lambda found: found[0].replace("\xa0", " "), text)
 
 
-def refuse_doubles(root: Any) -> None:
+def check_duplicate_keys(root: Any) -> None:
     """Search for duplicate keys in a tree of YAML nodes.
 
     Raises:
@@ -295,7 +261,7 @@ def refuse_doubles(root: Any) -> None:
                 first = keys.setdefault((key.tag, key.value), key)
                 if first is not key:
                     line, first_line = key.start_mark.line + 1, first.start_mark.line + 1
-                    raise DoubledKey(f"line {line}: {key.value!r} was set on line {first_line} already")
+                    raise DuplicateKey(f"line {line}: {key.value!r} was set on line {first_line} already")
 
 
 def read_entry(
@@ -327,3 +293,34 @@ def read_entry(
         if name not in fields:
             raise error(f"{what} with the keys {', '.join(map(repr, entry)) or 'none'} has no {name!r}")
     return fields
+
+
+def check_size(root: Any, limit: int = MAX_VALUES) -> None:
+    """Check the aliases in a tree of YAML nodes.
+
+    Raises:
+        TooManyValues: they stand for more than `limit` values, or a value contains itself.
+        RecursionError: the tree is nested too deeply.
+    """
+    known: dict[int, int] = {}
+    copied = 0
+
+    def size(node: Any) -> int:
+        nonlocal copied
+        if id(node) in known:
+            line = node.start_mark.line + 1
+            if not known[id(node)]:
+                raise TooManyValues(f"the value on line {line} contains an alias of itself")
+            copied += known[id(node)]
+            if copied > limit:
+                found = f"the value on line {line} expands to {copied} values with all its aliases"
+                raise TooManyValues(f"{found}; expected {limit} at most")
+        elif isinstance(node.value, list):
+            known[id(node)] = 0  # Not counted completely yet.
+            children = [each for item in node.value for each in (item if isinstance(item, tuple) else (item,))]
+            known[id(node)] = 1 + sum(map(size, children))
+        else:
+            known[id(node)] = 1 + len(node.value) // _VALUE_CHARS
+        return known[id(node)]
+
+    size(root)

@@ -49,8 +49,8 @@ def problems(
 def _smtp_problem(smtp: str, has_password: bool) -> str:
     scheme, _, place = smtp.partition("://") if "://" in smtp else ("", "", smtp)
     if scheme not in ("", *_WITH_TLS) or set(place) & set("/?#") or not _has_host(f"//{place}"):
-        shown = redact(smtp.rpartition("@")[2])
-        return f"is {shown!r}; expected host or host:port, or {_FORMS}, with %2F for a slash in the login"
+        redacted = redact(smtp.rpartition("@")[2])
+        return f"is {redacted!r}; expected host or host:port, or {_FORMS}, with %2F for a slash in the login"
     parts = urlsplit(f"//{place}")
     if "@" in place and not scheme:
         return f"has a login, which needs TLS; write {_FORMS}"

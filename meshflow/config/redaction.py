@@ -17,19 +17,19 @@ _HIDDEN = "***"
 def redact(value: Any, word: str = "") -> Any:
     """A copy of `value`, the value of the key `word`, with `***` in the place of every secret."""
     if isinstance(value, dict):
-        return {key: redact(below, str(key)) for key, below in value.items()}
+        return {key: redact(child, str(key)) for key, child in value.items()}
     if isinstance(value, list):
-        return [redact(below, word) for below in value]
+        return [redact(child, word) for child in value]
     if value and _is_secret(word):
         return _HIDDEN
-    return _shown_url(value) if isinstance(value, str) else value
+    return _redact_url(value) if isinstance(value, str) else value
 
 
 def _is_secret(word: str) -> bool:
     return any(secret in word.lower() for secret in _SECRET_WORDS) and not word.lower().endswith("_file")
 
 
-def _shown_url(text: str) -> str:
+def _redact_url(text: str) -> str:
     """`text` without the secrets of a URL `scheme://user:password@place?option=value`."""
     scheme, separator, rest = text.partition("://")
     if not separator:
@@ -38,16 +38,16 @@ def _shown_url(text: str) -> str:
     user, at, place = rest.rpartition("@")
     name, colon, _ = user.partition(":")
     place, mark, options = place.partition("?")
-    shown = [
+    redacted = [
         option if not _is_secret(option.partition("=")[0]) else f"{option.partition('=')[0]}={_HIDDEN}"
         for option in options.split("&")
     ]
     login = f"{name}:{_HIDDEN}" if at and colon else user
     if not at:  # without the host, a password may be in the place of the port
         hosts, slash, path = place.partition("/")
-        place = ",".join(map(_shown_host, hosts.split(","))) + slash + path
-    return f"{scheme}{separator}{login}{at}{place}{mark}{'&'.join(shown)}"
+        place = ",".join(map(_redact_host, hosts.split(","))) + slash + path
+    return f"{scheme}{separator}{login}{at}{place}{mark}{'&'.join(redacted)}"
 
 
-def _shown_host(host: str) -> str:
+def _redact_host(host: str) -> str:
     return host if _HOST.fullmatch(host) else f"{host.partition(':')[0]}:{_HIDDEN}"

@@ -36,10 +36,10 @@ class _Rule(NamedTuple):
 
     is_path: bool = False
     is_url: bool = False
-    least: int = 0
-    most: float = math.inf
+    minimum: int = 0
+    maximum: float = math.inf
     may_be_zero: bool = False
-    why: str = ""
+    reason: str = ""
     """The reason for these limits."""
 
 
@@ -101,7 +101,7 @@ class StoreSettings(Struct):
 class RedisSettings(Struct):
     """The port for programs with the Redis protocol, which use the keyspace of the mesh."""
 
-    port: Annotated[int, _Rule(most=65535)] = 0
+    port: Annotated[int, _Rule(maximum=65535)] = 0
     """The TCP port; 0: no port."""
     bind: str = ""
     """The host to listen on; empty: loopback, which other hosts cannot reach. Any other host needs a password."""
@@ -172,18 +172,18 @@ class LimitSettings(Struct):
     max_message_bytes: Annotated[
         int,
         _Rule(
-            least=64 * 1024 * 1024,
-            why="the code of a task (up to 32 MiB) and its inputs (24 MiB) are sent in one message",
+            minimum=64 * 1024 * 1024,
+            reason="the code of a task (up to 32 MiB) and its inputs (24 MiB) are sent in one message",
         ),
     ] = 64 * 1024 * 1024
     """The size of the largest message, which must be the same on all nodes and clients. The default is the minimum that
     the mesh itself needs."""
-    max_queued_messages: Annotated[int, _Rule(least=1_000)] = 10_000
+    max_queued_messages: Annotated[int, _Rule(minimum=1_000)] = 10_000
     """The number of messages that can wait for one peer; further ones are dropped."""
-    max_connections: Annotated[int, _Rule(least=16)] = 4096
+    max_connections: Annotated[int, _Rule(minimum=16)] = 4096
     """The number of connections that a node accepts at the same time."""
     max_value_bytes: Annotated[
-        int, _Rule(least=64 * 1024, may_be_zero=True, why="up to 64 KiB travel with a task; 0 means no limit")
+        int, _Rule(minimum=64 * 1024, may_be_zero=True, reason="up to 64 KiB travel with a task; 0 means no limit")
     ] = 0
     """The size of the largest value that a task passes on, pickled. 0: only memory and disks limit it."""
     max_shelf_bytes: int = 0
@@ -221,7 +221,7 @@ class Settings(Struct):
     web: WebSettings = WebSettings()
 
 
-class Given(Struct):
+class SourcedValue(Struct):
     """One value from a source. Relative paths in it start at `folder`."""
 
     value: object
@@ -251,17 +251,17 @@ _FREE_SECTIONS = ("extensions", "logging")
 """These sections accept any keys."""
 
 
-def with_slots_of_celery(given: Mapping[Key, Given]) -> Mapping[Key, Given]:
+def with_slots_of_celery(given: Mapping[Key, SourcedValue]) -> Mapping[Key, SourcedValue]:
     """The given values, with Celery's number of simultaneous tasks as `node.slots` if this is not set."""
     celery = given.get(("celery",))
     slots = celery.value.get("worker_concurrency") if celery and isinstance(celery.value, dict) else None
     if celery is None or slots is None or ("node", "slots") in given:
         return given
     origin = f"{celery.origin} (celery.worker_concurrency)"
-    return {**given, ("node", "slots"): Given(slots, origin, celery.folder, is_text=True)}
+    return {**given, ("node", "slots"): SourcedValue(slots, origin, celery.folder, is_text=True)}
 
 
-def build(given: Mapping[Key, Given]) -> Settings:
+def build(given: Mapping[Key, SourcedValue]) -> Settings:
     """The settings with all given values.
 
     Raises:
@@ -269,30 +269,32 @@ def build(given: Mapping[Key, Given]) -> Settings:
     """
     values: dict[str, dict[str, object]] = {name: {} for name in ("", *SECTIONS)}
     free: dict[str, dict[str, object]] = {name: {} for name in _FREE_SECTIONS}
-    for key, what in given.items():
+    for key, sourced in given.items():
         if key[0] in _FREE_SECTIONS:
-            _place_freely(free[key[0]], key, what)
+            _set_unchecked(free[key[0]], key, sourced)
         elif key[0] not in LEGACY_SECTIONS:
-            section, annotation = _find(key, what)
-            if what.value is not None:
-                values[section][key[-1]] = _convert(annotation, key, what)
+            section, annotation = _find(key, sourced)
+            if sourced.value is not None:
+                values[section][key[-1]] = _convert(annotation, key, sourced)
     sections = {name: kind(**values[name]) for name, kind in SECTIONS.items()}
     settings = Settings(**values[""], **sections, **free)  # type: ignore[arg-type]
     _check_values(settings, given)
     return settings
 
 
-def _find(key: Key, what: Given) -> tuple[str, Any]:
+def _find(key: Key, sourced: SourcedValue) -> tuple[str, Any]:
     """The section (empty: none) of a key, and the annotation of its field."""
     section = key[0] if key[0] in SECTIONS else ""
     if section and len(key) == 1:
-        raise ConfigLoadError(f"{what.origin}: {section!r} is a section; got {what.value!r}, expected keys below it")
+        raise ConfigLoadError(
+            f"{sourced.origin}: {section!r} is a section; got {sourced.value!r}, expected keys below it"
+        )
     word = key[1] if section else key[0]
     known = (SECTIONS[section] if section else Settings).__annotations__
     if word not in known:
-        raise ConfigLoadError(f"{what.origin}: {_unknown(word, section, list(known))}")
+        raise ConfigLoadError(f"{sourced.origin}: {_unknown(word, section, list(known))}")
     if len(key) > (2 if section else 1):
-        raise ConfigLoadError(f"{what.origin}: {word!r} is a value, not a section")
+        raise ConfigLoadError(f"{sourced.origin}: {word!r} is a value, not a section")
     return section, known[word]
 
 
@@ -303,40 +305,42 @@ def _unknown(word: str, section: str, known: list[str]) -> str:
     return f"unknown key {word!r} {where}; {hint}"
 
 
-def _place_freely(branch: dict[str, object], key: Key, what: Given) -> None:
+def _set_unchecked(branch: dict[str, object], key: Key, sourced: SourcedValue) -> None:
     if len(key) == 1:
-        if not isinstance(what.value, dict):
-            raise ConfigLoadError(f"{what.origin}: {key[0]!r} is a section; got {what.value!r}, expected keys below it")
-        branch.update(what.value)
+        if not isinstance(sourced.value, dict):
+            raise ConfigLoadError(
+                f"{sourced.origin}: {key[0]!r} is a section; got {sourced.value!r}, expected keys below it"
+            )
+        branch.update(sourced.value)
         return
     for word in key[1:-1]:
-        below = branch.setdefault(word, {})
-        if not isinstance(below, dict):
-            raise ConfigLoadError(f"{what.origin}: {word!r} is a value, not a section")
-        branch = below
-    branch[key[-1]] = what.value
+        child = branch.setdefault(word, {})
+        if not isinstance(child, dict):
+            raise ConfigLoadError(f"{sourced.origin}: {word!r} is a value, not a section")
+        branch = child
+    branch[key[-1]] = sourced.value
 
 
-def _convert(annotation: Any, key: Key, what: Given) -> object:
+def _convert(annotation: Any, key: Key, sourced: SourcedValue) -> object:
     kind, rule = get_args(annotation) if get_origin(annotation) is Annotated else (annotation, _Rule())
     reader, expected = _READERS[kind]
     # A number may have been written as a text, and names without brackets. A path may contain a comma.
-    is_text = what.is_text or (isinstance(what.value, str) and not rule.is_path)
-    value = reader(replace(what, is_text=is_text))
-    is_printed = isinstance(what.value, str) and what.value.startswith(("“", "„", "”"))
-    if value is None or is_printed:
-        is_bare = kind is str and not isinstance(what.value, list | dict)
-        quotes = " in plain quotes, not in printed ones" if is_printed else " in quotes" if is_bare else ""
-        shown = redact(what.value, key[-1])
-        raise ConfigLoadError(f"{what.origin}: {'.'.join(key)!r} is {shown!r}; expected {expected}{quotes}")
-    if isinstance(value, int) and not rule.least <= value <= rule.most and (value or not rule.may_be_zero):
-        border = f"at least {rule.least}" if value < rule.least else f"at most {rule.most}"
-        if rule.why:
-            border += f": {rule.why}"
-        raise ConfigLoadError(f"{what.origin}: {'.'.join(key)!r} is {what.value!r}; expected {border}")
+    is_text = sourced.is_text or (isinstance(sourced.value, str) and not rule.is_path)
+    value = reader(replace(sourced, is_text=is_text))
+    has_curly_quotes = isinstance(sourced.value, str) and sourced.value.startswith(("“", "„", "”"))
+    if value is None or has_curly_quotes:
+        is_bare = kind is str and not isinstance(sourced.value, list | dict)
+        quotes = " in plain quotes, not in printed ones" if has_curly_quotes else " in quotes" if is_bare else ""
+        redacted = redact(sourced.value, key[-1])
+        raise ConfigLoadError(f"{sourced.origin}: {'.'.join(key)!r} is {redacted!r}; expected {expected}{quotes}")
+    if isinstance(value, int) and not rule.minimum <= value <= rule.maximum and (value or not rule.may_be_zero):
+        bound = f"at least {rule.minimum}" if value < rule.minimum else f"at most {rule.maximum}"
+        if rule.reason:
+            bound += f": {rule.reason}"
+        raise ConfigLoadError(f"{sourced.origin}: {'.'.join(key)!r} is {sourced.value!r}; expected {bound}")
     # A URL without a scheme or port, but with a slash or a suffix, is the path of a store's file.
     is_path = ":" not in str(value).partition("/")[0] and ("/" in str(value) or "." in str(value))
-    return _absolute(value, what.folder) if rule.is_path or (rule.is_url and is_path) else value
+    return _absolute(value, sourced.folder) if rule.is_path or (rule.is_url and is_path) else value
 
 
 def _absolute(value: object, folder: Path) -> object:
@@ -353,21 +357,21 @@ def expand_env_var(text: str) -> str:
     return text
 
 
-def _text(what: Given) -> str | None:
-    return what.value if isinstance(what.value, str) else None
+def _text(sourced: SourcedValue) -> str | None:
+    return sourced.value if isinstance(sourced.value, str) else None
 
 
-def _whole(what: Given) -> int | None:
-    if what.is_text:
-        text = str(what.value).strip()
+def _integer(sourced: SourcedValue) -> int | None:
+    if sourced.is_text:
+        text = str(sourced.value).strip()
         return int(text) if text.isdecimal() else None
-    value = what.value
+    value = sourced.value
     return value if isinstance(value, int) and not isinstance(value, bool) and value >= 0 else None
 
 
-def _seconds(what: Given) -> float | None:
-    value = what.value
-    if not isinstance(value, (str, int, float) if what.is_text else (int, float)) or isinstance(value, bool):
+def _seconds(sourced: SourcedValue) -> float | None:
+    value = sourced.value
+    if not isinstance(value, (str, int, float) if sourced.is_text else (int, float)) or isinstance(value, bool):
         return None
     try:
         number = float(value)
@@ -376,41 +380,45 @@ def _seconds(what: Given) -> float | None:
     return number if 0 < number < math.inf else None
 
 
-def _age(what: Given) -> str | None:
-    text = what.value.strip() if isinstance(what.value, str) else None
+def _age(sourced: SourcedValue) -> str | None:
+    text = sourced.value.strip() if isinstance(sourced.value, str) else None
     return text if text == "" or (text is not None and seconds_of(text) is not None) else None
 
 
-def _texts(what: Given) -> tuple[str, ...] | None:
-    if what.is_text:
-        return tuple(part.strip() for part in str(what.value).split(",") if part.strip())
-    items = what.value if isinstance(what.value, list) else [what.value]
+def _texts(sourced: SourcedValue) -> tuple[str, ...] | None:
+    if sourced.is_text:
+        return tuple(part.strip() for part in str(sourced.value).split(",") if part.strip())
+    items = sourced.value if isinstance(sourced.value, list) else [sourced.value]
     texts = tuple(item for item in items if isinstance(item, str) and item)
     return texts if len(texts) == len(items) else None
 
 
-_READERS: dict[object, tuple[Callable[[Given], object], str]] = {
+_READERS: dict[object, tuple[Callable[[SourcedValue], object], str]] = {
     str: (_text, "text"),
-    int: (_whole, "a whole number from 0 on"),
+    int: (_integer, "a whole number from 0 on"),
     float: (_seconds, "a number above 0"),
     Age: (_age, f"{EXPECTED}, or an empty text"),
     tuple[str, ...]: (_texts, "a list of texts"),
 }
 
 
-def _check_values(settings: Settings, given: Mapping[Key, Given]) -> None:
+def _check_values(settings: Settings, given: Mapping[Key, SourcedValue]) -> None:
     """Check the rules beyond the kind of a value. The defaults satisfy them, so every violation is in a given value."""
     store = settings.store
     if settings.redis.policy not in POLICIES:
-        what = given["redis", "policy"]
+        sourced = given["redis", "policy"]
         known = ", ".join(POLICIES)
-        raise ConfigLoadError(f"{what.origin}: 'redis.policy' is {what.value!r}; expected one of {known}")
+        raise ConfigLoadError(f"{sourced.origin}: 'redis.policy' is {sourced.value!r}; expected one of {known}")
     if settings.mesh.preset not in ("", *PRESETS):
-        what = given["mesh", "preset"]
-        raise ConfigLoadError(f"{what.origin}: 'mesh.preset' is {what.value!r}; expected one of {', '.join(PRESETS)}")
-    told = settings.notify
-    has_length, has_password = bool(told.longer_than), bool(told.password or told.password_file)
-    found = problems(told.when, has_length, told.webhook, told.email, told.smtp, "notify.", has_password=has_password)
+        sourced = given["mesh", "preset"]
+        raise ConfigLoadError(
+            f"{sourced.origin}: 'mesh.preset' is {sourced.value!r}; expected one of {', '.join(PRESETS)}"
+        )
+    notify = settings.notify
+    has_length, has_password = bool(notify.longer_than), bool(notify.password or notify.password_file)
+    found = problems(
+        notify.when, has_length, notify.webhook, notify.email, notify.smtp, "notify.", has_password=has_password
+    )
     for key, text in found:
         source = given.get(("notify", key)) or given["notify", "password_file"]
         raise ConfigLoadError(f"{source.origin}: {text}")

@@ -14,9 +14,9 @@ class Spelled(str):
 
     def __new__(cls, text: str, value: Any) -> Self:
         """Both forms."""
-        made = super().__new__(cls, text)
-        made.value = value
-        return made
+        instance = super().__new__(cls, text)
+        instance.value = value
+        return instance
 
     def __reduce__(self) -> tuple[type, tuple[str, Any]]:
         return Spelled, (str(self), self.value)
@@ -28,13 +28,13 @@ def unspelled(value: Any, keep: Collection[str] = (), pick: Callable[[Spelled], 
         return pick(value)
     if type(value) is dict:
         return {
-            unspelled(key, (), pick): _kept(each) if key in keep else unspelled(each, keep, pick)
+            unspelled(key, (), pick): _with_spelling(each) if key in keep else unspelled(each, keep, pick)
             for key, each in value.items()
         }
     return type(value)(unspelled(each, keep, pick) for each in value) if type(value) in (list, tuple, set) else value
 
 
-def _kept(value: Any) -> Any:
+def _with_spelling(value: Any) -> Any:
     """The spelling of null is kept only for named values, `{name: null}`. Elsewhere it means that a part is absent."""
     if type(value) is dict:
         return {key: each if isinstance(each, Spelled) else _without_null(each) for key, each in value.items()}

@@ -5,7 +5,7 @@ from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from json import detect_encoding
 from pathlib import Path
 
-from meshflow.config.western import foreign_place
+from meshflow.config.cp1252 import first_foreign_index
 from meshflow.errors import UsageError
 
 _WIDE = re.compile("[^\\0-\\x7f\\udc80-\\udcff\u0172\u0173\u07c0-\u07ff\u983b]")
@@ -41,7 +41,7 @@ def to_text(data: bytes, place: str, remedy: str = "") -> str:
         BadText: `data` is not a text.
     """
     found: str = detect_encoding(data)  # From its byte order mark, and the positions of zeros.
-    found = (found == "utf-8" and lookalike(data)) or found
+    found = (found == "utf-8" and ambiguous_encoding(data)) or found
     try:
         return data.decode(found)
     except UnicodeDecodeError as problem:
@@ -49,7 +49,7 @@ def to_text(data: bytes, place: str, remedy: str = "") -> str:
     # For a text in UTF-8 with one wrong byte, the old encoding would change all other characters.
     if found == "utf-8" and not _WIDE.search(data.decode("utf-8", "surrogateescape")):
         text = data.decode("cp1252", "surrogateescape")
-        if (foreign := foreign_place(text)) is None:
+        if (foreign := first_foreign_index(text)) is None:
             return text
         at, tried = foreign, "neither in UTF-8 nor in Windows-1252"
     line = data.count(b"\n", 0, at) + 1
@@ -57,7 +57,7 @@ def to_text(data: bytes, place: str, remedy: str = "") -> str:
     raise BadText(f"{place} cannot be read: on line {line} it is {tried}{word}; save it as UTF-8{remedy}")
 
 
-def lookalike(data: bytes) -> str | None:
+def ambiguous_encoding(data: bytes) -> str | None:
     """The encoding of a text that is valid UTF-8 only by chance; None for all others."""
     if b"\x1b$" in data and data.isascii() and _JAPANESE.search(data):
         return "iso2022_jp_ext"

@@ -5,7 +5,7 @@ _FALSE = ("false", "0", "no", "n", "off")
 _WORDS = ("true", "1", "yes", "y", "false", "0", "no", "n", "on", "off")
 
 
-def truth(value: object) -> bool:
+def parse_bool(value: object) -> bool:
     """The truth value of a word such as `yes`.
 
     Raises:

@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any, Self, TypeVar
 
-from meshflow.config.document import Source, naming, path_of, read_document
+from meshflow.config.document import Source, errors_in_file, path_of, read_document
 from meshflow.errors import UsageError
 from meshflow.models.task import BaseTask
 from meshflow.moved import former_names
@@ -94,7 +94,7 @@ class ExecutorPool:
             BadDocument, BadExecutor, BadVolume: the source is not a pool.
             OSError: the file cannot be read.
         """
-        with naming(path_of(source), is_yaml=True):
+        with errors_in_file(path_of(source), is_yaml=True):
             return cls.from_document(read_document(source, spelled=("env", "vars")))
 
     def get(self, task: BaseTask) -> StepExecutor:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from meshflow.config.config import Config, workflow_folders
-from meshflow.config.document import Source, naming, path_of, read_document
+from meshflow.config.document import Source, errors_in_file, path_of, read_document
 from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowNotFound
 from meshflow.flows.errors import FlowError, FlowInvalid, TaskNotInFlowError
 from meshflow.flows.fields import check_keys, optional_text, read_labels, text
@@ -100,7 +100,7 @@ class FlowOfFlows:
             config = _with_search_folder(path.parent, given_config(config))
         place = "the flow of flows"
         flows: Any = given.get("composing_flows")
-        with naming(path, (FlowError, WorkflowNotFound), is_yaml=True):
+        with errors_in_file(path, (FlowError, WorkflowNotFound), is_yaml=True):
             check_keys(given, _KEYS, place)
             return cls(
                 text(given, "name", place),

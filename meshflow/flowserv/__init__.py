@@ -10,7 +10,7 @@ In a workflow file, the first line is enough for `meshflow submit`. Flowserv's w
 
 from copy import deepcopy
 
-from meshflow.config.document import Source, naming, path_of, read_document
+from meshflow.config.document import Source, errors_in_file, path_of, read_document
 from meshflow.executors.pool import ExecutorPool
 from meshflow.flowserv.fields import BadTemplate
 from meshflow.flowserv.template import TemplateWorkflow
@@ -38,5 +38,5 @@ def from_flowserv(
     document = deepcopy(read_document(source, spelled=("parameters",)))  # The owner of a mapping may change it later.
     pool = ExecutorPool.from_yaml(executors or {}) if not isinstance(executors, ExecutorPool) else executors
     path = path_of(source)
-    with naming(path, is_yaml=True):
+    with errors_in_file(path, is_yaml=True):
         return TemplateWorkflow(document, name or (path.stem if path else "template"), pool)

@@ -52,7 +52,7 @@ class Rights(Struct):
     channels: tuple[str, ...] = ()
     """The patterns of the allowed channels, such as `&news:*`."""
 
-    def changed(self, rule: str) -> "Rights":
+    def with_rules(self, rule: str) -> "Rights":
         """These permissions with one more rule.
 
         Raises:
@@ -78,8 +78,8 @@ class Rights(Struct):
         raise RuleError("Syntax error")
 
     def _with_commands(self, rule: str) -> "Rights":
-        names = _named(rule[1:])
-        return replace(self, rules=(*(each for each in self.rules if not _named(each[1:]) <= names), rule))
+        names = _commands_of_rule(rule[1:])
+        return replace(self, rules=(*(each for each in self.rules if not _commands_of_rule(each[1:]) <= names), rule))
 
     def refusal(self, command: Command, request: list[bytes]) -> Refusal | None:
         """The part of a request that is not allowed, if there is one."""
@@ -101,7 +101,7 @@ class Rights(Struct):
                     return Refusal("channel", _text(channel))
         return None
 
-    def described(self) -> str:
+    def describe(self) -> str:
         """The rules that create the same permissions, starting from none."""
         channels = self.channels if self.channels == ("&*",) else ("resetchannels", *self.channels)
         return " ".join((*self.keys, *channels, *self.rules))
@@ -113,7 +113,7 @@ _LONG_NAMES = {"allcommands": "+@all", "nocommands": "-@all", "allkeys": "~*", "
 
 
 @functools.cache
-def _named(name: str) -> frozenset[str]:
+def _commands_of_rule(name: str) -> frozenset[str]:
     """The commands that a rule concerns."""
     try:
         if name.startswith("@"):
@@ -130,7 +130,7 @@ def _named(name: str) -> frozenset[str]:
 def _allowed(rules: tuple[str, ...]) -> frozenset[str]:
     found = frozenset[str]()
     for rule in rules:
-        found = found | _named(rule[1:]) if rule[0] == "+" else found - _named(rule[1:])
+        found = found | _commands_of_rule(rule[1:]) if rule[0] == "+" else found - _commands_of_rule(rule[1:])
     return found
 
 
@@ -170,14 +170,14 @@ class User(Struct):
     rights: Rights = Rights()
     selectors: tuple[Rights, ...] = ()
 
-    def changed(self, rules: Iterable[str]) -> "User":
+    def with_rules(self, rules: Iterable[str]) -> "User":
         """The user with more rules.
 
         Raises:
             RuleError: a rule is invalid; the text contains the rule and the reason.
         """
         user = self
-        for rule in _joined(rules):
+        for rule in _join_selectors(rules):
             try:
                 user = user._with(rule)
             except RuleError as error:
@@ -201,11 +201,11 @@ class User(Struct):
         if rule[:1] in (">", "#", "<", "!"):
             return self._with_password(rule[0], rule[1:])
         if rule.startswith("(") and rule.endswith(")"):
-            rights = functools.reduce(Rights.changed, rule[1:-1].split(), Rights())
+            rights = functools.reduce(Rights.with_rules, rule[1:-1].split(), Rights())
             return replace(self, selectors=(*self.selectors, rights))
         if " " in rule or "\0" in rule:
             raise RuleError("Syntax error")
-        return replace(self, rights=self.rights.changed(rule))
+        return replace(self, rights=self.rights.with_rules(rule))
 
     def _with_password(self, mark: str, text: str) -> "User":
         digest = text if mark in "#!" else digest_of(text)
@@ -221,11 +221,11 @@ class User(Struct):
         return replace(self, passwords=others)
 
     @property
-    def may_all(self) -> bool:
+    def is_unrestricted(self) -> bool:
         """Whether this user may do everything."""
         return self.rights == ALL_RIGHTS
 
-    def admits(self, password: str) -> bool:
+    def accepts(self, password: str) -> bool:
         """Whether this user can log in with `password`."""
         digest = digest_of(password)
         return self.is_on and (
@@ -239,20 +239,20 @@ class User(Struct):
         found = [refusal for refusal in refusals if refusal is not None]
         return max(found, key=lambda refusal: _REASONS.index(refusal.reason)) if len(found) == len(refusals) else None
 
-    def described(self) -> str:
+    def describe(self) -> str:
         """The name, and the rules that create the same user with `read_user`."""
         passwords = [] if self.needs_password else ["nopass"]
         passwords += [f"#{each}" for each in self.passwords]
-        selectors = [f"({each.described()})" for each in self.selectors]
-        words = ["on" if self.is_on else "off", *passwords, self.rights.described(), *selectors]
+        selectors = [f"({each.describe()})" for each in self.selectors]
+        words = ["on" if self.is_on else "off", *passwords, self.rights.describe(), *selectors]
         return f"{self.name} {' '.join(words)}"
 
 
 @functools.lru_cache(1024)
-def read_user(described: str) -> User:
-    """The user from a text that `User.described` has written."""
-    name, *rules = described.split(" ")
-    return User(name).changed(rules)
+def read_user(description: str) -> User:
+    """The user from a text that `User.describe` has written."""
+    name, *rules = description.split(" ")
+    return User(name).with_rules(rules)
 
 
 ALL_RIGHTS = Rights(("+@all",), ("~*",), ("&*",))
@@ -266,7 +266,7 @@ def digest_of(password: str) -> str:
     return sha256(password.encode(errors="surrogateescape")).hexdigest()
 
 
-def _joined(rules: Iterable[str]) -> Iterable[str]:
+def _join_selectors(rules: Iterable[str]) -> Iterable[str]:
     """The rules, with selectors of several words joined into one."""
     open_words: list[str] = []
     for rule in rules:

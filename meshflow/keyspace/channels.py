@@ -16,12 +16,12 @@ Listeners = dict[bytes, dict["Client", None]]
 class Channels:
     """Subscriptions by channel and by pattern."""
 
-    def __init__(self, spoken: dict["Client", None]) -> None:
+    def __init__(self, with_output: dict["Client", None]) -> None:
         self.by_name: Listeners = {}
         self.by_pattern: Listeners = {}
         self.by_shard: Listeners = {}
         """The channels of SSUBSCRIBE. Their names are independent of other channels."""
-        self._spoken = spoken
+        self._with_output = with_output
         """The clients with new output."""
         self.published: list[tuple[bytes, bytes, bool]] = []
         """The messages that were published here: channel, message, and whether it is a channel of SSUBSCRIBE. The code
@@ -33,56 +33,56 @@ class Channels:
     def publish(self, channel: bytes, message: bytes) -> int:
         """Send a message to all clients that listen to `channel`. Returns the number of deliveries at this keeper."""
         self.published.append((channel, message, False))
-        return self.tell(channel, message)
+        return self.deliver(channel, message)
 
-    def tell(self, channel: bytes, message: bytes) -> int:
+    def deliver(self, channel: bytes, message: bytes) -> int:
         """The same for messages that were published at other nodes."""
-        told = self._tell(self.by_name.get(channel, ()), Push([b"message", channel, message]))
+        count = self._push(self.by_name.get(channel, ()), Push([b"message", channel, message]))
         for pattern, clients in self.by_pattern.items():
             if matcher(pattern)(channel):
-                told += self._tell(clients, Push([b"pmessage", pattern, channel, message]))
-        return told
+                count += self._push(clients, Push([b"pmessage", pattern, channel, message]))
+        return count
 
     def publish_shard(self, channel: bytes, message: bytes) -> int:
         """`publish` for the channels of SSUBSCRIBE."""
         self.published.append((channel, message, True))
-        return self.tell_shard(channel, message)
+        return self.deliver_shard(channel, message)
 
-    def tell_shard(self, channel: bytes, message: bytes) -> int:
+    def deliver_shard(self, channel: bytes, message: bytes) -> int:
         """The same for messages that were published at other nodes."""
-        return self._tell(self.by_shard.get(channel, ()), Push([b"smessage", channel, message]))
+        return self._push(self.by_shard.get(channel, ()), Push([b"smessage", channel, message]))
 
-    def leave(self, client: "Client") -> None:
+    def unsubscribe_all(self, client: "Client") -> None:
         """End all subscriptions of `client`."""
-        for listeners, mine in (
+        for listeners, subscriptions in (
             (self.by_name, client.channels),
             (self.by_pattern, client.patterns),
             (self.by_shard, client.shard_channels),
         ):
-            for channel in list(mine):
-                remove(listeners, mine, channel, client)
+            for channel in list(subscriptions):
+                remove(listeners, subscriptions, channel, client)
 
-    def _tell(self, clients: Iterable["Client"], message: Push) -> int:
-        written: dict[int, bytes] = {}
+    def _push(self, clients: Iterable["Client"], message: Push) -> int:
+        encoded: dict[int, bytes] = {}
         count = 0
         for count, client in enumerate(clients, 1):  # noqa: B007
-            if client.protocol not in written:
-                written[client.protocol] = write(message, client.protocol)
-            client.output.append(written[client.protocol])
-            self._spoken[client] = None
+            if client.protocol not in encoded:
+                encoded[client.protocol] = write(message, client.protocol)
+            client.output.append(encoded[client.protocol])
+            self._with_output[client] = None
         return count
 
 
-def add(listeners: Listeners, mine: dict[bytes, None], channel: bytes, client: "Client") -> None:
-    """Subscribe `client` to `channel`. `mine` contains all its subscriptions of the same kind."""
+def add(listeners: Listeners, subscriptions: dict[bytes, None], channel: bytes, client: "Client") -> None:
+    """Subscribe `client` to `channel`. `subscriptions` contains all its subscriptions of the same kind."""
     listeners.setdefault(channel, {})[client] = None
-    mine[channel] = None
+    subscriptions[channel] = None
 
 
-def remove(listeners: Listeners, mine: dict[bytes, None], channel: bytes, client: "Client") -> None:
+def remove(listeners: Listeners, subscriptions: dict[bytes, None], channel: bytes, client: "Client") -> None:
     """End the subscription of `client` to `channel`, if there is one."""
-    if channel in mine:
-        del mine[channel]
+    if channel in subscriptions:
+        del subscriptions[channel]
         del listeners[channel][client]
         if not listeners[channel]:
             del listeners[channel]

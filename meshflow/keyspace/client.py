@@ -31,15 +31,15 @@ class Client:
         self.address = self.local_address = ""
         """The address of the client, and the address that it has connected to, in the form of Redis; empty if the
         client is in this process."""
-        self.is_there: Callable[[], bool] = lambda: True
+        self.is_connected: Callable[[], bool] = lambda: True
         """Whether the client can still receive data."""
-        self.since_ms = self.spoke_at_ms = engine.space.now_ms
+        self.since_ms = self.active_at_ms = engine.space.now_ms
         self.last_request: list[bytes] = []
         self.output: list[bytes] = []
         """Replies and messages, in order. The code that sends them empties this list."""
-        self.is_owed = False
+        self.has_undelivered = False
         """Whether values were removed for this client that it may not have received yet."""
-        self.leaving = False
+        self.is_closing = False
         """Whether the connection must be closed after `output` was sent."""
 
         self.user = user
@@ -59,38 +59,42 @@ class Client:
         self.guarded = False
 
         self.waiting: Wait | None = None
-        self.held: deque[list[bytes]] = deque()
+        self.backlog: deque[list[bytes]] = deque()
         """The waiting request, followed by the requests that have arrived after it."""
         self.guard()
 
     def guard(self) -> None:
         """Must be called after changes of the user, the transaction, the subscriptions or `muted`."""
-        is_limited = self.user is None or not self.user.may_all
-        self.guarded = is_limited or self.queued is not None or self.listens or bool(self.muted)
+        is_limited = self.user is None or not self.user.is_unrestricted
+        self.guarded = is_limited or self.queued is not None or self.is_subscriber or bool(self.muted)
 
     @property
-    def listens(self) -> bool:
+    def is_subscriber(self) -> bool:
         """Whether the client has any subscriptions."""
         return bool(self.channels or self.patterns or self.shard_channels)
 
-    def leave(self) -> None:
+    def close(self) -> None:
         """Close the connection after all output was sent."""
-        self.leaving = True
-        self.engine.spoken[self] = None
+        self.is_closing = True
+        self.engine.with_output[self] = None
 
     @property
     def kind(self) -> str:
         """The type of the client for CLIENT LIST TYPE."""
-        return "pubsub" if self.listens else "normal"
+        return "pubsub" if self.is_subscriber else "normal"
 
-    def described(self) -> str:
+    def describe(self) -> str:
         """The line of the client in CLIENT LIST."""
         now_ms, output_bytes = self.engine.space.now_ms, sum(map(len, self.output))
         command = find_command(self.last_request) if self.last_request else None
-        flags = ("P" if self.listens else "") + ("x" if self.queued is not None else "") + ("b" if self.waiting else "")
+        flags = (
+            ("P" if self.is_subscriber else "")
+            + ("x" if self.queued is not None else "")
+            + ("b" if self.waiting else "")
+        )
         return (
             f"id={self.number} addr={self.address} laddr={self.local_address} fd=-1 name={self.name.decode()} "
-            f"age={(now_ms - self.since_ms) // 1000} idle={(now_ms - self.spoke_at_ms) // 1000} flags={flags or 'N'} "
+            f"age={(now_ms - self.since_ms) // 1000} idle={(now_ms - self.active_at_ms) // 1000} flags={flags or 'N'} "
             f"db={self.database.index} "
             f"sub={len(self.channels)} psub={len(self.patterns)} ssub={len(self.shard_channels)} "
             f"multi={-1 if self.queued is None else len(self.queued)} "

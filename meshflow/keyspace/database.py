@@ -1,10 +1,4 @@
-"""The keys of one numbered database, and the data that all databases of a keyspace share.
-
-Iterates over many keys or members while these change.
-
-The order is that of a checksum of each, and a cursor is the checksum to continue from. So everything that exists from
-the first step to the last is returned, and a cursor remains valid after a restart and on another node.
-"""
+"""The keys of one numbered database, and the data that all databases of a keyspace share."""
 
 from bisect import bisect_left
 from collections import OrderedDict, deque
@@ -24,39 +18,8 @@ if TYPE_CHECKING:
     from meshflow.keyspace.memory import Meter
 
 
-_KEPT = 64
+_MAX_SCANS = 64
 """The number of orders that are kept. Without its order, a step takes as long as a complete scan."""
-
-
-class Scans:
-    """The order of the members during a scan, which is kept so that it is not computed again for each step."""
-
-    def __init__(self) -> None:
-        self._orders: OrderedDict[object, list[tuple[int, bytes]]] = OrderedDict()
-
-    def step(self, whole: object, names: Iterable[bytes], cursor: int, count: int) -> tuple[int, list[bytes]]:
-        """About `count` of `names`, beginning at `cursor`, and the next cursor, which is 0 at the end. Some of the
-        names may have been removed.
-
-        Args:
-            whole: an identifier for all names, such as their key.
-            names: only read if `cursor` is 0 or the order is no longer known.
-        """
-        order = self._orders.pop(whole, None) if cursor else None
-        if order is None:
-            order = sorted((crc32(name) + 1, name) for name in names)
-        start = bisect_left(order, (cursor, b""))
-        end = start + count
-        while end < len(order) and order[end][0] == order[end - 1][0]:
-            end += 1
-        found = [name for _, name in order[start:end]]
-        if end >= len(order):
-            return 0, found
-        self._orders[whole] = order
-        if len(self._orders) > _KEPT:
-            self._orders.popitem(last=False)
-        return order[end][0], found
-
 
 DATABASES = 16
 """The number of databases for SELECT, which is the default of Redis."""
@@ -267,3 +230,37 @@ class Database:
         """All keys that have not expired."""
         now_ms, due = self.space.now_ms, self.expires_at_ms
         return (key for key in self.values if key not in due or due[key] > now_ms)
+
+
+class Scans:
+    """The order of the members during a scan, which is kept so that it is not computed again for each step.
+
+    The order is that of a checksum of each member, and a cursor is the checksum to continue from. So everything that
+    exists from the first step to the last is returned, and a cursor remains valid after a restart and on another node.
+    """
+
+    def __init__(self) -> None:
+        self._orders: OrderedDict[object, list[tuple[int, bytes]]] = OrderedDict()
+
+    def step(self, scan_id: object, names: Iterable[bytes], cursor: int, count: int) -> tuple[int, list[bytes]]:
+        """About `count` of `names`, beginning at `cursor`, and the next cursor, which is 0 at the end. Some of the
+        names may have been removed.
+
+        Args:
+            scan_id: an identifier for all names, such as their key.
+            names: only read if `cursor` is 0 or the order is no longer known.
+        """
+        order = self._orders.pop(scan_id, None) if cursor else None
+        if order is None:
+            order = sorted((crc32(name) + 1, name) for name in names)
+        start = bisect_left(order, (cursor, b""))
+        end = start + count
+        while end < len(order) and order[end][0] == order[end - 1][0]:
+            end += 1
+        found = [name for _, name in order[start:end]]
+        if end >= len(order):
+            return 0, found
+        self._orders[scan_id] = order
+        if len(self._orders) > _MAX_SCANS:
+            self._orders.popitem(last=False)
+        return order[end][0], found

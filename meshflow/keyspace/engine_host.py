@@ -24,16 +24,17 @@ class EngineHost:
         """Save all keys. False: this is already in progress; None: there is no place for them."""
         return None
 
-    def meanwhile(self, took_s: float) -> None:
+    def on_script_tick(self, took_s: float) -> None:
         """Called at intervals while a script runs. `took_s` is its duration so far, in seconds. The engine must not be
         changed during this call."""
 
-    def own_keys(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
-        """Called before a request for a key that may have a meaning for the mesh (`OWN` in `engine.py`). The returned
-        value is the answer; None: the engine runs the request. A waiting request is answered with `Engine.release`."""
+    def route_reserved(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
+        """Called before a request for a key that may have a meaning for the mesh (`RESERVED_PREFIXES` in `engine.py`).
+        The returned value is the answer; None: the engine runs the request. A waiting request is answered with
+        `Engine.release`."""
         return None
 
-    def place(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
+    def route(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
         """The same for all requests while `is_direct` of the engine is false, because another keeper may have to run
         them."""
         return None

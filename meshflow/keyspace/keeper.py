@@ -1,13 +1,11 @@
 """One keeper of the keyspace as a process: a member of the mesh that runs no tasks. The shell of `ClusterMember`.
 
-A turn is as in `loop.py`: read the messages from peers and clients, pass them to the core, and send the resulting
+A turn is as in `node/loop.py`: read the messages from peers and clients, pass them to the core, and send the resulting
 messages. Clients get their answers after the other holders of the same keys have the changes.
 
-Acts for a keeper while a script is inside a single Lua function.
-
 A script is checked between its instructions for its time limit. But a function such as `string.find` is one
-instruction, and may run for ever with a malicious pattern. It then blocks the main thread of the keeper. The thread in
-this module does the necessary work meanwhile, which Lua allows. It holds `Engine.guard`, and no result of the script
+instruction, and may run for ever with a malicious pattern. It then blocks the main thread of the keeper. The thread of
+`ScriptWatch` does the necessary work meanwhile, which Lua allows. It holds `Engine.guard`, and no result of the script
 can leave Lua without this lock. So the two threads never change anything at the same time.
 """
 
@@ -27,7 +25,7 @@ from meshflow.event_log import log_problem
 from meshflow.ids import KEYSPACE, NodeId
 from meshflow.keyspace import run_keys, run_requests
 from meshflow.keyspace.client import Client
-from meshflow.keyspace.cluster.council import Voter
+from meshflow.keyspace.cluster.coordinator import Voter
 from meshflow.keyspace.cluster.layouts import first
 from meshflow.keyspace.cluster.member import ClusterMember
 from meshflow.keyspace.cluster.slots import Span
@@ -37,8 +35,8 @@ from meshflow.keyspace.redis_port import RedisPort, now_ms
 from meshflow.keyspace.replies import CommandError, Wait
 from meshflow.keyspace.run_keys import RunKeys
 from meshflow.keyspace.run_requests import RunRequests
+from meshflow.keyspace.saver import Saver
 from meshflow.keyspace.settings import Settings
-from meshflow.keyspace.snapshots import Snapshots
 from meshflow.keyspace.table import Command
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
@@ -51,49 +49,20 @@ from meshflow.protocol.keyspace_messages import AskToSave, Decided, Keeper, Keys
 from meshflow.protocol.messages import MembershipMessage, Message, Signal, SignalAnswer
 from meshflow.protocol.records import Batch, Noted
 from meshflow.protocol.requests import Answer, Append, ReadLog
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 
-_SCRIPT_LOOK_S = 0.25
+_SCRIPT_POLL_S = 0.25
 """The interval between two checks whether a script is running. Most scripts end before the next check."""
 
-_SPEAK_S = 0.05
-
-
-class ScriptWatch:
-    """Calls `speak` at intervals while a long script runs, with its duration in seconds."""
-
-    def __init__(self, engine: Engine, speak: Callable[[float], None]) -> None:
-        self._engine = engine
-        self._speak = speak
-        self._is_closed = threading.Event()
-        threading.Thread(target=self._run, name="meshflow-scripts", daemon=True).start()
-
-    def close(self) -> None:
-        """Stop watching."""
-        self._is_closed.set()
-
-    def _run(self) -> None:
-        engine, seen, since, pause_s = self._engine, 0, 0.0, _SCRIPT_LOOK_S
-        while not self._is_closed.wait(pause_s):
-            pause_s = _SCRIPT_LOOK_S
-            if engine.scripted is None:
-                continue
-            if engine.script_count != seen:
-                seen, since = engine.script_count, time.monotonic()
-                continue
-            with engine.guard:
-                if engine.scripted is not None and engine.script_count == seen:
-                    self._speak(time.monotonic() - since)
-                    pause_s = _SPEAK_S
-
+_HEARTBEAT_S = 0.05
 
 _RECEIVE_LIMIT = 256
-_LOOK_S = 1.0
+_POLL_S = 1.0
 """The pause between two checks of the key file."""
 
 _STUCK_S = 10.0
 """The time limit for a script within a single function of Lua. Other scripts are stopped much sooner."""
-_STUCK = 70
+_STUCK_EXIT_CODE = 70
 """The exit code after this time."""
 
 
@@ -113,13 +82,13 @@ class KeeperLoop(EngineHost):
         settings: Settings,
         voter: Voter,
         transport: Transport,
-        storage: Storage,
+        store: StoreThread,
         keys: KeyRing,
         loop: asyncio.AbstractEventLoop,
         copies: int,
     ) -> None:
         self.engine = engine = Engine(settings, now_ms(), self)
-        self.member = ClusterMember(me, engine, voter, self._found, random.Random(), copies)
+        self.member = ClusterMember(me, engine, voter, self._bootstrap, random.Random(), copies)
         self.port = RedisPort(engine, self.member, loop, self.wake)
         self.is_ready = asyncio.Event()
         """Set once this keeper has its part in the keyspace."""
@@ -132,25 +101,25 @@ class KeeperLoop(EngineHost):
         self._is_leaving = False
         self._membership = membership
         self._transport = transport
-        self._storage = storage
+        self._store = store
         self._keys = KeyManager(keys, transport, loop, self.wake)
         self._loop = loop
-        self._alarm = Timer(loop, self._rang)
+        self._timer = Timer(loop, self._on_timer)
         self._is_turn_due = False
         self._is_closed = False
-        self._has_told = False
+        self._has_logged_wait = False
         """Whether the log already says that clients wait for the keepers with the keys."""
-        self._is_view_old = False
+        self._is_view_stale = False
         """Whether the member does not know the current keepers yet."""
-        self._later: list[tuple[NodeId, Message]] = []
+        self._deferred: list[tuple[NodeId, Message]] = []
         """The messages that arrived while a script was running."""
-        self._look_at = 0.0
-        self._is_founding = False
-        self.snapshots = Snapshots(self.member, engine, storage, loop, self.wake, now_ms() // 1000)
-        self._run_keys = RunKeys(engine, storage, self.wake)
-        self._run_requests = RunRequests(engine, storage, self._signal, self.wake)
-        self._watch = ScriptWatch(engine, self._speak_apart)
-        self._is_held_up = self._is_stuck_told = False
+        self._poll_at = 0.0
+        self._is_bootstrapping = False
+        self.saver = Saver(self.member, engine, store, loop, self.wake, now_ms() // 1000)
+        self._run_keys = RunKeys(engine, store, self.wake)
+        self._run_requests = RunRequests(engine, store, self._signal, self.wake)
+        self._watch = ScriptWatch(engine, self._heartbeat_from_thread)
+        self._is_blocked = self._has_logged_stuck = False
 
     def start(self, seeds: Sequence[str]) -> None:
         """Join the mesh through `seeds`, and the other keepers in it."""
@@ -168,11 +137,11 @@ class KeeperLoop(EngineHost):
         """Say goodbye, and release all resources."""
         self._is_closed = True
         self._watch.close()
-        self._alarm.cancel()
+        self._timer.cancel()
         self.port.close()
         self._perform(self._membership.leave(self._loop.time()))
         self._loop.remove_reader(self._transport.fileno())
-        self._storage.close(0.0)
+        self._store.close(0.0)
         self._keys.close()
         self._transport.close()
 
@@ -184,8 +153,8 @@ class KeeperLoop(EngineHost):
             self._is_turn_due = True
             self._loop.call_soon(self._turn)
 
-    def _rang(self, late_s: float) -> None:
-        self._take_in()
+    def _on_timer(self, late_s: float) -> None:
+        self._read_messages()
         now = self._loop.time()
         if late_s > LATE_S:
             self._membership.loop_was_late(late_s, now)
@@ -194,20 +163,20 @@ class KeeperLoop(EngineHost):
 
     def _receive(self) -> None:
         if not self._is_closed:
-            self._take_in()
+            self._read_messages()
             self.wake()
 
-    def _take_in(self) -> None:
+    def _read_messages(self) -> None:
         now, at_ms = self._loop.time(), now_ms()
-        later, self._later = self._later, []
-        for sender, message in chain(later, self._transport.receive(_RECEIVE_LIMIT)):
-            self._hear(sender, message, now, at_ms)
+        deferred, self._deferred = self._deferred, []
+        for sender, message in chain(deferred, self._transport.receive(_RECEIVE_LIMIT)):
+            self._dispatch(sender, message, now, at_ms)
         for peer in self._transport.disconnected():
             self._perform(self._membership.disconnected(peer, now))
         for problem in self._transport.problems():
             log_problem(f"{problem.where}: {problem.error}")
 
-    def _hear(self, sender: NodeId, message: Message, now: float, at_ms: int) -> None:
+    def _dispatch(self, sender: NodeId, message: Message, now: float, at_ms: int) -> None:
         """Process a message. Runs and tasks are the work of nodes, so their messages are ignored. Messages about the
         keyspace only count if the sender is a known keeper."""
         if isinstance(message, MembershipMessage):
@@ -215,98 +184,100 @@ class KeeperLoop(EngineHost):
         elif isinstance(message, AskKeys | UseKeys):
             self._keys.handle(sender, message)
         elif isinstance(message, SignalAnswer):
-            self._run_requests.answered(message)
+            self._run_requests.handle_answer(message)
         elif isinstance(message, AskToSave):
-            self.snapshots.begin(at_ms // 1000)
+            self.saver.begin(at_ms // 1000)
         elif isinstance(message, KeyspaceMessage):
-            self._see()
-            if sender in self.member.council.alive:
+            self._update_view()
+            if sender in self.member.coordinator.alive:
                 self._membership.note_contact(sender, now)
                 self.member.handle(sender, message, now, at_ms)
 
-    def _speak_apart(self, took_s: float) -> None:
-        """Called by another thread if a script is running and does not call `meanwhile`. This thread must not use the
-        loop."""
-        if not self._is_held_up:
-            self._is_held_up = True
-            self._loop.call_soon_threadsafe(self._go_on)
-        self._is_turn_due = True  # No other turn must be scheduled, because `_go_on` does it.
-        self._speak(took_s)
+    def _heartbeat_from_thread(self, took_s: float) -> None:
+        """Called by another thread if a script is running and does not call `on_script_tick`. This thread must not use
+        the loop."""
+        if not self._is_blocked:
+            self._is_blocked = True
+            self._loop.call_soon_threadsafe(self._resume)
+        self._is_turn_due = True  # No other turn must be scheduled, because `_resume` does it.
+        self._heartbeat(took_s)
         if took_s < _STUCK_S:
             return
-        has_heir = self.engine.copy_count > 0 and any(
+        has_successor = self.engine.copy_count > 0 and any(
             each.is_keeper and each.id != self._membership.me.id for each in self._membership.alive()
         )
-        if not self._is_stuck_told:
-            self._is_stuck_told = True
+        if not self._has_logged_stuck:
+            self._has_logged_stuck = True
             then = (
-                "its process ends, and a node with a copy takes over" if has_heir else "Redis clients wait for its end"
+                "its process ends, and a node with a copy takes over"
+                if has_successor
+                else "Redis clients wait for its end"
             )
             log_problem(
                 f"a single function of a Lua script takes more than {took_s:.0f} s and cannot be stopped; {then}"
             )
-        if has_heir:
-            os._exit(_STUCK)
+        if has_successor:
+            os._exit(_STUCK_EXIT_CODE)
 
-    def _go_on(self) -> None:
-        self._is_held_up = self._is_stuck_told = False
-        self._rang(0.0)
+    def _resume(self) -> None:
+        self._is_blocked = self._has_logged_stuck = False
+        self._on_timer(0.0)
 
-    def _speak(self, took_s: float) -> None:
+    def _heartbeat(self, took_s: float) -> None:
         """Tell other nodes that this node is alive. Everything else is done later."""
         now = self._loop.time()
         for sender, message in self._transport.receive(_RECEIVE_LIMIT):
             if isinstance(message, MembershipMessage):
                 self._perform(self._membership.handle(sender, message, now))
             else:
-                self._later.append((sender, message))
+                self._deferred.append((sender, message))
         if now >= self._membership.deadline():
             self._perform(self._membership.flush(now))
         self._perform(self.member.note_script(took_s, now))
 
-    def _see(self) -> None:
-        if self._is_view_old:
-            self._is_view_old = False
-            self.member.see([each.id for each in self._membership.alive() if each.is_keeper])
+    def _update_view(self) -> None:
+        if self._is_view_stale:
+            self._is_view_stale = False
+            self.member.update_alive([each.id for each in self._membership.alive() if each.is_keeper])
 
     def _turn(self) -> None:
         self._is_turn_due = False
         if self._is_closed:
             return
-        self._see()
+        self._update_view()
         now = self._loop.time()
-        if now >= self._look_at:
-            self._look_at = now + _LOOK_S
+        if now >= self._poll_at:
+            self._poll_at = now + _POLL_S
             self._keys.poll()
             if (address := self._transport.follow_address()) != self._membership.me.address:
                 self._perform(self._membership.update_self(now, address=address))
-            self.port.look()
+            self.port.close_idle()
             self._run_requests.repeat()
-            self.snapshots.look(now, now_ms() // 1000)
+            self.saver.save_if_due(now, now_ms() // 1000)
         if now >= self._membership.deadline():
             self._perform(self._membership.flush(now))
         self.engine.wake(now_ms())
         self._perform(self.member.flush(now, now_ms()))
         while self.port.deliver():
             self._perform(self.member.flush(now, now_ms()))
-        if self.member.council.is_member:
+        if self.member.coordinator.is_member:
             self.is_ready.set()
-        if self.member.council.is_waiting != self._has_told:
-            self._has_told = self.member.council.is_waiting
-            if self._has_told:
+        if self.member.coordinator.is_waiting != self._has_logged_wait:
+            self._has_logged_wait = self.member.coordinator.is_waiting
+            if self._has_logged_wait:
                 log_problem(
                     "the nodes with the keys do not respond; Redis clients wait until they continue, or have ended"
                 )
         if self.member.is_stranded and not self.is_stranded.is_set():
             log_problem(
-                "nodes of an older build have distributed the keys of the mesh; this node asks them again for a share"
+                "nodes older than version 0.1.0 have distributed the keys; this node asks them again for a share"
             )
             self.is_stranded.set()
         if self._is_leaving and self.member.is_free:
             self.is_free.set()
-        due = min(self._membership.deadline(), self._look_at, self._transport.deadline(), self.member.deadline())
+        due = min(self._membership.deadline(), self._poll_at, self._transport.deadline(), self.member.deadline())
         due = min(due, now + (self.engine.wakes_at_ms - now_ms()) / 1000)
-        self._alarm.set(max(due, now))
+        self._timer.set(max(due, now))
         if self._transport.has_more():
             self._loop.call_soon(self._receive)
 
@@ -323,7 +294,7 @@ class KeeperLoop(EngineHost):
                     if isinstance(event, MemberJoined | MemberUpdated):
                         self._transport.introduce(event.member.id, event.member.address)
                     if isinstance(event, MemberJoined | MemberUpdated | MemberDied | MemberLeft):
-                        self._is_view_old = True
+                        self._is_view_stale = True
                         self.wake()
                 case _:
                     raise AssertionError(f"a keeper does not do {effect!r}")
@@ -343,36 +314,36 @@ class KeeperLoop(EngineHost):
             "used_memory": pages * resource.getpagesize(),
             "used_cpu_user": used.ru_utime,
             "used_cpu_sys": used.ru_stime,
-            "rdb_last_save_time": self.snapshots.saved_at_s,
-            "rdb_changes_since_last_save": self.snapshots.unsaved_count,
-            "rdb_bgsave_in_progress": int(self.snapshots.is_running),
-            "rdb_last_bgsave_status": "err" if self.snapshots.has_failed else "ok",
+            "rdb_last_save_time": self.saver.saved_at_s,
+            "rdb_changes_since_last_save": self.saver.unsaved_count,
+            "rdb_bgsave_in_progress": int(self.saver.is_running),
+            "rdb_last_bgsave_status": "err" if self.saver.has_failed else "ok",
         }
 
     def save(self) -> bool:
         """Tell all keepers to save the keys that they lead."""
-        for node in self.member.council.alive:
+        for node in self.member.coordinator.alive:
             if node != self._membership.me.id:
                 self._transport.send(node, AskToSave())
-        return self.snapshots.begin(now_ms() // 1000)
+        return self.saver.begin(now_ms() // 1000)
 
-    def meanwhile(self, took_s: float) -> None:
+    def on_script_tick(self, took_s: float) -> None:
         """Called while a script is running."""
-        self._speak(took_s)
-        self._alarm.set(self._membership.deadline())  # Otherwise it would be late, and this node would blame itself.
+        self._heartbeat(took_s)
+        self._timer.set(self._membership.deadline())  # Otherwise it would be late, and this node would blame itself.
         self._loop.call_soon(self._receive)
 
-    def own_keys(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
+    def route_reserved(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
         """Requests for runs, and requests of tasks, are answered from the store and by the owners of the runs."""
         if request[1].startswith(run_keys.PREFIX) and command.on_keys:
-            return self._run_keys.place(client, command, request)
+            return self._run_keys.route(client, command, request)
         if request[1].startswith(run_requests.PREFIX):
-            return self._run_requests.place(client, command, request)
+            return self._run_requests.route(client, command, request)
         return None
 
-    def place(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
+    def route(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
         """Another keeper may have to run the request."""
-        return self.member.place(client, command, request)
+        return self.member.route(client, command, request)
 
     def spans(self, client: Client) -> list[Span]:
         """The holders of the hash slots, as the keepers have agreed."""
@@ -383,20 +354,48 @@ class KeeperLoop(EngineHost):
 
     # --- the first layout ---
 
-    def _found(self, layout: Layout) -> None:
+    def _bootstrap(self, layout: Layout) -> None:
         """Let the store decide which keeper founds the keyspace: the first one that writes its layout there."""
-        if self._is_founding:
+        if self._is_bootstrapping:
             return
-        self._is_founding = True
+        self._is_bootstrapping = True
         (keeper,) = layout.keepers
         batch = Batch(KEYSPACE, 0, keeper.node, (Noted(" ".join(keeper)),), time.time())
-        self._storage.ask([Append(batch), ReadLog(KEYSPACE)], self._founded)
+        self._store.ask([Append(batch), ReadLog(KEYSPACE)], self._on_bootstrapped)
 
-    def _founded(self, answers: list[Answer]) -> None:
-        self._is_founding = False
+    def _on_bootstrapped(self, answers: list[Answer]) -> None:
+        self._is_bootstrapping = False
         _, log = answers
         if isinstance(log, tuple) and log and isinstance(log[0].entries[0], Noted):
             node, voter, address = log[0].entries[0].text.split(" ")
             layout = first(Keeper(NodeId(node), voter, address))
             self.member.handle(self._membership.me.id, Decided(layout), self._loop.time(), now_ms())
             self.wake()
+
+
+class ScriptWatch:
+    """Calls `heartbeat` at intervals while a long script runs, with its duration in seconds."""
+
+    def __init__(self, engine: Engine, heartbeat: Callable[[float], None]) -> None:
+        self._engine = engine
+        self._heartbeat = heartbeat
+        self._is_closed = threading.Event()
+        threading.Thread(target=self._run, name="meshflow-scripts", daemon=True).start()
+
+    def close(self) -> None:
+        """Stop watching."""
+        self._is_closed.set()
+
+    def _run(self) -> None:
+        engine, seen, since, pause_s = self._engine, 0, 0.0, _SCRIPT_POLL_S
+        while not self._is_closed.wait(pause_s):
+            pause_s = _SCRIPT_POLL_S
+            if engine.script_client is None:
+                continue
+            if engine.script_count != seen:
+                seen, since = engine.script_count, time.monotonic()
+                continue
+            with engine.guard:
+                if engine.script_client is not None and engine.script_count == seen:
+                    self._heartbeat(time.monotonic() - since)
+                    pause_s = _HEARTBEAT_S

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from meshflow.keyspace import struct_library
-from meshflow.keyspace.numbers import shown
+from meshflow.keyspace.numbers import format_float
 from meshflow.keyspace.replies import CommandError, NullArray, Pairs, Reply
 from meshflow.keyspace.version import REDIS_VERSION
 
@@ -25,7 +25,7 @@ _FLAGS = b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cros
 """The flags that the first line of a script may contain. Only `no-writes` has an effect here."""
 
 Call = Callable[[list[bytes]], Reply]
-Look = Callable[[bool], bool]
+ScriptCheck = Callable[[bool], bool]
 """Called at intervals while a script runs. The argument says whether this is the first call. The result says whether
 the script must end."""
 
@@ -40,7 +40,7 @@ class Scripts:
         CommandError: `lupa` is not installed.
     """
 
-    def __init__(self, call: Call, look: Look) -> None:
+    def __init__(self, call: Call, check: ScriptCheck) -> None:
         try:
             from lupa import lua51
         except ImportError:
@@ -68,7 +68,7 @@ class Scripts:
             b"calls": _CALLS,
         }
         self._compile, self._run, self._load_library = prelude(
-            table({b"call": self._call_command, b"look": look, b"sha1hex": lambda text: sha1(text)}),
+            table({b"call": self._call_command, b"check": check, b"sha1hex": lambda text: sha1(text)}),
             table({name.encode(): _guarded(function) for name, function in _BITS.items()}),
             table({b"encode": _guarded(self._to_json), b"decode": _guarded(self._from_json)}),
             table({b"pack": _guarded(self._to_messagepack), b"unpack": _guarded(self._from_messagepack)}),
@@ -101,11 +101,11 @@ class Scripts:
                     raise CommandError("ERR Invalid script shebang")
                 self._flags[digest] = _flags_in(head)
                 text = text[len(head) :]  # The line end remains, so that the line numbers do not change.
-            made, problem = self._compile(text)
-            if made is None:
+            compiled, problem = self._compile(text)
+            if compiled is None:
                 reason = problem.decode(errors="surrogateescape")
                 raise CommandError(f"ERR Error compiling script (new function): {reason}")
-            self._compiled[digest] = made
+            self._compiled[digest] = compiled
         return digest
 
     def only_reads(self, digest: bytes) -> bool | None:
@@ -126,8 +126,8 @@ class Scripts:
         Raises:
             CommandError: the script has failed. Its changes remain.
         """
-        fine, result = self._run(self._compiled[digest], self._lua.table_from(keys), self._lua.table_from(arguments))
-        if fine:
+        is_ok, result = self._run(self._compiled[digest], self._lua.table_from(keys), self._lua.table_from(arguments))
+        if is_ok:
             return self._reply(result)
         text, place = (result[name].decode(errors="surrogateescape") for name in (b"err", b"place"))
         raise CommandError(f"{text} script: {digest.decode()}, on {place}.")
@@ -156,8 +156,8 @@ class Scripts:
         Raises:
             CommandError: the function has failed. Its changes remain.
         """
-        fine, result = self._run(function.callback, self._lua.table_from(keys), self._lua.table_from(arguments))
-        if fine:
+        is_ok, result = self._run(function.callback, self._lua.table_from(keys), self._lua.table_from(arguments))
+        if is_ok:
             return self._reply(result)
         text, place = (result[name].decode(errors="surrogateescape") for name in (b"err", b"place"))
         raise CommandError(f"{text} script: {function.name.decode()}, on {place}.")
@@ -165,7 +165,7 @@ class Scripts:
     # --- between Lua and commands ---
 
     def _call_command(self, *parts: bytes | float) -> object:
-        return self._value(self._call([each if isinstance(each, bytes) else shown(each) for each in parts]))
+        return self._value(self._call([each if isinstance(each, bytes) else format_float(each) for each in parts]))
 
     def _value(self, reply: Reply) -> object:
         """Convert a reply to the form for scripts."""
@@ -177,7 +177,7 @@ class Scripts:
         if isinstance(reply, bytes | bytearray):
             return bytes(reply)
         if isinstance(reply, float):
-            return shown(reply)
+            return format_float(reply)
         if isinstance(reply, int):
             return int(reply)
         pairs = reply.items() if isinstance(reply, dict) else reply if isinstance(reply, Pairs) else None

@@ -37,7 +37,7 @@ def real(text: bytes, otherwise: str = "ERR value is not a valid float") -> floa
     return float(text)
 
 
-def shown(value: float) -> bytes:
+def format_float(value: float) -> bytes:
     """The shortest text that gives `value` again when it is read. Whole numbers have no fraction."""
     if math.isinf(value):
         return b"inf" if value > 0 else b"-inf"

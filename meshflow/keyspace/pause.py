@@ -6,7 +6,7 @@ from typing import NamedTuple
 from meshflow.keyspace.replies import Wait
 from meshflow.keyspace.table import Command
 
-_GO_ON = {"client|pause", "client|unpause"}
+_NEVER_PAUSED = {"client|pause", "client|unpause"}
 _LIKE_WRITES = ("eval", "fcall", "publish", "spublish")
 
 
@@ -20,7 +20,7 @@ class Pause(NamedTuple):
     def holds(self, commands: Collection[Command], now_ms: int) -> bool:
         """Whether a request with these `commands` must wait."""
         may_write = any("write" in each.flags or each.name.startswith(_LIKE_WRITES) for each in commands)
-        is_held = self.is_for_all and not any(each.name in _GO_ON for each in commands)
+        is_held = self.is_for_all and not any(each.name in _NEVER_PAUSED for each in commands)
         return now_ms < self.until_ms and (is_held or may_write)
 
 

@@ -13,7 +13,7 @@ from meshflow.errors import PeerError
 MAX_BYTES = 1024 * 1024
 
 
-class Thing(NamedTuple):
+class PickledObject(NamedTuple):
     """An object in a pickle: its class or function, the arguments for its creation, and its attributes."""
 
     kind: str
@@ -65,9 +65,9 @@ def read(data: bytes) -> Any:
 
 def _above_mark(stack: list[Any]) -> list[Any]:
     at = max(place for place, each in enumerate(stack) if each is _MARK)
-    taken = stack[at + 1 :]
+    items = stack[at + 1 :]
     del stack[at:]
-    return taken
+    return items
 
 
 def _tuple_of(count: int) -> Callable[[list[Any]], None]:
@@ -108,7 +108,7 @@ def _extend(stack: list[Any]) -> None:
 
 def _make(stack: list[Any]) -> None:
     arguments, kind = stack.pop(), stack.pop()
-    stack.append(Thing(_text(kind), tuple(arguments), {}))
+    stack.append(PickledObject(_text(kind), tuple(arguments), {}))
 
 
 def _build(stack: list[Any]) -> None:
@@ -174,11 +174,11 @@ _CHANGES: dict[str, Callable[[list[Any]], None]] = {
 
 
 def write(value: Any) -> bytes:
-    """A pickle (protocol 2) of plain values and `Thing`s."""
-    return b"\x80\x02" + _written(value) + b"."
+    """A pickle (protocol 2) of plain values and `PickledObject`s."""
+    return b"\x80\x02" + _encode(value) + b"."
 
 
-def _written(value: Any) -> bytes:
+def _encode(value: Any) -> bytes:
     match value:
         case None:
             return b"N"
@@ -190,14 +190,14 @@ def _written(value: Any) -> bytes:
         case str():
             data = value.encode("utf-8", "surrogatepass")
             return b"X" + len(data).to_bytes(4, "little") + data
-        case Thing(kind, arguments, attributes):
+        case PickledObject(kind, arguments, attributes):
             module, _, name = kind.rpartition(".")
-            made = f"c{module}\n{name}\n".encode() + _written(arguments) + b"\x81"
-            return made + _written(attributes) + b"b"
+            created = f"c{module}\n{name}\n".encode() + _encode(arguments) + b"\x81"
+            return created + _encode(attributes) + b"b"
         case tuple():
-            return b"(" + b"".join(map(_written, value)) + b"t"
+            return b"(" + b"".join(map(_encode, value)) + b"t"
         case list():
-            return b"](" + b"".join(map(_written, value)) + b"e"
+            return b"](" + b"".join(map(_encode, value)) + b"e"
         case dict():
-            return b"}(" + b"".join(_written(key) + _written(each) for key, each in value.items()) + b"u"
+            return b"}(" + b"".join(_encode(key) + _encode(each) for key, each in value.items()) + b"u"
     raise TypeError(f"cannot write {value!r}")

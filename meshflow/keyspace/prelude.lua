@@ -69,16 +69,16 @@ redis.LOG_DEBUG, redis.LOG_VERBOSE, redis.LOG_NOTICE, redis.LOG_WARNING = 0, 1, 
 redis.REPL_NONE, redis.REPL_AOF, redis.REPL_SLAVE, redis.REPL_REPLICA, redis.REPL_ALL = 0, 1, 2, 2, 3
 
 -- A script that takes too long is stopped: then each further instruction fails, so that it cannot catch that and go on.
--- Time begins with the first look, which most scripts never see. Requests may take long, so some of them look, too.
+-- Time begins with the first check, which most scripts never see. Requests may take long, so some of them check, too.
 local is_new, is_over, calls = true, false, 0
-local function look()
-    is_over = is_over or python.look(is_new)
+local function check()
+    is_over = is_over or python.check(is_new)
     is_new = false
     return is_over
 end
 
 local function count()
-    if look() then
+    if check() then
         debug_hook(count, "", 1)
         if debug_info(2, "S").source == "@user_script" then
             raise("Script took too long and was stopped", 2)
@@ -88,7 +88,7 @@ end
 
 local function checked(...)
     calls = calls + 1
-    if calls % config.calls == 0 and look() then debug_hook(count, "", 1) end
+    if calls % config.calls == 0 and check() then debug_hook(count, "", 1) end
     if select("#", ...) == 0 then
         return { err = "ERR Please specify at least one argument for this redis lib call" }
     end

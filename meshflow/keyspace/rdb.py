@@ -51,28 +51,28 @@ def crc64(data: bytes) -> int:
 def payload(value: Value) -> bytes:
     """The result of DUMP."""
     if isinstance(value, bytes | bytearray):
-        return _sealed(_STRING, [_text(value)])
+        return _typed_payload(_STRING, [_text(value)])
     if isinstance(value, Stream):
-        return _sealed(_OUR_STREAM, [dump_value(value)])
+        return _typed_payload(_OUR_STREAM, [dump_value(value)])
     parts = [_length(len(value))]
     if isinstance(value, dict):
-        return _sealed(_HASH, [*parts, *(_text(each) for item in value.items() for each in item)])
+        return _typed_payload(_HASH, [*parts, *(_text(each) for item in value.items() for each in item)])
     if isinstance(value, SortedSet):
         scores = (_text(member) + struct.pack("<d", score) for member, score in value.scores.items())
-        return _sealed(_SORTED_SET, [*parts, *scores])
-    return _sealed(_SET if isinstance(value, MemberSet) else _LIST, [*parts, *map(_text, value)])
+        return _typed_payload(_SORTED_SET, [*parts, *scores])
+    return _typed_payload(_SET if isinstance(value, MemberSet) else _LIST, [*parts, *map(_text, value)])
 
 
 def function_payload(libraries: list[bytes]) -> bytes:
     """The result of FUNCTION DUMP."""
-    return _signed(b"".join(bytes([_FUNCTION]) + _text(library) for library in libraries))
+    return _with_checksum(b"".join(bytes([_FUNCTION]) + _text(library) for library in libraries))
 
 
-def _sealed(kind: int, parts: list[bytes]) -> bytes:
-    return _signed(bytes([kind]) + b"".join(parts))
+def _typed_payload(kind: int, parts: list[bytes]) -> bytes:
+    return _with_checksum(bytes([kind]) + b"".join(parts))
 
 
-def _signed(body: bytes) -> bytes:
+def _with_checksum(body: bytes) -> bytes:
     body += struct.pack("<H", _VERSION)
     return body + struct.pack("<Q", crc64(body))
 
@@ -98,7 +98,7 @@ def value_of(data: bytes) -> Value:
     Raises:
         CommandError: the payload is invalid, or contains an unknown type.
     """
-    reader = _opened(data)
+    reader = _checked_reader(data)
     try:
         return _VALUES[reader.byte()](reader)
     except (IndexError, KeyError, ValueError, struct.error) as problem:
@@ -111,7 +111,7 @@ def functions_of(data: bytes) -> list[bytes]:
     Raises:
         CommandError: the data is not such a payload.
     """
-    reader, found = _opened(data), []
+    reader, found = _checked_reader(data), []
     try:
         while reader:
             if reader.byte() != _FUNCTION:
@@ -122,7 +122,7 @@ def functions_of(data: bytes) -> list[bytes]:
     return found
 
 
-def _opened(data: bytes) -> "_Reader":
+def _checked_reader(data: bytes) -> "_Reader":
     if len(data) < 10 or struct.unpack_from("<H", data, len(data) - 10)[0] > _VERSION:
         raise CommandError("ERR DUMP payload version or checksum are wrong")
     if crc64(data[:-8]) != struct.unpack("<Q", data[-8:])[0]:
@@ -171,11 +171,11 @@ class _Reader:
         self._at += 1
         if form == 0xC3:
             size, full_size = self.length(), self.length()
-            return _decompressed(self.take(size), full_size)
+            return _decompress(self.take(size), full_size)
         return b"%d" % int.from_bytes(self.take((1, 2, 4)[form - 0xC0]), "little", signed=True)
 
 
-def _decompressed(data: bytes, size: int) -> bytes:
+def _decompress(data: bytes, size: int) -> bytes:
     """LZF (http://oldhome.schmorp.de/marc/liblzf.html): sequences of bytes, and references to earlier ones."""
     out, at = bytearray(), 0
     while at < len(data):

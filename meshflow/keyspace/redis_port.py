@@ -5,7 +5,7 @@ Invariants:
 2. A client that sends an invalid request gets an error and is disconnected. A subscriber that reads too slowly is
    disconnected too.
 3. Elements are not given to a client that is gone, and those that it did not receive are put back: see
-   `Connection.is_there` and `_part`.
+   `Connection.is_connected` and `_finish_closing`.
 4. A web page can make a browser send any data after `POST` or `Host:`. None of it is executed.
 """
 
@@ -35,7 +35,7 @@ _LOG = logging.getLogger("meshflow.redis")
 
 _MAX_UNREAD_BYTES = 1024 * 1024 * 1024
 """The maximum size of a request, as in Redis."""
-_MAX_STRANGE_BYTES = 64 * 1024
+_MAX_ANONYMOUS_BYTES = 64 * 1024
 """The same limit for clients that have not logged in."""
 
 _PASSWORD_S = 10.0
@@ -45,13 +45,13 @@ _NO_BYTES = struct.pack("i", 0)
 
 _NO_REQUEST = "expected an array of bulk strings"
 
-_OF_BROWSERS = {b"post ", b"host:"}
+_HTTP_PREFIXES = {b"post ", b"host:"}
 """The beginnings of lines from web browsers. Redis clients never send them."""
 
 _PIPE_END, _PIPE_END_BYTES = b"\r\n*2\r\n$4\r\nECHO\r\n$20\r\n", 43
 """The request after an empty line with which `redis-cli --pipe` asks whether all data has arrived."""
 
-_LOOK_S = 0.001, 0.01, 0.1, 1.0
+_DELIVERY_POLL_S = 0.001, 0.01, 0.1, 1.0
 """The pauses between checks whether a client has received the values that were removed for it. If it has not received
 them after all pauses, the client is gone or stuck, and another client gets the values."""
 
@@ -62,7 +62,7 @@ class RedisPort:
     Args:
         engine: the engine that runs their requests.
         member: the cluster member behind the engine.
-        have_turn: called soon after there is something to `deliver`.
+        wake: called soon after there is something to `deliver`.
     """
 
     def __init__(
@@ -70,12 +70,12 @@ class RedisPort:
         engine: Engine,
         member: ClusterMember,
         loop: asyncio.AbstractEventLoop,
-        have_turn: Callable[[], None],
+        wake: Callable[[], None],
     ) -> None:
         self.engine = engine
         self.member = member
         self.loop = loop
-        self.have_turn = have_turn
+        self.wake = wake
         self.connections: dict[Client, Connection] = {}
         self._servers: list[asyncio.Server] = []
 
@@ -102,23 +102,25 @@ class RedisPort:
         for connection in list(self.connections.values()):
             connection.transport.abort()
 
-    def look(self) -> None:
+    def close_idle(self) -> None:
         """Close the connections of clients that have been idle for too long, if there is a limit, and of clients that
         have not logged in in time."""
         idle_ms, now = self.engine.settings.idle_s * 1000, now_ms()
         for client, connection in list(self.connections.items()):
-            is_idle = idle_ms and now - client.spoke_at_ms > idle_ms and client.waiting is None and not client.listens
+            is_idle = (
+                idle_ms and now - client.active_at_ms > idle_ms and client.waiting is None and not client.is_subscriber
+            )
             if is_idle or (client.user is None and now - client.since_ms > _PASSWORD_S * 1000):
                 connection.transport.abort()
 
     def deliver(self) -> bool:
         """Send the answers to the clients, as soon as they are safe. Returns whether there were any."""
-        spoken = list(self.engine.spoken)
-        self.engine.spoken.clear()
-        for client in spoken:
+        clients = list(self.engine.with_output)
+        self.engine.with_output.clear()
+        for client in clients:
             if client in self.connections:
                 self.connections[client].flush()
-        return bool(spoken)
+        return bool(clients)
 
 
 def now_ms() -> int:
@@ -145,7 +147,7 @@ class Connection(asyncio.Protocol):
         self._is_trusted = is_trusted
         self._reader = hiredis.Reader(notEnoughData=...)
         self._unread_bytes = 0
-        self._is_within = False
+        self._is_partial = False
         """Whether the last request is still incomplete."""
         self._line = b""
         """The beginning of a request that a person is typing."""
@@ -157,20 +159,20 @@ class Connection(asyncio.Protocol):
         """A client has connected."""
         self.transport = cast(asyncio.Transport, transport)
         engine = self._port.engine
-        self.client = engine.connect(self.is_there, TRUSTED if self._is_trusted else engine.users.newcomer())
+        self.client = engine.connect(self.is_connected, TRUSTED if self._is_trusted else engine.users.anonymous_user())
         self.client.address, self.client.local_address = (
-            _shown(transport.get_extra_info(name)) for name in ("peername", "sockname")
+            _format_address(transport.get_extra_info(name)) for name in ("peername", "sockname")
         )
         self._port.connections[self.client] = self
         if len(self._port.connections) > engine.settings.max_clients:
             self._refuse("ERR max number of clients reached")
-            engine.spoken[self.client] = None
-            self._port.have_turn()
+            engine.with_output[self.client] = None
+            self._port.wake()
         self._socket: socket.socket = transport.get_extra_info("socket")
         self._hung_up = select.poll()
         self._hung_up.register(self._socket.fileno(), select.POLLRDHUP)
 
-    def is_there(self) -> bool:
+    def is_connected(self) -> bool:
         """Whether the client has not closed its end of the connection. The closing may be known here before it is
         read."""
         return not self._hung_up.poll(0)
@@ -178,14 +180,14 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Process received data, which may end with an incomplete request."""
         port = self._port
-        if self.client.leaving:
+        if self.client.is_closing:
             return
         at_ms = now_ms()
-        if self.client.is_owed and self._have_answers_arrived():
+        if self.client.has_undelivered and self._have_answers_arrived():
             # The client has sent another request, so it has read the answers. A client that does not wait for answers
             # may do this before they arrive.
-            self.client.is_owed = False
-            port.member.endings.got_all(self.client, at_ms)
+            self.client.has_undelivered = False
+            port.member.deliveries.confirm(self.client, at_ms)
         try:
             port.engine.run(self.client, self._requests(data), at_ms)
         except (hiredis.ProtocolError, ValueError) as error:
@@ -193,11 +195,11 @@ class Connection(asyncio.Protocol):
         engine = port.engine
         if engine.is_direct and not engine.keeps_log:
             self.flush()  # All keys are here, and there are no copies, so there is nothing to wait for.
-            if engine.spoken or engine.channels.published or self.client.waiting is not None:
-                port.have_turn()
+            if engine.with_output or engine.channels.published or self.client.waiting is not None:
+                port.wake()
         else:
-            engine.spoken[self.client] = None
-            port.have_turn()
+            engine.with_output[self.client] = None
+            port.wake()
 
     def _requests(self, data: bytes) -> list[list[bytes]]:
         """The requests that have arrived completely.
@@ -208,26 +210,26 @@ class Connection(asyncio.Protocol):
         end = len(data) - _PIPE_END_BYTES
         if end > 0 and data.startswith(_PIPE_END, end):
             return [*self._requests(data[:end]), *self._requests(data[end:])]
-        if end == 0 and not (self._line or self._is_within):
+        if end == 0 and not (self._line or self._is_partial):
             data = data.lstrip()
-        if self._line or (data[:1] != b"*" and not self._is_within):
+        if self._line or (data[:1] != b"*" and not self._is_partial):
             *lines, self._line = (self._line + data).split(b"\n")
-            if len(self._line) > _MAX_STRANGE_BYTES:
+            if len(self._line) > _MAX_ANONYMOUS_BYTES:
                 raise hiredis.ProtocolError("too big inline request")
-            if any(line[:5].lower() in _OF_BROWSERS for line in lines):
+            if any(line[:5].lower() in _HTTP_PREFIXES for line in lines):
                 _LOG.warning("client %s sent a request of a web browser, and was disconnected", self.client.address)
-                self.client.leaving = True
+                self.client.is_closing = True
                 self.transport.abort()
                 return []
             return [*filter(None, map(inline_request, lines))]
         reader, requests = self._reader, []
         reader.feed(data)
-        self._is_within = False
+        self._is_partial = False
         self._unread_bytes += len(data)
         while reader.has_data():
             request = reader.gets()
             if request is ...:
-                self._is_within = True
+                self._is_partial = True
                 break
             if type(request) is not list:
                 raise hiredis.ProtocolError(_NO_REQUEST)
@@ -237,18 +239,18 @@ class Connection(asyncio.Protocol):
             self._unread_bytes = 0
             if request:
                 requests.append(request)
-        if self._unread_bytes > (_MAX_UNREAD_BYTES if self.client.user else _MAX_STRANGE_BYTES):
+        if self._unread_bytes > (_MAX_UNREAD_BYTES if self.client.user else _MAX_ANONYMOUS_BYTES):
             raise hiredis.ProtocolError("too big request")
         return requests
 
     def _refuse(self, text: str) -> None:
         self.client.output.append(write(CommandError(text), self.client.protocol))
-        self.client.leaving = True
+        self.client.is_closing = True
 
     def flush(self) -> None:
         """Send the answers to the client, as soon as they are safe."""
         output = self.client.output
-        if output or self.client.leaving:
+        if output or self.client.is_closing:
             data = b"".join(output)
             output.clear()
             self._held_back_count += 1
@@ -261,34 +263,37 @@ class Connection(asyncio.Protocol):
         self._held_back_count -= 1
         if self.transport.is_closing():  # The client has left while other keepers stored its changes.
             return
-        if self.client.leaving:
+        if self.client.is_closing:
             # The answer must arrive together with the end of the connection, because the client may check for it before
             # its next request.
             with suppress(OSError):  # Sockets in the file system do not support this.
                 self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
         self.transport.write(data)
-        if self.client.listens and self.transport.get_write_buffer_size() > self._port.engine.settings.max_output_bytes:
+        if (
+            self.client.is_subscriber
+            and self.transport.get_write_buffer_size() > self._port.engine.settings.max_output_bytes
+        ):
             _LOG.warning("subscriber %s reads too slowly, and was disconnected", self.client.address)
             self.transport.abort()
-        if self.client.leaving:
+        if self.client.is_closing:
             with suppress(OSError):  # The client has closed it first.
                 self.transport.write_eof()
             self.transport.close()
-        if self.client.is_owed and not self._is_ending and self._port.engine.keeps_log:
-            self._port.loop.call_later(_LOOK_S[0], self._look, 0)
+        if self.client.has_undelivered and not self._is_ending and self._port.engine.keeps_log:
+            self._port.loop.call_later(_DELIVERY_POLL_S[0], self._poll_delivery, 0)
 
-    def _look(self, number: int) -> None:
+    def _poll_delivery(self, number: int) -> None:
         """Check whether a client has received the values that were removed for it. Other keepers need this information
         if this keeper dies."""
-        if not self.client.is_owed or self.transport.is_closing() or self._is_ending:
+        if not self.client.has_undelivered or self.transport.is_closing() or self._is_ending:
             return
         if self._have_answers_arrived():
             # The client's host has the values. If the client dies before it reads them, the connection ends with an
             # error.
-            self._port.member.endings.arrived(self.client, now_ms())
-            self._port.have_turn()
-        elif number + 1 < len(_LOOK_S):
-            self._port.loop.call_later(_LOOK_S[number + 1], self._look, number + 1)
+            self._port.member.deliveries.note_arrival(self.client, now_ms())
+            self._port.wake()
+        elif number + 1 < len(_DELIVERY_POLL_S):
+            self._port.loop.call_later(_DELIVERY_POLL_S[number + 1], self._poll_delivery, number + 1)
 
     def _have_answers_arrived(self) -> bool | None:
         """Whether the client's host has received all answers; None: not yet."""
@@ -297,7 +302,7 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """The client does not read its answers."""
-        if not self.client.listens:
+        if not self.client.is_subscriber:
             self.transport.pause_reading()
 
     def resume_writing(self) -> None:
@@ -307,30 +312,30 @@ class Connection(asyncio.Protocol):
     def eof_received(self) -> bool:
         """The client has closed its end. It may not have received the latest answers."""
         self._is_ending = True
-        if not self.client.is_owed:
+        if not self.client.has_undelivered:
             return False
-        self._part(0)
+        self._finish_closing(0)
         return True
 
-    def _part(self, number: int) -> None:
+    def _finish_closing(self, number: int) -> None:
         arrived = self._have_answers_arrived()
-        if arrived is None and number < len(_LOOK_S):
-            self._port.loop.call_later(_LOOK_S[number], self._part, number + 1)
+        if arrived is None and number < len(_DELIVERY_POLL_S):
+            self._port.loop.call_later(_DELIVERY_POLL_S[number], self._finish_closing, number + 1)
             return
-        self.client.is_owed = not arrived
+        self.client.has_undelivered = not arrived
         self.transport.abort()
 
     def connection_lost(self, error: Exception | None) -> None:
         """The connection has ended. If the client left data unread, its host has reported an error. Answers for which
         the client was still waiting may be on their way."""
         del self._port.connections[self.client]
-        has_read_all = not self.client.is_owed or (error is None and not self._is_ending)
+        has_read_all = not self.client.has_undelivered or (error is None and not self._is_ending)
         has_got_all = has_read_all and self.client.waiting is None
-        self._port.member.endings.left(self.client, now_ms(), has_got_all=has_got_all)
+        self._port.member.deliveries.disconnect(self.client, now_ms(), has_got_all=has_got_all)
         self._port.engine.disconnect(self.client)
-        self._port.have_turn()
+        self._port.wake()
 
 
-def _shown(address: object) -> str:
+def _format_address(address: object) -> str:
     """An address in the form of Redis."""
     return f"{address[0]}:{address[1]}" if isinstance(address, tuple) else f"{address}:0"

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, cast
 
-from meshflow.keyspace.numbers import shown
+from meshflow.keyspace.numbers import format_float
 from meshflow.keyspace.replies import ByKey, CommandError, Members, NullArray, Pairs, Push, Reply, Several, Text
 
 Writer = Callable[[Any], bytes]
@@ -75,7 +75,7 @@ _WRITERS: dict[int, dict[type, Writer]] = {
         dict: lambda mapping: _ARRAY[2](_flat(mapping.items())),
         type(None): lambda _: b"$-1\r\n",
         NullArray: lambda _: b"*-1\r\n",
-        float: lambda value: _bulk(shown(value)),
+        float: lambda value: _bulk(format_float(value)),
         bool: lambda value: _integer(value),
         Text: _bulk,
         Several: lambda replies: b"".join([write(each, 2) for each in replies]),
@@ -89,7 +89,7 @@ _WRITERS: dict[int, dict[type, Writer]] = {
         ByKey: lambda pairs: _map(dict(pairs)),
         type(None): lambda _: b"_\r\n",
         NullArray: lambda _: b"_\r\n",
-        float: lambda value: b",%b\r\n" % shown(value),
+        float: lambda value: b",%b\r\n" % format_float(value),
         bool: lambda value: b"#t\r\n" if value else b"#f\r\n",
         Several: lambda replies: b"".join([write(each, 3) for each in replies]),
         Text: lambda text: b"=%d\r\ntxt:%b\r\n" % (len(cast(bytes, text)) + 4, text),

@@ -14,7 +14,7 @@ from meshflow.keyspace.resp import write
 from meshflow.keyspace.table import Command
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, LoadRun
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 
 PREFIX = b"meshflow:run:"
 
@@ -22,13 +22,13 @@ PREFIX = b"meshflow:run:"
 class RunKeys:
     """Answers requests for the keys of runs."""
 
-    def __init__(self, engine: Engine, storage: Storage, have_turn: Callable[[], None]) -> None:
+    def __init__(self, engine: Engine, store: StoreThread, wake: Callable[[], None]) -> None:
         self._engine = engine
-        self._storage = storage
-        self._have_turn = have_turn
+        self._store = store
+        self._wake = wake
 
-    def place(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError:
-        """Answer a request; see `EngineHost.own_keys`."""
+    def route(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError:
+        """Answer a request; see `EngineHost.route_reserved`."""
         if "write" in command.flags:
             return CommandError("READONLY the keys 'meshflow:run:...' show runs; they cannot be written")
         if len(command.keys(request)) > 1:
@@ -36,21 +36,21 @@ class RunKeys:
         run = RunId(request[1].removeprefix(PREFIX).decode(errors="replace"))
         wait = Wait([], 0, None)
 
-        def came(answers: list[Answer]) -> None:
+        def on_answers(answers: list[Answer]) -> None:
             (record,) = answers
             if client.waiting is wait:
-                self._give(client, _answer(command, request, record if isinstance(record, RunRecord) else None))
+                self._reply(client, _answer(command, request, record if isinstance(record, RunRecord) else None))
 
-        def failed(problem: str) -> None:
+        def on_failure(problem: str) -> None:
             if client.waiting is wait:
-                self._give(client, CommandError(f"TRYAGAIN the store does not answer: {problem}"))
+                self._reply(client, CommandError(f"TRYAGAIN the store does not answer: {problem}"))
 
-        self._storage.ask([LoadRun(run)], came, failed)
+        self._store.ask([LoadRun(run)], on_answers, on_failure)
         return wait
 
-    def _give(self, client: Client, reply: Reply) -> None:
+    def _reply(self, client: Client, reply: Reply) -> None:
         self._engine.release(client, write(reply, client.protocol))
-        self._have_turn()
+        self._wake()
 
 
 def _answer(command: Command, request: list[bytes], record: RunRecord | None) -> Reply:

@@ -13,7 +13,7 @@ from meshflow.errors import PeerError
 from meshflow.ids import NodeId, RunId
 from meshflow.keyspace.client import Client
 from meshflow.keyspace.engine import Engine
-from meshflow.keyspace.plain_pickles import Thing
+from meshflow.keyspace.plain_pickles import PickledObject
 from meshflow.keyspace.plain_pickles import read as read_pickle
 from meshflow.keyspace.plain_pickles import write as write_pickle
 from meshflow.keyspace.replies import CommandError, Wait
@@ -22,7 +22,7 @@ from meshflow.keyspace.table import Command
 from meshflow.protocol.messages import Signal, SignalAnswer
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, LoadRun
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 
 PREFIX = b"lightflow:"
 
@@ -40,7 +40,7 @@ _ACTIONS = {
 """The possible requests, with the names of their arguments."""
 
 
-class _Asked:
+class _PendingSignal:
     """A request that its run has not answered."""
 
     def __init__(self, run: RunId, signal: Signal, uid: Any) -> None:
@@ -59,17 +59,17 @@ class RunRequests:
     def __init__(
         self,
         engine: Engine,
-        storage: Storage,
+        store: StoreThread,
         send: Callable[[NodeId, Signal], None],
-        have_turn: Callable[[], None],
+        wake: Callable[[], None],
     ) -> None:
         self._engine = engine
-        self._storage = storage
+        self._store = store
         self._send = send
-        self._have_turn = have_turn
-        self._asked: dict[str, _Asked] = {}
+        self._wake = wake
+        self._pending: dict[str, _PendingSignal] = {}
         """The open requests, by the key of the signal."""
-        self._nobody = engine.connect()
+        self._internal = engine.connect()
         """The internal client that writes the answers."""
         self._pushed: set[Client] = set()
         """The clients whose current request does not concern a run, and is handled normally."""
@@ -77,10 +77,10 @@ class RunRequests:
     @property
     def is_waiting(self) -> bool:
         """Whether there are requests without an answer."""
-        return bool(self._asked)
+        return bool(self._pending)
 
-    def place(self, client: Client, command: Command, request: list[bytes]) -> Wait | None:
-        """Accept a request; see `EngineHost.own_keys`."""
+    def route(self, client: Client, command: Command, request: list[bytes]) -> Wait | None:
+        """Accept a request; see `EngineHost.route_reserved`."""
         name = request[1].removeprefix(PREFIX)
         if client in self._pushed or command.name != "rpush" or len(name) != _RUN_LENGTH or len(request) != 3:
             self._pushed.discard(client)
@@ -88,34 +88,34 @@ class RunRequests:
         run = RunId(name.decode(errors="replace"))
         wait = Wait([], 0, None)
 
-        def came(answers: list[Answer]) -> None:
+        def on_answers(answers: list[Answer]) -> None:
             if client.waiting is not wait:
                 return
-            if isinstance(answers[0], RunRecord) and self._take(run, request[2]):
+            if isinstance(answers[0], RunRecord) and self._accept(run, request[2]):
                 self._engine.release(client, write(1, client.protocol))
             else:
                 self._pushed.add(client)
                 self._engine.release(client)
-            self._have_turn()
+            self._wake()
 
-        def failed(problem: str) -> None:
+        def on_failure(problem: str) -> None:
             if client.waiting is wait:
                 error = CommandError(f"TRYAGAIN the store does not answer: {problem}")
                 self._engine.release(client, write(error, client.protocol))
-                self._have_turn()
+                self._wake()
 
-        self._storage.ask([LoadRun(run)], came, failed)
+        self._store.ask([LoadRun(run)], on_answers, on_failure)
         return wait
 
-    def _take(self, run: RunId, data: bytes) -> bool:
+    def _accept(self, run: RunId, data: bytes) -> bool:
         """Accept a request. Returns whether the data is a valid one."""
         try:
-            asked = read_pickle(data)
+            pending = read_pickle(data)
         except PeerError:
             return False
-        if not isinstance(asked, Thing) or not asked.kind.endswith(".Request"):
+        if not isinstance(pending, PickledObject) or not pending.kind.endswith(".Request"):
             return False
-        action, given, uid = (asked.attributes.get(name) for name in ("action", "payload", "uid"))
+        action, given, uid = (pending.attributes.get(name) for name in ("action", "payload", "uid"))
         name = _text_of(uid)
         if name is None:
             return False  # There is no receiver for an answer.
@@ -133,39 +133,41 @@ class RunRequests:
         if problem:
             self._answer(uid, False, {"error": problem})
             return True
-        self._asked[key] = _Asked(run, Signal(run, key, str(action), arguments), uid)
+        self._pending[key] = _PendingSignal(run, Signal(run, key, str(action), arguments), uid)
         self.repeat()
         return True
 
     def repeat(self) -> None:
         """Repeat the requests that runs have not answered. Must be called about once per second."""
-        for asked in self._asked.values():
-            self._storage.ask([LoadRun(asked.run)], partial(self._tell, asked))
+        for pending in self._pending.values():
+            self._store.ask([LoadRun(pending.run)], partial(self._send_to_owner, pending))
 
-    def _tell(self, asked: _Asked, answers: list[Answer]) -> None:
+    def _send_to_owner(self, pending: _PendingSignal, answers: list[Answer]) -> None:
         record = answers[0]
         if not isinstance(record, RunRecord) or record.state.is_final:
-            self.answered(SignalAnswer(asked.signal.key, None, "the run has ended"))
+            self.handle_answer(SignalAnswer(pending.signal.key, None, "the run has ended"))
         elif record.owner is not None:
-            self._send(record.owner, asked.signal)
+            self._send(record.owner, pending.signal)
 
-    def answered(self, answer: SignalAnswer) -> None:
+    def handle_answer(self, answer: SignalAnswer) -> None:
         """A run has answered."""
-        asked = self._asked.pop(answer.key, None)
-        if asked is None:
+        pending = self._pending.pop(answer.key, None)
+        if pending is None:
             return
         result = answer.result if isinstance(answer.result, dict) else {}
         payload = {"error": answer.error} if answer.error else result
         refused = bool(answer.error) or ("dag_name" in result and result["dag_name"] is None)
-        self._answer(asked.uid, not refused, payload)
+        self._answer(pending.uid, not refused, payload)
 
     def _answer(self, uid: Any, success: bool, payload: dict[str, Any]) -> None:
-        response = Thing("lightflow.models.signal.Response", (), {"success": success, "uid": uid, "payload": payload})
+        response = PickledObject(
+            "lightflow.models.signal.Response", (), {"success": success, "uid": uid, "payload": payload}
+        )
         name = _text_of(uid) or ""
         request = [b"SET", PREFIX + name.encode(errors="replace"), write_pickle(response), b"EX", _ANSWER_S]
-        self._nobody.output.clear()
-        self._engine.run(self._nobody, [request], self._engine.space.now_ms)
-        self._have_turn()
+        self._internal.output.clear()
+        self._engine.run(self._internal, [request], self._engine.space.now_ms)
+        self._wake()
 
 
 def _is_name(value: Any) -> bool:
@@ -179,7 +181,7 @@ def _text_of(uid: Any) -> str | None:
     """The text of a UUID, in the form of Python. Clients in other languages send a text. None: the value is neither."""
     if isinstance(uid, str):
         return uid
-    number = uid.attributes.get("int") if isinstance(uid, Thing) else None
+    number = uid.attributes.get("int") if isinstance(uid, PickledObject) else None
     if not isinstance(number, int) or not 0 <= number < 1 << 128:
         return None
     digits = f"{number:032x}"

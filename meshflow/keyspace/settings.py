@@ -77,7 +77,7 @@ class Settings(Struct, frozen=False):
             new._set(name, value)
         return new
 
-    def become(self, other: "Settings") -> None:
+    def copy_from(self, other: "Settings") -> None:
         """Copy all values of `other`, because several engines share this object."""
         for field in fields(self):
             setattr(self, field.name, getattr(other, field.name))
@@ -115,8 +115,8 @@ class Settings(Struct, frozen=False):
                 raise CommandError(f"ERR Unknown option or number of arguments for CONFIG SET - '{name}'")
 
 
-def _refusal(name: str, why: str) -> CommandError:
-    return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
+def _refusal(name: str, reason: str) -> CommandError:
+    return CommandError(f"ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}")
 
 
 def _number(name: str, text: bytes, *, least: int = 0) -> int:

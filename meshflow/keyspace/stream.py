@@ -29,7 +29,7 @@ class EntryId(NamedTuple):
             raise CommandError("ERR Invalid stream ID specified as stream command argument")
         return EntryId(int(parts[0]), int(parts[1]) if len(parts) == 2 else missing)
 
-    def shown(self) -> bytes:
+    def format(self) -> bytes:
         """The form for clients."""
         return b"%d-%d" % self
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 _ITEM = re.compile(r"\s*([<>=!xbBhHlLTiIfdsc])(\d*)")
 _SIZES = {"b": 1, "h": 2, "l": 8, "t": 8, "i": 4}
 _FLOATS = {"f": 4, "d": 8}
-_MOST_BYTES = 32
+_MAX_BYTES = 32
 
 
 def _items(form: bytes) -> Iterator[tuple[str, int | None, str]]:
@@ -32,8 +32,8 @@ def _items(form: bytes) -> Iterator[tuple[str, int | None, str]]:
 
 def _size(letter: str, number: int | None) -> int:
     size = number if letter in "iI" and number else _SIZES[letter.lower()]
-    if size > _MOST_BYTES:
-        raise ValueError(f"integral size {size} is larger than limit of {_MOST_BYTES}")
+    if size > _MAX_BYTES:
+        raise ValueError(f"integral size {size} is larger than limit of {_MAX_BYTES}")
     return size
 
 

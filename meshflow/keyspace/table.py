@@ -68,9 +68,9 @@ class Command(Struct):
     on_keys: bool
     words: int
     """The number of words in the name: 2 for subcommands."""
-    least: int
+    min_words: int
     """The minimum number of words in a request, including the name."""
-    most: int
+    max_words: int
     flags: frozenset[str]
     """The flags of Redis in the answer to COMMAND."""
     keys: KeyFinder
@@ -97,22 +97,22 @@ def command(name: str, flags: str = "", keys: KeyFinder = FIRST) -> Callable[[Fu
         required = sum(each.default is each.empty and each.kind is not each.VAR_POSITIONAL for each in arguments)
         endless = any(each.kind is each.VAR_POSITIONAL for each in arguments)
         names = 1 + name.strip().count(" ")
-        made = Command(
+        entry = Command(
             name=name.strip().lower().replace(" ", "|"),
             run=function,
             on_keys=subject.name == "db",
             words=names,
-            least=names + required,
-            most=MANY if endless else names + len(arguments),
+            min_words=names + required,
+            max_words=MANY if endless else names + len(arguments),
             flags=frozenset(flags.split()),
             keys=keys,
             undo=UNDO.get(name.lower()),
         )
-        is_plain = made.on_keys and keys is FIRST and names == 1 and "blocking" not in made.flags
-        for spelled in (name, name.lower()):
-            COMMANDS[spelled.encode()] = made
+        is_plain = entry.on_keys and keys is FIRST and names == 1 and "blocking" not in entry.flags
+        for spelling in (name, name.lower()):
+            COMMANDS[spelling.encode()] = entry
             if is_plain:
-                PLAIN[spelled.encode()] = made
+                PLAIN[spelling.encode()] = entry
         return function
 
     return register
@@ -125,8 +125,8 @@ def family(name: str) -> Command:
         run=lambda: None,
         on_keys=False,
         words=1,
-        least=2,
-        most=MANY,
+        min_words=2,
+        max_words=MANY,
         flags=frozenset(),
         keys=NO_KEYS,
         undo=None,

@@ -17,9 +17,9 @@ def _pop_right(request: list[bytes], reply: Any) -> list[bytes]:
 
 
 def _pop_many(request: list[bytes], reply: Any) -> list[bytes]:
-    key, taken = reply
+    key, popped = reply
     sides = [part.upper() for part in request if part.upper() in (b"LEFT", b"RIGHT")]
-    return [b"LPUSH" if sides[-1] == b"LEFT" else b"RPUSH", key, *reversed(taken)]
+    return [b"LPUSH" if sides[-1] == b"LEFT" else b"RPUSH", key, *reversed(popped)]
 
 
 def _pairs(reply: Any) -> Any:

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from meshflow.keyspace.engine import Engine
 
 
-def make_room(engine: "Engine", meter: Meter) -> bool:
+def evict(engine: "Engine", meter: Meter) -> bool:
     """Remove keys until the others fit into the memory limit. Returns whether they do."""
     settings, space = engine.settings, engine.space
     while meter.used_bytes > settings.max_memory_bytes:
@@ -37,7 +37,7 @@ def sweep(engine: "Engine", now_ms: int) -> int:
     return sum(len(database.expires_at_ms) for database in engine.space.databases)
 
 
-def weigh(engine: "Engine") -> None:
+def reset_meter(engine: "Engine") -> None:
     """Start or stop measuring the size of all keys that this keeper leads, according to the settings."""
     space = engine.space
     space.meter = Meter() if engine.settings.max_memory_bytes else None

@@ -6,7 +6,7 @@ from typing import NamedTuple
 from meshflow.keyspace.access import ALL_RIGHTS, Refusal, User, digest_of
 from meshflow.keyspace.replies import CommandError
 
-_MOST_REFUSALS = 128
+_MAX_REFUSALS = 128
 _SAME_MS = 60_000
 """If the same refusal happens again within this time, only its counter is increased."""
 
@@ -33,7 +33,7 @@ class Users:
 
     def __init__(self, password: bytes) -> None:
         self.by_name: dict[str, User] = {}
-        self.refused: deque[Refused] = deque(maxlen=_MOST_REFUSALS)
+        self.refused: deque[Refused] = deque(maxlen=_MAX_REFUSALS)
         """The refused requests, the newest first."""
         self.set_password(password)
 
@@ -42,7 +42,7 @@ class Users:
         passwords = (digest_of(password.decode(errors="surrogateescape")),) if password else ()
         self.by_name["default"] = User("default", True, bool(password), passwords, ALL_RIGHTS)
 
-    def newcomer(self) -> User | None:
+    def anonymous_user(self) -> User | None:
         """The user of a client that has not logged in; None if it must log in."""
         user = self.by_name["default"]
         return user if user.is_on and not user.needs_password else None
@@ -53,7 +53,7 @@ class Users:
             CommandError: there is no such user, or the password is wrong.
         """
         user = self.by_name.get(name.decode(errors="surrogateescape"))
-        if user is None or not user.admits(password.decode(errors="surrogateescape")):
+        if user is None or not user.accepts(password.decode(errors="surrogateescape")):
             raise CommandError("WRONGPASS invalid username-password pair or user is disabled.")
         return user
 

@@ -35,9 +35,9 @@ class VoteFile:
 
     def __init__(self, folder: Path) -> None:
         self._path = own_file(folder / "keyspace.vote")
-        with self._locked() as kept:
-            self.name, memory = kept or (os.urandom(_NAME_BYTES).hex(), VoterMemory())
-            if kept is None:
+        with self._locked() as stored:
+            self.name, memory = stored or (os.urandom(_NAME_BYTES).hex(), VoterMemory())
+            if stored is None:
                 self._write(memory)
         self.layout: Layout = memory.layout
         self._running = os.open(self._path.with_suffix(".running"), os.O_RDWR | os.O_CREAT, 0o600)
@@ -75,14 +75,14 @@ class VoteFile:
 
     def learn(self, layout: Layout) -> None:
         """This layout is decided."""
-        self._change(lambda memory: ballots.learned(memory, layout))
+        self._change(lambda memory: ballots.learn(memory, layout))
 
     def _change(self, decide: Callable[[VoterMemory], VoterMemory]) -> bool:
         try:
-            with self._locked() as kept:
-                if kept is None or kept[0] != self.name:
+            with self._locked() as stored:
+                if stored is None or stored[0] != self.name:
                     raise OSError(f"'{self._path}' no longer contains the earlier votes of this host; restart the node")
-                memory = kept[1]
+                memory = stored[1]
                 changed = decide(memory)
                 if changed != memory:
                     self._write(changed)
@@ -110,12 +110,12 @@ class VoteFile:
             return None
 
     def _write(self, memory: VoterMemory) -> None:
-        beside = self._path.with_suffix(".new")
-        with open(beside, "wb") as file:
+        temporary = self._path.with_suffix(".new")
+        with open(temporary, "wb") as file:
             file.write(self.name.encode() + b"\n" + wire.encode(memory))
             file.flush()
             os.fsync(file.fileno())
-        os.replace(beside, self._path)
+        os.replace(temporary, self._path)
         folder = os.open(self._path.parent, os.O_RDONLY)
         try:
             os.fsync(folder)

@@ -37,7 +37,7 @@ import msgspec
 from meshflow.config.document import BadDocument, Form, parse_yaml
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.spelling import unspelled
-from meshflow.config.yes_no import truth
+from meshflow.config.yes_no import parse_bool
 from meshflow.interpreter import annotations
 from meshflow.interpreter.annotations import signature
 
@@ -212,7 +212,7 @@ def _item_kinds(kinds: Sequence[Any], count: int, *, is_comma_separated: bool = 
 
 def _parse_scalar(text: str, kind: Any) -> Any:
     if kind is bool or _is_numpy_type(kind, "bool_"):
-        return kind(truth(text))
+        return kind(parse_bool(text))
     if kind in (int, float) or _is_numpy_type(kind, "integer", "floating"):
         return _parse_number(text, kind)
     if kind is bytes:

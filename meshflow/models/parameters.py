@@ -10,7 +10,7 @@ from copy import copy
 from datetime import datetime
 from typing import Any, Self, Union
 
-from meshflow.config.yes_no import truth
+from meshflow.config.yes_no import parse_bool
 from meshflow.errors import WorkflowArgumentError
 from meshflow.labels import without_secrets
 from meshflow.passwords import HIDDEN
@@ -104,7 +104,7 @@ class Option:
             kind = str if default is None else _type_of(default)
         try:
             if kind is bool:
-                return truth(value)
+                return parse_bool(value)
             if kind in (str, int, float):
                 try:
                     converted = kind(value)

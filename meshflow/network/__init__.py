@@ -1,19 +1,19 @@
 """Messages between nodes over ZeroMQ. Only this package uses zmq.
 
-    transport.py     Transport, the side of a node: listens, sends to peers, answers clients
-    line.py          Line, the side of a client: one connection to one node
-    store_calls.py   StoreCalls, requests to the store of a node over a Line
-    connections.py   the DEALER sockets of a node, one for each peer
-    ends.py          finds out which of several keys the other side uses
-    doors.py         the port, and the key that it accepts
-    routes.py        which connection to the ROUTER each message came from
-    wakeups.py       one file descriptor for the event loop, instead of one for each socket
-    diagnosis.py     the reason of a failed connection, from the events of its socket
-    zap.py           who may connect
-    sockets.py       the options of all sockets
-    curve.py         key pairs
-    problems.py      the errors
-    limits.py        the limits
+    transport.py          Transport, the side of a node: listens, sends to peers, answers clients
+    client_connection.py  ClientConnection, the side of a client: one connection to one node
+    store_calls.py        StoreCalls, requests to the store of a node over a ClientConnection
+    connections.py        the outgoing connections of a node, one for each peer
+    dealers.py            finds out which of several keys the other side uses
+    listener.py           the port, and the key that it accepts
+    connection_limit.py   limits the number of incoming connections
+    routes.py             which connection to the ROUTER each message came from
+    wakeups.py            one file descriptor for the event loop, instead of one for each socket
+    diagnosis.py          the reason of a failed connection, from the events of its socket
+    sockets.py            the options of all sockets
+    curve.py              key pairs
+    problems.py           the errors
+    limits.py             the limits
 
 When a connection opens, the ROUTER learns the routing id of the other side, `sender.number.target`. It consists of the
 sender's node id, a number that the sender never uses again, and the id of the intended node. The target is empty for
@@ -27,8 +27,8 @@ Invariants:
 2. No two connections have the same routing id, so they cannot replace each other at a ROUTER.
 3. Without the mesh key, nothing is read from a peer or sent to it. All sockets use CURVE and ZAP, and both sides of a
    connection present the key that the listening side uses at this moment.
-4. Only receiving on a Line can block. Nothing that a peer does raises an exception.
+4. Only receiving on a ClientConnection can block. Nothing that a peer does raises an exception.
 
-Each object belongs to one thread. A ZeroMQ context does not survive a fork, so a Transport or Line belongs to the
-process that created it.
+Each object belongs to one thread. A ZeroMQ context does not survive a fork, so a Transport or ClientConnection belongs
+to the process that created it.
 """

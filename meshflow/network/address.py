@@ -20,7 +20,7 @@ from meshflow.protocol.structs import Struct
 _FORM = re.compile(r"(?:tcp://)?(?:\[([0-9A-Fa-f:.]{2,45})\]|([A-Za-z0-9][A-Za-z0-9_.-]{0,252}))(?::([0-9]{1,5}))?")
 _MAX_PORT = 65535
 
-_FAR_AWAY = ("192.0.2.1", "2001:db8::1")
+_DOCUMENTATION_HOSTS = ("192.0.2.1", "2001:db8::1")
 """Addresses that are reserved for documentation (RFC 5737, RFC 3849). No host has them, so the route to them is the
 default route."""
 
@@ -109,7 +109,7 @@ def resolve(address: Address) -> Address:
     return Address(str(target[0]), address.port)
 
 
-def takes_ipv6(address: Address) -> bool:
+def needs_ipv6(address: Address) -> bool:
     """Whether the address can only be reached by IPv6. ZeroMQ resolves names itself, but must be told this before."""
     try:
         return resolve(address).is_ipv6
@@ -127,25 +127,25 @@ def is_own(host: str) -> bool:
     return True
 
 
-def moved_to(bound: Address, told: Sequence[str], toward: Sequence[Address]) -> str:
+def current_address(bound: Address, advertised: Sequence[str], seeds: Sequence[Address]) -> str:
     """The current address of a node that is bound to all interfaces and has announced these addresses before. The first
     of them that still exists, or exists again, is kept. Otherwise, it is the one with a route to the seeds or to the
     internet. If there is no route, for example without a network, it is the last one, because other interfaces, such as
     those of containers, lead nowhere."""
-    for address in told:
+    for address in advertised:
         if is_own(parse_address(address).host):
             return address
     family = socket.AF_INET6 if bound.is_ipv6 else socket.AF_INET
-    for host in _outgoing_hosts(chain((each.host for each in toward), _FAR_AWAY), family):
+    for host in _outgoing_hosts(chain((each.host for each in seeds), _DOCUMENTATION_HOSTS), family):
         candidate = Address(host, bound.port)
         if not candidate.is_loopback and not candidate.is_any:
             return str(candidate)
-    return told[-1]
+    return advertised[-1]
 
 
-def reachable(bound: Address, toward: Sequence[Address] = ()) -> Address:
+def advertised_address(bound: Address, seeds: Sequence[Address] = ()) -> Address:
     """The address that a node bound to `bound` announces: `bound` itself, or for all interfaces, the address of the one
-    with a route to the first reachable of `toward` (its seeds), else to the internet, else of any interface.
+    with a route to the first reachable of `seeds` (its seeds), else to the internet, else of any interface.
 
     Raises:
         NoAddress: this host has only loopback.
@@ -153,7 +153,7 @@ def reachable(bound: Address, toward: Sequence[Address] = ()) -> Address:
     if not bound.is_any:
         return bound
     family = socket.AF_INET6 if bound.is_ipv6 else socket.AF_INET
-    targets = chain((each.host for each in toward), _FAR_AWAY)
+    targets = chain((each.host for each in seeds), _DOCUMENTATION_HOSTS)
     for host in chain(_outgoing_hosts(targets, family), _interface_hosts(family)):
         candidate = Address(host, bound.port)
         if not candidate.is_loopback and not candidate.is_any:

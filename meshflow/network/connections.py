@@ -3,7 +3,7 @@
 A connection belongs to one peer (see the routing id in the docstring of the package), and is closed when the peer is
 gone. For a seed, whose id is not known yet, the connection belongs to its address, and accepts any node there.
 
-If there are several keys, a connection tries all of them until one succeeds (`ends.py`), and messages wait here
+If there are several keys, a connection tries all of them until one succeeds (`dealers.py`), and messages wait here
 meanwhile. If the connection breaks, the peer may have changed its key, so all keys are tried again.
 """
 
@@ -17,7 +17,7 @@ import zmq
 
 from meshflow.ids import NodeId
 from meshflow.network.address import BadAddress, parse_address
-from meshflow.network.ends import End, open_ends
+from meshflow.network.dealers import Dealer, open_dealers
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import (
@@ -51,24 +51,24 @@ class Target(Struct):
 
 class _Connection(Struct, frozen=False):
     target: Target
-    ends: list[End]
+    dealers: list[Dealer]
     urgent: deque[bytes] = field(default_factory=deque)
-    """The messages that were sent while the connection had several ends."""
+    """The messages that were sent while the connection had several dealers."""
     waiting: deque[bytes] = field(default_factory=deque)
     """The same for messages that can wait."""
     is_down: bool = False
     has_broken: bool = False
     """Whether the connection has broken since the last call of `broken`."""
-    taken_count: int = 0
+    accepted_count: int = 0
     """The number of messages that were accepted."""
     unused_sweeps: int = 0
     """The number of checks since the last use."""
-    is_deserted: bool = False
+    has_no_listener: bool = False
     """Whether nobody listens at the other end."""
 
     @property
     def is_settled(self) -> bool:
-        return len(self.ends) == 1
+        return len(self.dealers) == 1
 
 
 class Connections:
@@ -97,7 +97,7 @@ class Connections:
         self._disconnected: dict[NodeId, None] = {}
         self._has_broken_any = False
         self._unsettled: dict[Target, None] = {}
-        """The connections with an end that has connected or broken since the last `settle`."""
+        """The connections with a dealer that has connected or broken since the last `settle`."""
         self._is_held = False
 
     def hold(self) -> None:
@@ -120,36 +120,36 @@ class Connections:
         down, because the peer may already listen with a key that is new here."""
         self._keys = tuple(keys)
         for connection in list(self._open.values()):
-            end = connection.ends[0]
-            is_cut = not end.diagnosis.is_ready and (connection.is_down or end.is_refused)
-            if is_cut or not connection.is_settled or end.key not in self._keys:
-                self._remake(connection)
+            dealer = connection.dealers[0]
+            is_cut = not dealer.diagnosis.is_ready and (connection.is_down or dealer.is_refused)
+            if is_cut or not connection.is_settled or dealer.key not in self._keys:
+                self._reconnect(connection)
 
-    def remake(self) -> None:
+    def reconnect_all(self) -> None:
         """Open all connections again, because the old address of this host no longer exists, and nothing arrives
         there."""
         for connection in list(self._open.values()):
-            self._remake(connection)
+            self._reconnect(connection)
 
     def settle(self) -> None:
-        """Close the ends that are no longer needed, and open new ones where necessary. Must not be called while a
+        """Close the dealers that are no longer needed, and open new ones where necessary. Must not be called while a
         socket is being drained."""
         unsettled, self._unsettled = self._unsettled, {}
         for target in unsettled:
             connection = self._open.get(target)
             if connection is None:
                 continue
-            through = [end for end in connection.ends if end.diagnosis.is_ready]
-            if through:
-                self._keep_only(connection, through[0])
+            ready = [dealer for dealer in connection.dealers if dealer.diagnosis.is_ready]
+            if ready:
+                self._keep_only(connection, ready[0])
             elif connection.is_settled:
-                self._remake(connection)
+                self._reconnect(connection)
 
-    def _keep_only(self, connection: _Connection, kept: End) -> None:
-        for end in connection.ends:
-            if end is not kept:
-                self._close_end(end)
-        connection.ends = [kept]
+    def _keep_only(self, connection: _Connection, chosen: Dealer) -> None:
+        for dealer in connection.dealers:
+            if dealer is not chosen:
+                self._close_dealer(dealer)
+        connection.dealers = [chosen]
         self._send_waiting(connection)
 
     def _send_waiting(self, connection: _Connection) -> None:
@@ -157,46 +157,46 @@ class Connections:
             return
         for queue in (connection.urgent,) if self._is_held else (connection.urgent, connection.waiting):
             for data in queue:
-                self._sent(connection.ends[0], data)
+                self._try_send(connection.dealers[0], data)
             queue.clear()
 
-    def _remake(self, connection: _Connection) -> None:
+    def _reconnect(self, connection: _Connection) -> None:
         """Open the connection again, with all keys. Waiting messages are kept."""
         self.close(connection.target)
-        fresh = self._make(connection.target)
+        fresh = self._connect(connection.target)
         if fresh is None:
             return
         fresh.is_down, fresh.has_broken = connection.is_down, connection.has_broken
         fresh.unused_sweeps = connection.unused_sweeps
         fresh.urgent, fresh.waiting = connection.urgent, connection.waiting
         if fresh.is_settled:
-            self._keep_only(fresh, fresh.ends[0])
+            self._keep_only(fresh, fresh.dealers[0])
 
     def send(self, target: Target, data: bytes, *, is_urgent: bool) -> bool:
         """Send a message over the connection to `target`, which is opened if necessary. Urgent messages are not kept
         back. False: the message was dropped, because the queue is full or no connection can be opened."""
-        connection = self._open.get(target) or self._make(target)
+        connection = self._open.get(target) or self._connect(target)
         if connection is None:
             return False
         connection.unused_sweeps = 0
-        if self._taken(connection, data, is_urgent):
-            connection.taken_count += 1
+        if self._enqueue(connection, data, is_urgent):
+            connection.accepted_count += 1
             return True
-        if not all(end.diagnosis.has_given_up for end in connection.ends):
+        if not all(dealer.diagnosis.has_given_up for dealer in connection.dealers):
             # With fewer messages, the program at the address is not a node, which will soon be reported.
-            if connection.taken_count >= self._settings.max_queued_messages:
+            if connection.accepted_count >= self._settings.max_queued_messages:
                 self._note_full(target)
             return False
         # After a violation of the protocol, ZeroMQ does not connect again. Without this call, the peer could not be
         # reached as long as messages are sent to it.
-        self._remake(connection)
+        self._reconnect(connection)
         fresh = self._open.get(target)
-        return fresh is not None and self._taken(fresh, data, is_urgent)
+        return fresh is not None and self._enqueue(fresh, data, is_urgent)
 
-    def _taken(self, connection: _Connection, data: bytes, is_urgent: bool) -> bool:
+    def _enqueue(self, connection: _Connection, data: bytes, is_urgent: bool) -> bool:
         if connection.is_settled and (is_urgent or not self._is_held):
-            return self._sent(connection.ends[0], data)
-        if all(end.diagnosis.has_given_up for end in connection.ends):
+            return self._try_send(connection.dealers[0], data)
+        if all(dealer.diagnosis.has_given_up for dealer in connection.dealers):
             return False
         queue = connection.urgent if is_urgent else connection.waiting
         if len(queue) >= self._settings.max_queued_messages:
@@ -207,71 +207,71 @@ class Connections:
     def _note_full(self, target: Target) -> None:
         self._problems.note(str(target.peer or target.address), QueueFull(self._settings.max_queued_messages))
 
-    def _sent(self, end: End, data: bytes) -> bool:
+    def _try_send(self, dealer: Dealer, data: bytes) -> bool:
         try:
-            end.socket.send(data, zmq.NOBLOCK)
+            dealer.socket.send(data, zmq.NOBLOCK)
         except zmq.Again:
             return False
         finally:
-            self._wakeups.touch(end.socket)
+            self._wakeups.touch(dealer.socket)
         return True
 
-    def _make(self, target: Target) -> _Connection | None:
+    def _connect(self, target: Target) -> _Connection | None:
         names = (routing_id(self._me, number, target.peer) for number in self._numbers)
         try:
             address = parse_address(target.address)
-            ends = open_ends(self._context, self._keys, self._settings, names, address)
+            dealers = open_dealers(self._context, self._keys, self._settings, names, address)
         except BadAddress as problem:
             self._problems.note(target.address, problem)
             return None
         except zmq.ZMQError as problem:
             self._problems.note(str(target.peer or target.address), OutOfSockets(target.address, str(problem)))
             return None
-        connection = self._open[target] = _Connection(target, ends)
-        for end in ends:
-            self._wakeups.add(end.socket, partial(self._drain, connection, end))
-            self._wakeups.add(end.monitor.socket, partial(self._drain_monitor, connection, end))
+        connection = self._open[target] = _Connection(target, dealers)
+        for dealer in dealers:
+            self._wakeups.add(dealer.socket, partial(self._drain, connection, dealer))
+            self._wakeups.add(dealer.monitor.socket, partial(self._drain_monitor, connection, dealer))
         return connection
 
-    def _drain(self, connection: _Connection, end: End, limit: int) -> int:
+    def _drain(self, connection: _Connection, dealer: Dealer, limit: int) -> int:
         for done in range(limit):
             try:
-                frames = end.socket.recv_multipart(zmq.NOBLOCK)
+                frames = dealer.socket.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 return done
             connection.unused_sweeps = 0
             self._on_frames(frames)
         return limit
 
-    def _drain_monitor(self, connection: _Connection, end: End, limit: int) -> int:
+    def _drain_monitor(self, connection: _Connection, dealer: Dealer, limit: int) -> int:
         for done in range(limit):
-            sign = end.monitor.read()
-            if sign is None:
+            event = dealer.monitor.read()
+            if event is None:
                 return done
-            was_ready = end.diagnosis.is_ready
-            problem = end.diagnosis.feed(*sign, time.monotonic())
+            was_ready = dealer.diagnosis.is_ready
+            problem = dealer.diagnosis.feed(*event, time.monotonic())
             if problem is not None:
-                self._report(connection, end, problem)
-            elif end.diagnosis.is_ready:
-                connection.is_deserted = False
+                self._report(connection, dealer, problem)
+            elif dealer.diagnosis.is_ready:
+                connection.has_no_listener = False
                 connection.is_down = False
-            if was_ready and not end.diagnosis.is_ready:
+            if was_ready and not dealer.diagnosis.is_ready:
                 connection.has_broken = self._has_broken_any = True
-            if end.diagnosis.is_ready != was_ready and (len(self._keys) > 1 or not connection.is_settled):
+            if dealer.diagnosis.is_ready != was_ready and (len(self._keys) > 1 or not connection.is_settled):
                 self._unsettled[connection.target] = None
         return limit
 
-    def _report(self, connection: _Connection, end: End, problem: Unreachable) -> None:
+    def _report(self, connection: _Connection, dealer: Dealer, problem: Unreachable) -> None:
         address, peer = connection.target.address, connection.target.peer
         match problem:
             case WrongKey():
-                end.is_refused = True
-                if all(each.is_refused for each in connection.ends):
+                dealer.is_refused = True
+                if all(each.is_refused for each in connection.dealers):
                     self._problems.note(address, problem)
             case NotANode():
                 self._problems.note(address, problem)
             case NobodyThere() if peer is None:
-                connection.is_deserted = True
+                connection.has_no_listener = True
                 self._problems.note(address, problem)
             case ConnectionLost() if len(self._keys) > 1:
                 pass  # The connection is opened again at once, which shows whether the peer is there.
@@ -309,7 +309,7 @@ class Connections:
         are asked at intervals whether they are back."""
         for target, connection in list(self._open.items()):
             connection.unused_sweeps += 1
-            if connection.unused_sweeps > (1 if connection.is_deserted else SWEEPS):
+            if connection.unused_sweeps > (1 if connection.has_no_listener else SWEEPS):
                 self.close(target, self._settings.linger_s)
 
     def close_all(self, linger_s: float) -> None:
@@ -321,10 +321,10 @@ class Connections:
         """Close the connection to `target`, if there is one. Unsent messages are dropped after `linger_s`."""
         connection = self._open.pop(target, None)
         self._unsettled.pop(target, None)
-        for end in connection.ends if connection is not None else ():
-            self._close_end(end, linger_s)
+        for dealer in connection.dealers if connection is not None else ():
+            self._close_dealer(dealer, linger_s)
 
-    def _close_end(self, end: End, linger_s: float = 0.0) -> None:
-        self._wakeups.remove(end.monitor.socket)
-        self._wakeups.remove(end.socket)
-        end.close(linger_s)
+    def _close_dealer(self, dealer: Dealer, linger_s: float = 0.0) -> None:
+        self._wakeups.remove(dealer.monitor.socket)
+        self._wakeups.remove(dealer.socket)
+        dealer.close(linger_s)

@@ -16,11 +16,11 @@ connection.
 import errno
 
 from meshflow.network.problems import ConnectionLost, NobodyThere, NotANode, Silent, Unreachable, WrongKey
-from meshflow.network.sockets import FAILED_HANDSHAKE, Sign
+from meshflow.network.sockets import FAILED_HANDSHAKE, SocketEvent
 
 _CLOSED_FOR_WRONG_KEY = 2
 
-_NEARLY = 0.9
+_TIMEOUT_SHARE = 0.9
 """If a connection fails after at least this share of its time limit, the reason is the time limit."""
 
 
@@ -34,39 +34,39 @@ class Diagnosis:
         self.is_ready = False
         """Whether messages can pass."""
         self._closed_count = 0
-        self._last: Sign | None = None
+        self._last: SocketEvent | None = None
 
     @property
     def has_given_up(self) -> bool:
         """Whether the socket may have stopped trying to connect, so that messages cannot be sent."""
-        return self._last is Sign.DISCONNECTED or self._last in FAILED_HANDSHAKE
+        return self._last is SocketEvent.DISCONNECTED or self._last in FAILED_HANDSHAKE
 
-    def feed(self, sign: Sign, value: int, now: float) -> Unreachable | None:
-        """The meaning of `sign`, received at the monotonic time `now`; None if it has no meaning, or none yet."""
-        before, self._last = self._last, sign
-        match sign:
-            case Sign.READY:
+    def feed(self, event: SocketEvent, value: int, now: float) -> Unreachable | None:
+        """The meaning of `event`, received at the monotonic time `now`; None if it has no meaning, or none yet."""
+        before, self._last = self._last, event
+        match event:
+            case SocketEvent.READY:
                 self.is_ready = True
                 self._closed_count = 0
-            case Sign.CONNECTING:
+            case SocketEvent.CONNECTING:
                 self._connecting_at = now
-            case Sign.CONNECT_FAILED:
-                has_timed_out = now - self._connecting_at >= _NEARLY * self._connect_timeout_s
+            case SocketEvent.CONNECT_FAILED:
+                has_timed_out = now - self._connecting_at >= _TIMEOUT_SHARE * self._connect_timeout_s
                 return Silent(self._address, is_whole_host=True) if has_timed_out else NobodyThere(self._address)
-            case Sign.REFUSED:
+            case SocketEvent.REFUSED:
                 return WrongKey(self._address)
-            case Sign.NOT_UNDERSTOOD:
+            case SocketEvent.NOT_UNDERSTOOD:
                 return NotANode(self._address)
-            case Sign.BROKEN_OFF if value == errno.EAGAIN:
+            case SocketEvent.BROKEN_OFF if value == errno.EAGAIN:
                 return Silent(self._address)
-            case Sign.BROKEN_OFF:
+            case SocketEvent.BROKEN_OFF:
                 self._closed_count += 1
                 return WrongKey(self._address) if self._closed_count >= _CLOSED_FOR_WRONG_KEY else None
-            case Sign.DISCONNECTED if self.is_ready:
+            case SocketEvent.DISCONNECTED if self.is_ready:
                 self.is_ready = False
                 return ConnectionLost(self._address)
-            case Sign.DISCONNECTED if before not in FAILED_HANDSHAKE:
+            case SocketEvent.DISCONNECTED if before not in FAILED_HANDSHAKE:
                 return NotANode(self._address)
-            case Sign.RETRYING if before in (None, Sign.RETRYING):
+            case SocketEvent.RETRYING if before in (None, SocketEvent.RETRYING):
                 return NobodyThere(self._address, "its name cannot be resolved")
         return None

@@ -28,9 +28,9 @@ from pathlib import Path
 
 from meshflow.ids import NodeId
 from meshflow.network.address import Address
-from meshflow.network.key_files import keep_keys, read_keys, replace_keys
+from meshflow.network.key_files import create_key_file, read_keys, replace_keys
 from meshflow.network.mesh_key import KeyRequired, MeshKey, make_key
-from meshflow.network.private import STATE_VARIABLE, BadFolder, PrivateFolder, runtime_place, state_place
+from meshflow.network.private import STATE_VARIABLE, BadFolder, PrivateFolder, runtime_location, state_location
 from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import PROTOCOL_VERSION
 
@@ -58,8 +58,8 @@ class NodeEntry(Struct):
 class RuntimeFolder:
     """The runtime folder of a mesh. It is created when needed, and again if it has disappeared."""
 
-    def __init__(self, place: PrivateFolder) -> None:
-        self._place = place
+    def __init__(self, folder: PrivateFolder) -> None:
+        self._folder = folder
         self._keys: tuple[MeshKey, ...] = ()
 
     def keys(self) -> tuple[MeshKey, ...]:
@@ -69,13 +69,13 @@ class RuntimeFolder:
             BadFolder: the folder cannot be used.
             BadKey, UnsafeKeyFile: there is a key file, and it cannot be used.
         """
-        path = self._place.ready() / _KEY_FILE
+        path = self._folder.ready() / _KEY_FILE
         try:
             if path.is_symlink() and not path.exists():
-                path.unlink()  # The link leads to a file that no longer exists (`lead_to`).
-            self._keys = read_keys(path) if path.exists() else keep_keys(path, self._keys or (make_key(),))
+                path.unlink()  # The link leads to a file that no longer exists (`link_key_file`).
+            self._keys = read_keys(path) if path.exists() else create_key_file(path, self._keys or (make_key(),))
         except OSError as problem:
-            raise self._place.bad(problem) from problem
+            raise self._folder.error_for(problem) from problem
         return self._keys
 
     def replace_keys(self, keys: tuple[MeshKey, ...]) -> None:
@@ -84,7 +84,7 @@ class RuntimeFolder:
         Raises:
             BadFolder, OSError: they cannot be written; the old ones are still there.
         """
-        replace_keys(self._place.ready() / _KEY_FILE, keys)
+        replace_keys(self._folder.ready() / _KEY_FILE, keys)
         self._keys = keys
 
     def follow(self, keys: tuple[MeshKey, ...]) -> None:
@@ -98,21 +98,21 @@ class RuntimeFolder:
         if self.key_path.exists():
             self.replace_keys(keys)
 
-    def lead_to(self, key_file: Path) -> None:
+    def link_key_file(self, key_file: Path) -> None:
         """Tell clients and later nodes on this host the key file of the first node.
 
         Raises:
             BadFolder: the folder cannot be used.
         """
-        target, path = os.path.realpath(key_file), self._place.ready() / _KEY_FILE
+        target, path = os.path.realpath(key_file), self._folder.ready() / _KEY_FILE
         if os.path.realpath(path) == target:
             return
         try:
-            with tempfile.TemporaryDirectory(prefix=".", dir=path.parent) as unfinished:
-                os.symlink(target, os.path.join(unfinished, _KEY_FILE))
-                os.replace(os.path.join(unfinished, _KEY_FILE), path)
+            with tempfile.TemporaryDirectory(prefix=".", dir=path.parent) as temporary:
+                os.symlink(target, os.path.join(temporary, _KEY_FILE))
+                os.replace(os.path.join(temporary, _KEY_FILE), path)
         except OSError as problem:
-            raise self._place.bad(problem) from problem
+            raise self._folder.error_for(problem) from problem
 
     def ready(self) -> Path:
         """The path of the folder. It is created if necessary.
@@ -120,12 +120,12 @@ class RuntimeFolder:
         Raises:
             BadFolder: the folder cannot be used.
         """
-        return self._place.ready()
+        return self._folder.ready()
 
     @property
     def key_path(self) -> Path:
         """The path of the file with these keys."""
-        return self._place.path / _KEY_FILE
+        return self._folder.path / _KEY_FILE
 
     def register(self, node: NodeId, name: str, address: str, started_at: float) -> None:
         """Write the entry of this process's node. Must be repeated every minute: it restores removed files, including
@@ -138,16 +138,18 @@ class RuntimeFolder:
         if self._keys:
             self.keys()
         pid = os.getpid()
-        entry = NodeEntry(node, name, address, started_at, PROTOCOL_VERSION, socket.gethostname(), pid, _birth(pid))
+        entry = NodeEntry(
+            node, name, address, started_at, PROTOCOL_VERSION, socket.gethostname(), pid, _start_time(pid)
+        )
         try:
-            _write_whole(self._place.ready() / "nodes" / f"{node}.json", json.dumps(asdict(entry)))
+            _write_atomically(self._folder.ready() / "nodes" / f"{node}.json", json.dumps(asdict(entry)))
         except OSError as problem:
-            raise self._place.bad(problem) from problem
+            raise self._folder.error_for(problem) from problem
 
     def unregister(self, node: NodeId) -> None:
         """Remove the entry of a node, if it still exists."""
         with suppress(OSError):
-            (self._place.path / "nodes" / f"{node}.json").unlink()
+            (self._folder.path / "nodes" / f"{node}.json").unlink()
 
     def peers(self) -> list[NodeEntry]:
         """The nodes of this host, beginning with the oldest. Entries of processes that have ended are removed.
@@ -156,7 +158,7 @@ class RuntimeFolder:
             BadFolder: the folder cannot be used.
         """
         found = []
-        for path in (self._place.ready() / "nodes").glob("*.json"):
+        for path in (self._folder.ready() / "nodes").glob("*.json"):
             with suppress(OSError, ValueError, TypeError):  # Another reader removed it, or another release wrote it.
                 entry = NodeEntry(**json.loads(path.read_text("utf-8")))
                 is_here = entry.host == socket.gethostname()
@@ -165,7 +167,7 @@ class RuntimeFolder:
                 elif is_here:  # Otherwise several hosts share the folder, and this one cannot check the process.
                     path.unlink()
                     if not os.path.exists(f"/proc/{entry.pid}"):
-                        (self._place.path / f"redis-{entry.pid}.sock").unlink(missing_ok=True)
+                        (self._folder.path / f"redis-{entry.pid}.sock").unlink(missing_ok=True)
         return sorted(found, key=lambda entry: (entry.started_at, entry.id))
 
 
@@ -175,7 +177,7 @@ def runtime_folder(mesh: str, environ: Mapping[str, str]) -> RuntimeFolder:
     Raises:
         BadMeshName: `mesh` cannot be the name of a folder.
     """
-    return RuntimeFolder(runtime_place(mesh, environ))
+    return RuntimeFolder(runtime_location(mesh, environ))
 
 
 def state_path(mesh: str, environ: Mapping[str, str]) -> Path:
@@ -185,7 +187,7 @@ def state_path(mesh: str, environ: Mapping[str, str]) -> Path:
         BadMeshName: `mesh` cannot be the name of a folder.
         BadFolder: no environment variable contains a place for it.
     """
-    return state_place(mesh, environ).path
+    return state_location(mesh, environ).path
 
 
 def state_folder(mesh: str, environ: Mapping[str, str]) -> Path:
@@ -196,7 +198,7 @@ def state_folder(mesh: str, environ: Mapping[str, str]) -> Path:
         BadMeshName: `mesh` cannot be the name of a folder.
         BadFolder: it cannot be used.
     """
-    return state_place(mesh, environ).ready()
+    return state_location(mesh, environ).ready()
 
 
 # --- the key of a mesh: of this host, or shared ---
@@ -255,7 +257,7 @@ def share_key(runtime: RuntimeFolder, state: Path) -> FoundKey:
     """
     path = shared_key_path(state)
     try:
-        return FoundKey(keep_keys(path, runtime.keys()), path, is_shared=True)
+        return FoundKey(create_key_file(path, runtime.keys()), path, is_shared=True)
     except OSError as problem:
         raise BadFolder(state, str(problem.strerror), STATE_VARIABLE) from problem
 
@@ -263,15 +265,15 @@ def share_key(runtime: RuntimeFolder, state: Path) -> FoundKey:
 # --- whole files, running processes ---
 
 
-def _write_whole(path: Path, text: str) -> None:
+def _write_atomically(path: Path, text: str) -> None:
     path.parent.mkdir(0o700, exist_ok=True)
-    handle, unfinished = tempfile.mkstemp(prefix=".", dir=path.parent)
+    handle, temporary = tempfile.mkstemp(prefix=".", dir=path.parent)
     try:
         with os.fdopen(handle, "w", encoding="utf-8") as file:
             file.write(text)
-        os.replace(unfinished, path)
+        os.replace(temporary, path)
     except OSError:
-        os.unlink(unfinished)
+        os.unlink(temporary)
         raise
 
 
@@ -282,10 +284,10 @@ def _is_running(entry: NodeEntry) -> bool:
         return False
     except PermissionError:
         pass
-    return _birth(entry.pid) == entry.born
+    return _start_time(entry.pid) == entry.born
 
 
-def _birth(pid: int) -> str:
+def _start_time(pid: int) -> str:
     try:
         fields = Path(f"/proc/{pid}/stat").read_text("ascii", "replace").rpartition(")")[2].split()
     except OSError:

@@ -30,7 +30,7 @@ _COMMENT = """\
 """
 _MAX_FILE_BYTES = 4096
 _OTHERS = stat.S_IRWXG | stat.S_IRWXO
-_AROUND = " \t\xa0\u200b\ufeff'\"“”"
+_STRIPPED = " \t\xa0\u200b\ufeff'\"“”"
 """The characters that may surround a key that was copied from a message."""
 
 
@@ -53,7 +53,7 @@ def read_keys(path: Path) -> tuple[MeshKey, ...]:
         text = to_text(data[:_MAX_FILE_BYTES], f"the key file '{path}'")
     except BadText as problem:
         raise BadKey(str(problem)) from None
-    lines = [line.strip(_AROUND) for line in text.splitlines()]
+    lines = [line.strip(_STRIPPED) for line in text.splitlines()]
     words = dict.fromkeys(line for line in lines if line and not line.startswith("#"))
     if len(data) > _MAX_FILE_BYTES or len(words) > MAX_KEYS:
         raise BadKey(
@@ -66,7 +66,7 @@ def read_keys(path: Path) -> tuple[MeshKey, ...]:
         raise BadKey(f"in the key file '{path}': {problem}") from None
 
 
-def keep_keys(path: Path, keys: tuple[MeshKey, ...]) -> tuple[MeshKey, ...]:
+def create_key_file(path: Path, keys: tuple[MeshKey, ...]) -> tuple[MeshKey, ...]:
     """Write the keys to a new file. An existing file stays as it is. Returns the keys in the file. If several processes
     do this at the same time, all get the same keys.
 
@@ -76,12 +76,12 @@ def keep_keys(path: Path, keys: tuple[MeshKey, ...]) -> tuple[MeshKey, ...]:
     """
     # Linking a complete file to the name is atomic, and fails if the name exists. With O_EXCL, other processes could
     # read an incomplete file.
-    unfinished = _write_beside(path, keys)
+    temporary = _write_temporary(path, keys)
     try:
         with suppress(FileExistsError):
-            os.link(unfinished, path)
+            os.link(temporary, path)
     finally:
-        os.unlink(unfinished)
+        os.unlink(temporary)
     return read_keys(path)
 
 
@@ -93,13 +93,13 @@ def replace_keys(path: Path, keys: tuple[MeshKey, ...]) -> None:
     """
     target = Path(os.path.realpath(path))
     before = target.stat() if target.exists() else None
-    unfinished = _write_beside(target, keys)
+    temporary = _write_temporary(target, keys)
     try:
         if before is not None and before.st_uid != os.geteuid():
-            os.chown(unfinished, before.st_uid, before.st_gid)  # Root is changing the key of another user.
-        os.replace(unfinished, target)
+            os.chown(temporary, before.st_uid, before.st_gid)  # Root is changing the key of another user.
+        os.replace(temporary, target)
     except OSError:
-        os.unlink(unfinished)
+        os.unlink(temporary)
         raise
     folder = os.open(target.parent, os.O_RDONLY)
     try:
@@ -108,7 +108,7 @@ def replace_keys(path: Path, keys: tuple[MeshKey, ...]) -> None:
         os.close(folder)
 
 
-def why_fixed(path: Path) -> str:
+def read_only_reason(path: Path) -> str:
     """The reason why the keys in the file cannot be replaced; empty if they can. This does not change the file."""
     target = Path(os.path.realpath(path))
     try:
@@ -122,7 +122,7 @@ def why_fixed(path: Path) -> str:
     return ""
 
 
-def _write_beside(path: Path, keys: tuple[MeshKey, ...]) -> str:
+def _write_temporary(path: Path, keys: tuple[MeshKey, ...]) -> str:
     handle, name = tempfile.mkstemp(prefix=".key-", dir=path.parent)  # The mode is 0600.
     try:
         with os.fdopen(handle, "w", encoding="ascii") as file:

@@ -1,17 +1,17 @@
 """The mesh keys of a process, synchronized with their file.
 
 Before a connection is opened, the keys are read here. The file may be changed by another process, by the command line
-or by a person, and `look` notices this. If the file cannot be read, the keys do not change.
+or by a person, and `reload` notices this. If the file cannot be read, the keys do not change.
 """
 
 import os
 from pathlib import Path
 
 from meshflow.network.folder import FoundKey, RuntimeFolder, find_key, shared_key_path
-from meshflow.network.key_files import replace_keys, why_fixed
+from meshflow.network.key_files import read_only_reason, replace_keys
 from meshflow.network.mesh_key import MeshKey
 
-_Look = tuple[int, int, int, int] | None
+_Stamp = tuple[int, int, int, int] | None
 
 
 class KeyRing:
@@ -29,7 +29,7 @@ class KeyRing:
         self._key_file = key_file
         self.found: FoundKey = find_key(runtime, state, key_file)
         """The last known keys, and their origin."""
-        self._seen = self._stamps()
+        self._last_stamps = self._stamps()
 
     @property
     def keys(self) -> tuple[MeshKey, ...]:
@@ -41,7 +41,7 @@ class KeyRing:
         """The fingerprints of the keys, in the same order."""
         return tuple(key.fingerprint for key in self.keys)
 
-    def look(self) -> bool:
+    def reload(self) -> bool:
         """Check whether the file has changed. Returns whether the keys have. If nothing has changed, this only costs a
         stat.
 
@@ -50,18 +50,18 @@ class KeyRing:
                 the next change.
         """
         stamps = self._stamps()
-        if stamps == self._seen or not any(stamps):
+        if stamps == self._last_stamps or not any(stamps):
             # If the file has disappeared, the nodes of this host restore it. A search for another key would find a
             # revoked one, or create a new one that no other node has.
             return False
-        self._seen = stamps
+        self._last_stamps = stamps
         before = self.keys
         self.found = find_key(self._runtime, self._state, self._key_file)
         return self.keys != before
 
-    def why_fixed(self) -> str:
+    def read_only_reason(self) -> str:
         """The reason why the keys cannot be replaced; empty if they can."""
-        return why_fixed(self.found.path)
+        return read_only_reason(self.found.path)
 
     def replace(self, keys: tuple[MeshKey, ...]) -> None:
         """Replace the keys in the file.
@@ -74,18 +74,18 @@ class KeyRing:
             self._runtime.replace_keys(keys)
         else:
             replace_keys(path, keys)
-        # `look` reads the file again, because another process may have changed it in between.
+        # `reload` reads the file again, because another process may have changed it in between.
         self.found = FoundKey(keys, path, self.found.is_shared)
         if not self._key_file and path != self._runtime.key_path:
             self._runtime.follow(keys)
 
-    def _stamps(self) -> tuple[_Look, ...]:
+    def _stamps(self) -> tuple[_Stamp, ...]:
         if self._key_file:
             return (_stamp(Path(self._key_file)),)
         return _stamp(shared_key_path(self._state)), _stamp(self._runtime.key_path)
 
 
-def _stamp(path: Path) -> _Look:
+def _stamp(path: Path) -> _Stamp:
     try:
         found = os.stat(path)
     except OSError:

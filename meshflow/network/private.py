@@ -69,7 +69,7 @@ class PrivateFolder(Struct):
                     folder.mkdir(0o700)
                 self._check(folder, banned)
         except OSError as problem:
-            raise self.bad(problem) from problem
+            raise self.error_for(problem) from problem
         return self.path
 
     def _check(self, folder: Path, banned: int) -> None:
@@ -83,7 +83,7 @@ class PrivateFolder(Struct):
         if mode & banned:
             raise BadFolder(folder, f"it is open to others (mode {mode:04o}), run: chmod 700 '{folder}'", self.variable)
 
-    def bad(self, problem: OSError) -> BadFolder:
+    def error_for(self, problem: OSError) -> BadFolder:
         """The error for a file in this folder that could not be used."""
         return BadFolder(self.path, str(problem.strerror or problem), self.variable)
 
@@ -96,7 +96,7 @@ def _make_all(folder: Path) -> None:
         folder.mkdir(0o700, exist_ok=True)
 
 
-def runtime_place(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
+def runtime_location(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
     """The folder in which the nodes of this host find each other.
 
     Raises:
@@ -112,7 +112,7 @@ def runtime_place(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
     return PrivateFolder(chosen, mesh, _RUNTIME_VARIABLE)
 
 
-def state_place(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
+def state_location(mesh: str, environ: Mapping[str, str]) -> PrivateFolder:
     """The folder of the embedded store and the shared key.
 
     Raises:

@@ -1,7 +1,7 @@
 """The possible problems of a connection, as errors with a sentence for the user.
 
-A Line raises them. A Transport does not raise errors after it was created: it reports them as `Problem`s, each once per
-peer.
+A ClientConnection raises them. A Transport does not raise errors after it was created: it reports them as `Problem`s,
+each once per peer.
 """
 
 from meshflow.errors import MeshflowError, UsageError
@@ -78,7 +78,7 @@ class MessageTooLarge(UsageError):
 
 
 class Unreachable(UsageError):
-    """The other end cannot be reached. After this error, a Line cannot be used again."""
+    """The other end cannot be reached. After this error, a ClientConnection cannot be used again."""
 
     def __init__(self, address: str, message: str) -> None:
         super().__init__(message)
@@ -163,7 +163,7 @@ class Problems:
         self._new.append(Problem(where, error))
         return True
 
-    def have(self, kind: type[MeshflowError]) -> bool:
+    def contains(self, kind: type[MeshflowError]) -> bool:
         """Whether there was a problem of this kind at any place."""
         return any(known is kind for _, known in self._known)
 

@@ -36,12 +36,12 @@ class Routes:
     def sender(self, routing_id: bytes) -> NodeId | None:
         """The sender of a message with this routing id. None if the message must be dropped, because the id is
         malformed, or the message is for a node that used this address before."""
-        sender = self._senders.get(routing_id) or self._welcome(routing_id)
+        sender = self._senders.get(routing_id) or self._register(routing_id)
         if sender is not None:
             self._latest[sender] = routing_id
         return sender
 
-    def _welcome(self, routing_id: bytes) -> NodeId | None:
+    def _register(self, routing_id: bytes) -> NodeId | None:
         found = _FORM.fullmatch(routing_id)
         if found is None or found[2] not in (None, self._me.encode("ascii")):
             return None
@@ -54,7 +54,7 @@ class Routes:
         """The routing id of the latest connection from `to`; None if there is none."""
         return self._latest.get(to)
 
-    def lost(self, to: NodeId) -> None:
+    def remove(self, to: NodeId) -> None:
         """Remove the route to `to`, because it did not work or is no longer wanted. The next message from `to` creates
         a new one."""
         self._latest.pop(to, None)

@@ -17,7 +17,7 @@ from itertools import count
 
 import zmq
 
-from meshflow.network.address import Address, takes_ipv6
+from meshflow.network.address import Address, needs_ipv6
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 
@@ -29,7 +29,7 @@ _ZAP_DOMAIN = b"meshflow"
 _FRAMING_BYTES = 1024
 """An upper limit for the bytes that CURVE adds to a message. ZeroMQ checks the size of the encrypted message."""
 
-_SIGN = struct.Struct("=Hi")
+_EVENT = struct.Struct("=Hi")
 """The format of the first frame from a monitor (zmq_socket_monitor(3)). pyzmq's own function would import asyncio and
 ssl, which clients do not need."""
 
@@ -64,7 +64,7 @@ def dial(
     dealer = context.socket(zmq.DEALER)
     monitor = None
     try:
-        _set_up(dealer, settings, is_ipv6=takes_ipv6(to))
+        _set_up(dealer, settings, is_ipv6=needs_ipv6(to))
         dealer.setsockopt(zmq.ROUTING_ID, routing_id)
         dealer.setsockopt(zmq.IMMEDIATE, 0)
         dealer.setsockopt(zmq.RECONNECT_IVL, _ms(settings.reconnect_s))
@@ -73,7 +73,7 @@ def dial(
         dealer.setsockopt(zmq.CURVE_SERVERKEY, key.public.encode("ascii"))
         dealer.setsockopt(zmq.CURVE_PUBLICKEY, key.public.encode("ascii"))
         dealer.setsockopt(zmq.CURVE_SECRETKEY, key.secret.encode("ascii"))
-        monitor = Monitor(context, dealer, Sign)
+        monitor = Monitor(context, dealer, SocketEvent)
         dealer.connect(str(to))
     except zmq.ZMQError:
         if monitor is not None:
@@ -99,7 +99,7 @@ def _ms(seconds: float) -> int:
     return max(1, round(seconds * 1000))
 
 
-class Sign(enum.IntEnum):
+class SocketEvent(enum.IntEnum):
     """An event from the monitor of a socket."""
 
     CONNECTING = zmq.EVENT_CONNECT_DELAYED
@@ -124,15 +124,15 @@ class Sign(enum.IntEnum):
     permanently."""
 
 
-FAILED_HANDSHAKE = (Sign.BROKEN_OFF, Sign.NOT_UNDERSTOOD, Sign.REFUSED)
+FAILED_HANDSHAKE = (SocketEvent.BROKEN_OFF, SocketEvent.NOT_UNDERSTOOD, SocketEvent.REFUSED)
 
 
 class Monitor:
-    """Watches one socket for certain signs."""
+    """Watches one socket for certain events."""
 
     _serials = count()
 
-    def __init__(self, context: Context, watched: Socket, signs: Iterable[Sign]) -> None:
+    def __init__(self, context: Context, watched: Socket, events: Iterable[SocketEvent]) -> None:
         name = f"inproc://meshflow-monitor-{next(self._serials)}"
         self._watched = watched
         self.socket: Socket = context.socket(zmq.PAIR)
@@ -140,19 +140,19 @@ class Monitor:
         self.socket.setsockopt(zmq.RCVHWM, 0)
         self.socket.setsockopt(zmq.LINGER, 0)
         try:
-            watched.monitor(name, reduce(operator.or_, signs))
+            watched.monitor(name, reduce(operator.or_, events))
             self.socket.connect(name)
         except zmq.ZMQError:
             self.socket.close(0)
             raise
 
-    def read(self) -> tuple[Sign, int] | None:
-        """The next sign and its value; None if there is none at the moment."""
+    def read(self) -> tuple[SocketEvent, int] | None:
+        """The next event and its value; None if there is none at the moment."""
         try:
             while True:
-                sign, value = _SIGN.unpack(self.socket.recv_multipart(zmq.NOBLOCK)[0])
-                if sign != zmq.EVENT_MONITOR_STOPPED:
-                    return Sign(sign), value
+                event, value = _EVENT.unpack(self.socket.recv_multipart(zmq.NOBLOCK)[0])
+                if event != zmq.EVENT_MONITOR_STOPPED:
+                    return SocketEvent(event), value
         except zmq.Again:
             return None
 

@@ -1,4 +1,4 @@
-"""Requests to the store of another node over a Line, for `RemoteStore`."""
+"""Requests to the store of another node over a ClientConnection, for `RemoteStore`."""
 
 import time
 from collections.abc import Callable, Sequence
@@ -7,8 +7,8 @@ from random import SystemRandom
 from meshflow.errors import PeerError, StoreUnavailable
 from meshflow.ids import new_node_id
 from meshflow.network.address import BadAddress
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.limits import TransportSettings
-from meshflow.network.line import Line
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, MessageTooLarge, Unreachable
 from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
@@ -17,9 +17,10 @@ from meshflow.store.remote import AskTooLarge
 
 
 class StoreCalls:
-    """Sends requests to one node at a time, over a Line that is kept while that node answers. `keys` returns the keys
-    of the mesh, and is called for each new Line. `timeout_s` is the maximum time for an answer. It must be long enough
-    to transfer `max_message_bytes` on the slowest link. `mesh` is the name of the caller's mesh."""
+    """Sends requests to one node at a time, over a ClientConnection that is kept while that node answers. `keys`
+    returns the keys of the mesh, and is called for each new ClientConnection. `timeout_s` is the maximum time for an
+    answer. It must be long enough to transfer `max_message_bytes` on the slowest link. `mesh` is the name of the
+    caller's mesh."""
 
     def __init__(
         self,
@@ -32,7 +33,7 @@ class StoreCalls:
         self._settings = settings or TransportSettings()
         self._timeout_s = timeout_s
         self._mesh = mesh
-        self._line: Line | None = None
+        self._connection: ClientConnection | None = None
 
     def __call__(self, holder: str, ask: StoreAsk) -> StoreAnswers:
         """The answer of the node at the address `holder` to `ask`. Answers to earlier requests are dropped.
@@ -60,24 +61,24 @@ class StoreCalls:
         raise StoreUnavailable(f"no answer from '{holder}' within {self._timeout_s:g} s")
 
     def _ask(self, holder: str, ask: StoreAsk) -> StoreAnswers | None:
-        line = self._line_to(holder)
-        line.send(replace(ask, is_borrowed=True, mesh=self._mesh))
-        give_up_at = time.monotonic() + self._timeout_s
-        while (left_s := give_up_at - time.monotonic()) > 0:
-            match line.receive(left_s):
+        connection = self._connection_to(holder)
+        connection.send(replace(ask, is_borrowed=True, mesh=self._mesh))
+        deadline = time.monotonic() + self._timeout_s
+        while (left_s := deadline - time.monotonic()) > 0:
+            match connection.receive(left_s):
                 case StoreAnswers(number=ask.number) as answers:
                     return answers
         return None
 
-    def _line_to(self, holder: str) -> Line:
-        if self._line is None or self._line.address != holder:
+    def _connection_to(self, holder: str) -> ClientConnection:
+        if self._connection is None or self._connection.address != holder:
             self.close()
             key, *others = self._keys()
-            self._line = Line(new_node_id(SystemRandom()), key, holder, self._settings, others=others)
-        return self._line
+            self._connection = ClientConnection(new_node_id(SystemRandom()), key, holder, self._settings, others=others)
+        return self._connection
 
     def close(self) -> None:
-        """Close the Line, if one is open."""
-        if self._line is not None:
-            self._line.close()
-            self._line = None
+        """Close the ClientConnection, if one is open."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None

@@ -8,9 +8,8 @@ It is made for an event loop that waits for `fileno()` and never blocks:
         handle(transport.receive(256))
         if transport.has_more(): loop.call_soon(drain)
 
-`has_more` must be called before each wait: see `wakeups.py`.
-
-Divides messages that exceed the size limit into pieces, and joins these again.
+`has_more` must be called before each wait: see `wakeups.py`. Messages of the keyspace that exceed the size limit are
+sent in pieces.
 """
 
 import errno
@@ -23,10 +22,10 @@ import zmq
 
 from meshflow.errors import PeerError
 from meshflow.ids import NodeId
-from meshflow.network.address import Address, BadAddress, moved_to, parse_address, reachable, resolve
+from meshflow.network.address import Address, BadAddress, advertised_address, current_address, parse_address, resolve
 from meshflow.network.connections import SWEEPS, Connections, Target
-from meshflow.network.doors import Door
 from meshflow.network.limits import TransportSettings
+from meshflow.network.listener import Listener
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import (
     KeyRefused,
@@ -37,7 +36,7 @@ from meshflow.network.problems import (
     TooManyConnections,
 )
 from meshflow.network.routes import Routes, is_node_id
-from meshflow.network.sockets import FAILED_HANDSHAKE, Monitor, Sign, open_context, open_router
+from meshflow.network.sockets import FAILED_HANDSHAKE, Monitor, SocketEvent, open_context, open_router
 from meshflow.network.wakeups import Wakeups
 from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.keyspace_messages import KeyspaceMessage, Piece
@@ -46,45 +45,16 @@ from meshflow.protocol.structs import Struct
 from meshflow.protocol.wire import ProtocolMismatch, decode_message, encode_message
 from meshflow.store.remote import ANSWERS_TOO_LARGE
 
-_SHARE = 8
+_PIECES_PER_LIMIT = 8
 """The maximum size of a message, divided by the size of a piece. Small pieces let other messages pass between them."""
 
-MOST_BYTES = 2 * 1024 * 1024 * 1024
+MAX_BYTES = 2 * 1024 * 1024 * 1024
 """The maximum size of a message that is sent in pieces."""
-
-
-def cut(data: bytes, number: int, max_bytes: int) -> Iterator[Piece]:
-    """Cut `data` into pieces. `number` distinguishes them from pieces of other messages to the same peer."""
-    size = max(max_bytes // _SHARE, 1)
-    for index, start in enumerate(range(0, len(data), size)):
-        yield Piece(number, index, start + size >= len(data), data[start : start + size])
-
-
-class Pieces:
-    """The received parts of such messages. Each peer sends one message at a time."""
-
-    def __init__(self) -> None:
-        self._parts: dict[NodeId, tuple[int, list[bytes]]] = {}
-
-    def take(self, sender: NodeId, piece: Piece) -> bytes | None:
-        """Add a piece. Returns the message after its last piece. Messages with missing pieces are dropped."""
-        number, parts = self._parts.pop(sender, (piece.number, []))
-        if piece.index == 0:
-            number, parts = piece.number, []
-        if number != piece.number or piece.index != len(parts) or sum(map(len, parts)) > MOST_BYTES:
-            return None
-        parts.append(piece.data)
-        if piece.is_last:
-            return b"".join(parts)
-        self._parts[sender] = number, parts
-        return None
-
 
 MembershipMessage = Probe | ProbeAck | ProbeRequest | ProbeNack | Gossip | Sync
 """The messages about living and dead members."""
 
-
-_MAX_TOWARD = 16
+_MAX_PEER_ADDRESSES = 16
 """The number of peers whose addresses are used to find the route out of this host."""
 
 
@@ -133,7 +103,7 @@ class Transport:
         self._addresses: dict[NodeId, str] = {}
         self._problems = Problems()
         self._routes = Routes(me, self._settings.max_routes)
-        self._pieces = Pieces()
+        self._pieces = Reassembler()
         self._piece_number = 0
         self._inbox: list[tuple[NodeId, Message]] = []
         self._has_ticked = False
@@ -145,50 +115,52 @@ class Transport:
         self._context = open_context(self._settings)
         self._wakeups = Wakeups()
         self._connections = Connections(
-            me, (key, *others), self._settings, self._context, self._wakeups, self._problems, self._take_answer
+            me, (key, *others), self._settings, self._context, self._wakeups, self._problems, self._accept_answer
         )
         with ExitStack() as undo:
             undo.callback(self._context.destroy, 0)
             undo.callback(self._wakeups.close)
             self._listen(resolve(parse_address(bind)), key)
-            undo.callback(self._door.close)
-            self._toward = deque([parse_address(each) for each in toward], _MAX_TOWARD)
+            undo.callback(self._listener.close)
+            self._peer_addresses = deque([parse_address(each) for each in toward], _MAX_PEER_ADDRESSES)
             """The current or recent addresses of other nodes."""
-            self._is_followed = not advertise and self._door.address.is_any
+            self._tracks_address = not advertise and self._listener.address.is_any
             """Whether other nodes are told an address that this host may lose."""
-            self.address = str(self._told(advertise, toward))
+            self.address = str(self._advertised(advertise, toward))
             """The address of this node for other nodes."""
             self._first_address = self.address
             undo.pop_all()
 
     def _listen(self, at: Address, key: MeshKey) -> None:
         self._router = open_router(self._context, self._settings, is_ipv6=at.is_ipv6)
-        self._monitor = Monitor(self._context, self._router, (*FAILED_HANDSHAKE, Sign.ACCEPTED, Sign.DISCONNECTED))
-        self._door = Door(self._context, self._router, at, self._settings)
+        self._monitor = Monitor(
+            self._context, self._router, (*FAILED_HANDSHAKE, SocketEvent.ACCEPTED, SocketEvent.DISCONNECTED)
+        )
+        self._listener = Listener(self._context, self._router, at, self._settings)
         self._key = key
-        self._wakeups.add(self._door.keeper.socket, self._door.keeper.drain)
+        self._wakeups.add(self._listener.zap.socket, self._listener.zap.drain)
         self._wakeups.add(self._router, self._drain_router)
         self._wakeups.add(self._monitor.socket, self._drain_monitor)
-        self._door.open(key)
+        self._listener.open(key)
 
     @property
     def host(self) -> str:
         """The host on which this node listens."""
-        return self._door.address.host
+        return self._listener.address.host
 
-    def _told(self, advertise: str, toward: Sequence[str]) -> Address:
-        bound = self._door.address
+    def _advertised(self, advertise: str, toward: Sequence[str]) -> Address:
+        bound = self._listener.address
         if advertise:
             return parse_address(advertise, bound.port)
-        return reachable(bound, [parse_address(each) for each in toward])
+        return advertised_address(bound, [parse_address(each) for each in toward])
 
     def follow_address(self) -> str:
         """The current address of this node for other nodes. A laptop, for example, has one in each network."""
-        if self._is_followed:
-            now = moved_to(self._door.address, [self._first_address, self.address], self._toward)
+        if self._tracks_address:
+            now = current_address(self._listener.address, [self._first_address, self.address], self._peer_addresses)
             if now != self.address:
                 self.address = now
-                self._connections.remake()
+                self._connections.reconnect_all()
         return self.address
 
     # --- keys ---
@@ -201,7 +173,7 @@ class Transport:
             OSError: no descriptors are left; nothing has changed.
         """
         if keys[0] != self._key:
-            self._door.open(keys[0])
+            self._listener.open(keys[0])
             self._key = keys[0]
             self._wakeups.touch(self._router)
         self._connections.use_keys(keys)
@@ -246,7 +218,7 @@ class Transport:
         has_lost, self._has_lost_any = self._has_lost_any, False
         return has_lost
 
-    def has_way_to(self, peer: NodeId) -> bool:
+    def has_route_to(self, peer: NodeId) -> bool:
         """Whether a connection to a peer exists, or can be opened."""
         return peer in self._addresses or self._routes.route(peer) is not None
 
@@ -261,35 +233,35 @@ class Transport:
                 sender, *frames = self._router.recv_multipart(zmq.NOBLOCK)
             except zmq.Again:
                 return done
-            self._take_routed(sender, frames)
+            self._accept_routed(sender, frames)
         return limit
 
-    def _take_routed(self, routing_id: bytes, frames: list[bytes]) -> None:
+    def _accept_routed(self, routing_id: bytes, frames: list[bytes]) -> None:
         sender = self._routes.sender(routing_id)
         if sender is None or len(frames) != 1:
             self.counts.bad += 1
             return
-        problem = self._take(sender, frames[0])
+        problem = self._accept(sender, frames[0])
         if isinstance(problem, ProtocolMismatch):
             # The peer does not understand this node either. But any message shows it the version, so that it can inform
             # its user.
             self._reply(sender, encode_message(ProbeNack(0)))
 
-    def _take_answer(self, frames: list[bytes]) -> None:
+    def _accept_answer(self, frames: list[bytes]) -> None:
         if len(frames) != 2 or not is_node_id(frames[0]):
             self.counts.bad += 1
             return
-        self._take(NodeId(frames[0].decode("ascii")), frames[1])
+        self._accept(NodeId(frames[0].decode("ascii")), frames[1])
 
-    def _take(self, sender: NodeId, data: bytes) -> PeerError | None:
+    def _accept(self, sender: NodeId, data: bytes) -> PeerError | None:
         """Put a message into the inbox, or return the problem with it. None is also returned for known problems."""
         try:
             message = decode_message(data, self._settings.max_message_bytes)
             if isinstance(message, Piece):
-                whole = self._pieces.take(sender, message)
+                whole = self._pieces.add(sender, message)
                 if whole is None:
                     return None
-                message = decode_message(whole, MOST_BYTES)
+                message = decode_message(whole, MAX_BYTES)
             self._inbox.append((sender, message))
         except PeerError as problem:
             self.counts.bad += 1
@@ -298,24 +270,24 @@ class Transport:
 
     def _drain_monitor(self, limit: int) -> int:
         for done in range(limit):
-            sign = self._monitor.read()
-            if sign is None:
+            event = self._monitor.read()
+            if event is None:
                 return done
-            match sign:
-                case (Sign.ACCEPTED, descriptor):
-                    if self._door.crowd.came(descriptor):
+            match event:
+                case (SocketEvent.ACCEPTED, descriptor):
+                    if self._listener.limiter.add(descriptor):
                         self._problems.note(self.me, TooManyConnections(self._settings.max_connections))
-                case (Sign.DISCONNECTED, descriptor):
-                    host = self._door.crowd.went(descriptor)
+                case (SocketEvent.DISCONNECTED, descriptor):
+                    host = self._listener.limiter.remove(descriptor)
                     self._has_lost_any = True
                     # While keys change, all nodes try all of them.
                     is_refusal = self._has_refused and not self._connections.has_several_keys
-                    if is_refusal and (host or not self._problems.have(KeyRefused)):
+                    if is_refusal and (host or not self._problems.contains(KeyRefused)):
                         self._problems.note(host or "a host that is gone", KeyRefused())
                     self._has_refused = False
                 case (kind, _):
                     self.counts.refused += 1
-                    self._has_refused = kind is not Sign.BROKEN_OFF  # This may be a check of the open port.
+                    self._has_refused = kind is not SocketEvent.BROKEN_OFF  # This may be a check of the open port.
         return limit
 
     # --- sending ---
@@ -326,17 +298,17 @@ class Transport:
         if before is not None and before != address:
             self._connections.close(Target(before, peer), self._settings.linger_s)
         self._addresses[peer] = address
-        if self._is_followed:
+        if self._tracks_address:
             with suppress(BadAddress, ValueError):  # The address comes from a peer. A name would need a DNS query.
                 if not (known := parse_address(address)).is_loopback:
-                    self._toward.append(known)
+                    self._peer_addresses.append(known)
 
     def forget(self, peer: NodeId) -> None:
         """This peer is gone for good: close its connections and drop its waiting messages."""
         address = self._addresses.pop(peer, None)
         if address is not None:
             self._connections.close(Target(address, peer))
-        self._routes.lost(peer)
+        self._routes.remove(peer)
 
     def send(self, to: NodeId, message: Message) -> bool:
         """Send a message to an introduced peer over the connection to it, which is opened if necessary. For others,
@@ -349,15 +321,18 @@ class Transport:
         data = encode_message(message, is_sound=True)
         if len(data) > self._settings.max_message_bytes and isinstance(message, KeyspaceMessage):
             self._piece_number += 1
-            return all(self.send(to, each) for each in cut(data, self._piece_number, self._settings.max_message_bytes))
-        checked = self._checked(message, data)
+            return all(
+                self.send(to, each)
+                for each in split_message(data, self._piece_number, self._settings.max_message_bytes)
+            )
+        checked = self._within_limit(message, data)
         if checked is None:
             return False
         address = self._addresses.get(to)
         if address is None:
-            return self._counted(self._reply(to, checked))
+            return self._count_send(self._reply(to, checked))
         is_urgent = isinstance(message, MembershipMessage)
-        return self._counted(self._connections.send(Target(address, to), checked, is_urgent=is_urgent))
+        return self._count_send(self._connections.send(Target(address, to), checked, is_urgent=is_urgent))
 
     def send_to(self, address: str, message: Message) -> bool:
         """Send a message to any node that listens at `address`, such as a seed, whose id is not known yet.
@@ -365,10 +340,12 @@ class Transport:
         Raises:
             UsageError: the message contains a value that cannot be sent.
         """
-        data = self._checked(message, encode_message(message, is_sound=True))
-        return data is not None and self._counted(self._connections.send(Target(address, None), data, is_urgent=True))
+        data = self._within_limit(message, encode_message(message, is_sound=True))
+        return data is not None and self._count_send(
+            self._connections.send(Target(address, None), data, is_urgent=True)
+        )
 
-    def _checked(self, message: Message, data: bytes) -> bytes | None:
+    def _within_limit(self, message: Message, data: bytes) -> bytes | None:
         max_bytes = self._settings.max_message_bytes
         if len(data) <= max_bytes:
             return data
@@ -390,13 +367,13 @@ class Transport:
         except zmq.ZMQError as problem:
             if problem.errno != errno.EHOSTUNREACH:
                 raise
-            self._routes.lost(to)
+            self._routes.remove(to)
             return False
         finally:
             self._wakeups.touch(self._router)
         return True
 
-    def _counted(self, is_sent: bool) -> bool:
+    def _count_send(self, is_sent: bool) -> bool:
         self.counts.sent += is_sent
         self.counts.dropped += not is_sent
         return is_sent
@@ -420,6 +397,33 @@ class Transport:
         self._connections.close_all(linger_s)
         self._monitor.close()
         self._router.close(round(linger_s * 1000))
-        self._door.close()
+        self._listener.close()
         self._wakeups.close()
         self._context.term()
+
+
+def split_message(data: bytes, number: int, max_bytes: int) -> Iterator[Piece]:
+    """Cut `data` into pieces. `number` distinguishes them from pieces of other messages to the same peer."""
+    size = max(max_bytes // _PIECES_PER_LIMIT, 1)
+    for index, start in enumerate(range(0, len(data), size)):
+        yield Piece(number, index, start + size >= len(data), data[start : start + size])
+
+
+class Reassembler:
+    """The received parts of such messages. Each peer sends one message at a time."""
+
+    def __init__(self) -> None:
+        self._parts: dict[NodeId, tuple[int, list[bytes]]] = {}
+
+    def add(self, sender: NodeId, piece: Piece) -> bytes | None:
+        """Add a piece. Returns the message after its last piece. Messages with missing pieces are dropped."""
+        number, parts = self._parts.pop(sender, (piece.number, []))
+        if piece.index == 0:
+            number, parts = piece.number, []
+        if number != piece.number or piece.index != len(parts) or sum(map(len, parts)) > MAX_BYTES:
+            return None
+        parts.append(piece.data)
+        if piece.is_last:
+            return b"".join(parts)
+        self._parts[sender] = number, parts
+        return None

@@ -50,7 +50,7 @@ class KeyManager:
     def poll(self) -> None:
         """Check whether the key file has changed, and use its keys. Must be called about once per second."""
         try:
-            self._ring.look()
+            self._ring.reload()
         except UsageError as problem:
             log_problem(f"the keys of the mesh did not change: {problem}")
         self._apply_changes()
@@ -97,10 +97,10 @@ class KeyManager:
 def answer(ring: KeyRing, message: AskKeys | UseKeys) -> KeysHeld:
     """Perform a request, and report the result."""
     try:
-        ring.look()
+        ring.reload()
         match message:
             case AskKeys():
-                problem = ring.why_fixed()
+                problem = ring.read_only_reason()
             case UseKeys(held=held, keys=texts):
                 problem = _replace(ring, held, texts)
             case _:

@@ -63,7 +63,7 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.protocol.structs import replace
-from meshflow.store.store_thread import Refuse, Reply, Storage
+from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.system.memory_file import MemoryFile
 from meshflow.values.blobs import Blobs, MissingInputs
 from meshflow.values.large_rows import largest_of, save_rows, with_file
@@ -92,7 +92,7 @@ class NodeLoop:
         self,
         node: Node,
         transport: Transport,
-        storage: Callable[[Callable[[str], None]], Storage],
+        storage: Callable[[Callable[[str], None]], StoreThread],
         supervisor_settings: SupervisorSettings,
         loop: asyncio.AbstractEventLoop,
         keys: KeyRing,
@@ -254,7 +254,7 @@ class NodeLoop:
         for effect in self.node.perform(effects):
             match effect:
                 case Send(to=to, message=message):
-                    if not self.transport.send(to, message) and not self.transport.has_way_to(to):
+                    if not self.transport.send(to, message) and not self.transport.has_route_to(to):
                         self.node.send_failed(to)
                 case SendTo(address=address, message=message):
                     self.transport.send_to(address, message)

@@ -51,7 +51,7 @@ from meshflow.store.base import Store
 from meshflow.store.open import open_store, store_name
 from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
@@ -220,8 +220,8 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
         unused.pop_all()
         return own
 
-    def storage(on_state: Callable[[str], None]) -> Storage:
-        return Storage(open_, loop, on_state)
+    def storage(on_state: Callable[[str], None]) -> StoreThread:
+        return StoreThread(open_, loop, on_state)
 
     shelf = Shelf(
         options.max_shelf_bytes or default_limit_bytes(), lambda: state_folder(options.mesh, os.environ), loop
@@ -240,7 +240,7 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
         registering = loop.create_task(_stay_registered(folder, node, moved, "" if local else options.key_file))
         await asyncio.sleep(0)
         await redis.start()
-        shell.pollers += [Collector().look, redis.poll, partial(_follow_host, shell, options, moved)]
+        shell.pollers += [Collector().collect_if_due, redis.poll, partial(_follow_host, shell, options, moved)]
         return await _until_stopped(shell, loop, options)
     finally:
         if registering is not None:
@@ -349,7 +349,7 @@ async def _stay_registered(folder: RuntimeFolder, node: Node, moved: asyncio.Eve
         member = node.membership.me
         try:
             if key_file:
-                folder.lead_to(Path(key_file))
+                folder.link_key_file(Path(key_file))
             folder.register(member.id, member.name, member.address, started_at)
         except MeshflowError as problem:  # The disk may be full for a while. Only new nodes and clients need this.
             log_problem(f"new nodes and clients on this host cannot find this node: {problem}")

@@ -140,7 +140,7 @@ class CachedReply(NamedTuple):
     """The answer that a client has received. If the client repeats the request because the leader has died, it gets the
     same answer. Number 0: the client is gone, forget it."""
 
-    front: NodeId
+    gateway: NodeId
     """The keeper that the client is connected to."""
     session: int
     number: int
@@ -150,13 +150,13 @@ class CachedReply(NamedTuple):
 class PendingDelivery(NamedTuple):
     """The values that were removed for a client that may not have received them, and how to restore them."""
 
-    front: NodeId
+    gateway: NodeId
     session: int
     requests: tuple[tuple[int, list[bytes]], ...]
     """The requests, each with the number of its database. Empty: the client has received everything."""
     has_arrived: bool = False
     """Whether the values have arrived at the client's host. In this case, they are restored if the client dies, but not
-    if its front dies."""
+    if its gateway dies."""
 
 
 class Entry(NamedTuple):
@@ -223,7 +223,7 @@ class ClientRequest(NamedTuple):
     """Requests of one client that are answered together."""
 
     session: int
-    """The number of the client at its front."""
+    """The number of the client at its gateway."""
     number: int
     """It increases with each request. A repeated number is a repeated request."""
     shard: int
@@ -238,10 +238,10 @@ class ClientRequest(NamedTuple):
 
 
 class Ask(Struct, tag=132):
-    """A front to a leader: perform these requests."""
+    """A gateway to a leader: perform these requests."""
 
     number: int
-    """The number of the layout that the front knows."""
+    """The number of the layout that the gateway knows."""
     asked: tuple[ClientRequest, ...]
 
 
@@ -254,13 +254,13 @@ class ClientReply(NamedTuple):
 
 
 class Answers(Struct, tag=133):
-    """The answers of a leader to a front."""
+    """The answers of a leader to a gateway."""
 
     answered: tuple[ClientReply, ...]
 
 
 class DeliveryState(NamedTuple):
-    """The state of an answered client, as its front knows it. If both fields are False, everything that was sent has
+    """The state of an answered client, as its gateway knows it. If both fields are False, everything that was sent has
     arrived at the client's host."""
 
     session: int
@@ -271,10 +271,10 @@ class DeliveryState(NamedTuple):
 
 
 class Delivered(Struct, tag=135):
-    """A front to a leader: the states of clients that were answered."""
+    """A gateway to a leader: the states of clients that were answered."""
 
     number: int
-    """The number of the layout that the front knows."""
+    """The number of the layout that the gateway knows."""
     endings: tuple[DeliveryState, ...]
 
 

@@ -39,7 +39,7 @@ from meshflow.services.run_events import RunEvents
 from meshflow.store.base import Store
 from meshflow.store.open import open_store
 from meshflow.store.remote import RemoteStore
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 
 _READY_S = 5.0
 """The time for the start of the keyspace, in seconds. It may take longer while the store or most hosts are missing.
@@ -89,7 +89,7 @@ async def _serve(options: KeeperOptions) -> None:
         with suppress(TimeoutError):
             await asyncio.wait_for(keeper.is_free.wait(), _FREE_S)
         with suppress(TimeoutError):
-            await asyncio.wait_for(keeper.snapshots.finish(now_ms() // 1000), _SAVE_S)
+            await asyncio.wait_for(keeper.saver.finish(now_ms() // 1000), _SAVE_S)
     finally:
         events.close()
         keeper.close()
@@ -134,7 +134,7 @@ def _build_keeper(options: KeeperOptions, loop: asyncio.AbstractEventLoop) -> Ke
     is_everywhere = options.host in ("0.0.0.0", "::")
     host = parse_address(transport.address).host if is_everywhere else options.host
     address = f"{host}:{options.port}" if options.host else ""
-    storage = Storage(open_, loop, on_state)
+    storage = StoreThread(open_, loop, on_state)
     keeper = KeeperLoop(
         membership, Keeper(me, voter.name, address), settings, voter, transport, storage, ring, loop, options.copies
     )

@@ -77,5 +77,5 @@ class RunEvents:
     def _publish(self, events: list[JobEvent]) -> None:
         for event in events:
             text = dumps(event.to_event() | {"time": str(event.event_time)}, ascii_only=True).encode()
-            self._engine.channels.tell(_CHANNELS + event.workflow_id.encode(), text)
+            self._engine.channels.deliver(_CHANNELS + event.workflow_id.encode(), text)
         self._wake()

@@ -11,7 +11,7 @@ Asks = Sequence[tuple[Sequence[Request], Sequence[Request]]]
 """Lists of requests, each with the requests that may follow it (`effects.Ask`)."""
 
 BUSY_S = 10.0
-"""The time that a batch waits for its turn to write, in seconds. A turn takes milliseconds, unless the disk hangs."""
+"""The time that a batch waits for the write lock, in seconds. A write takes milliseconds, unless the disk hangs."""
 
 
 class Store(Protocol):
@@ -51,15 +51,15 @@ def perform_steps(store: Store, steps: Generator[Sequence[Request], Sequence[Ans
         return result
 
 
-def continued(
+def perform_with_follow_ups(
     perform: Callable[[Request], Answer], requests: Sequence[Request], then: Sequence[Request]
 ) -> list[Answer]:
     """The answers to `requests`, and to those of `then` that may be performed (`effects.Ask`)."""
     answers: list[Answer] = []
-    may_go_on = True
-    for place, request in enumerate((*requests, *then)):
-        if place >= len(requests) and not may_go_on:
+    may_continue = True
+    for index, request in enumerate((*requests, *then)):
+        if index >= len(requests) and not may_continue:
             break
         answers.append(perform(request))
-        may_go_on = may_go_on and (answers[-1] is True or not isinstance(request, Append | CreateRun))
+        may_continue = may_continue and (answers[-1] is True or not isinstance(request, Append | CreateRun))
     return answers

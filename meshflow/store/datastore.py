@@ -23,7 +23,7 @@ logger = logging.getLogger(__name__)
 T = TypeVar("T")
 
 _RECONNECT_S = 300.0
-_LONGEST_PAUSE_S = 10.0
+_MAX_PAUSE_S = 10.0
 _ID_BYTES = 12
 
 _PORT, _DATABASE = 27017, "lightflow"
@@ -131,7 +131,7 @@ class DataStore:
         Raises:
             bson.errors.InvalidId: the id is invalid.
         """
-        return workflow_id is not None and self._patiently(lambda store: store.has_document(workflow_id))
+        return workflow_id is not None and self._with_reconnect(lambda store: store.has_document(workflow_id))
 
     def add(self, payload: dict[str, Any] | None = None) -> str:
         """Create a document with `payload` as its `meta` section. Returns its id, which Lightflow calls the workflow
@@ -142,7 +142,7 @@ class DataStore:
         """
         workflow_id = secrets.token_hex(_ID_BYTES)  # created here, so that a repetition creates no second document
         meta = payload if isinstance(payload, dict) else {}
-        self._patiently(lambda store: store.add_document(workflow_id, meta))
+        self._with_reconnect(lambda store: store.add_document(workflow_id, meta))
         return workflow_id
 
     def get(self, workflow_id: str) -> Any:
@@ -159,9 +159,9 @@ class DataStore:
     # --- parts ---
 
     def _perform(self, request: Request) -> Answer:
-        return self._patiently(lambda store: store.perform([request])[0])
+        return self._with_reconnect(lambda store: store.perform([request])[0])
 
-    def _patiently(self, use: Callable[[MongoStore], T]) -> T:
+    def _with_reconnect(self, use: Callable[[MongoStore], T]) -> T:
         store = self._connected()
         began_at, pause_s, attempt = self._clock(), 1.0, 0
         while self._handle_reconnect and (elapsed_s := self._clock() - began_at) < _RECONNECT_S:
@@ -171,7 +171,7 @@ class DataStore:
                 attempt += 1
                 logger.warning("reconnecting to MongoDB, attempt %d (%.0f seconds elapsed)", attempt, elapsed_s)
                 self._sleep(pause_s)
-                pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+                pause_s = min(2 * pause_s, _MAX_PAUSE_S)
         return use(store)
 
     def _connected(self) -> MongoStore:

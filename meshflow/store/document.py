@@ -13,8 +13,8 @@ import itertools
 
 from meshflow.ids import RunId
 from meshflow.protocol.requests import CreateRun, ExtendField, GetField, Pickled, SetFields
-from meshflow.store.rules import spelled_out
-from meshflow.store.values import Kept, Refusal, native
+from meshflow.store.rules import escape_surrogates
+from meshflow.store.values import LargeValueRef, Refusal, native
 
 SECTIONS = ("meta", "data")
 
@@ -84,7 +84,7 @@ def new_section(values: object, section: str) -> Tree:
     """
     tree = native(values, section)
     if not isinstance(tree, dict):
-        raise Refusal(f"section {section!r} cannot be {what(values)}; expected a dict")
+        raise Refusal(f"section {section!r} cannot be {describe_type(values)}; expected a dict")
     return tree
 
 
@@ -99,7 +99,7 @@ def path_of(key: str) -> Path:
     Raises:
         Refusal: a name is empty, or there are too many.
     """
-    path = [spelled_out(name) for name in key.split(".")]
+    path = [escape_surrogates(name) for name in key.split(".")]
     if "" in path:
         raise Refusal(f"key {key!r} has an empty name; expected names separated by single dots")
     if len(path) > MAX_KEY_LEVELS:
@@ -124,7 +124,7 @@ def find(tree: Tree, path: Path) -> tuple[bool, object]:
     value: object = tree
     for depth, name in enumerate(path):
         if not isinstance(value, dict):
-            raise Refusal(f"key {'.'.join(path)!r} leads through {what(value)} at {'.'.join(path[:depth])!r}")
+            raise Refusal(f"key {'.'.join(path)!r} leads through {describe_type(value)} at {'.'.join(path[:depth])!r}")
         if name not in value:
             return False, None
         value = value[name]
@@ -152,16 +152,16 @@ def extend(tree: Tree, path: Path, values: list[object]) -> None:
     Raises:
         Refusal: the existing value is not a list, or the path leads through something that is not a dict.
     """
-    exists, present = find(tree, path)
-    if exists and not isinstance(present, list):
-        raise Refusal(f"key {'.'.join(path)!r} holds {what(present)}; only a list can be extended")
-    if isinstance(present, list):
-        present.extend(values)
+    exists, existing = find(tree, path)
+    if exists and not isinstance(existing, list):
+        raise Refusal(f"key {'.'.join(path)!r} holds {describe_type(existing)}; only a list can be extended")
+    if isinstance(existing, list):
+        existing.extend(values)
     elif values:
         assign(tree, path, values)
 
 
-def what(value: object) -> str:
+def describe_type(value: object) -> str:
     """The name for the type of a value in an error message."""
     match value:
         case None:
@@ -170,8 +170,8 @@ def what(value: object) -> str:
             return "a dict"
         case list():
             return "a list"
-        case Pickled() | Kept(is_pickled=True):
+        case Pickled() | LargeValueRef(is_pickled=True):
             return "a pickled value"
-        case Kept():
+        case LargeValueRef():
             return "bytes"
     return f"a value of type {type(value).__name__}"

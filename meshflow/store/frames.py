@@ -25,11 +25,11 @@ SMALL_BYTES = 64 * 1024
 """A body up to this size is sent together with its head. It fits into the socket, so the sender does not wait."""
 
 
-def send(line: socket, counts: Sequence[int], body: bytes) -> None:
+def send(channel: socket, counts: Sequence[int], body: bytes) -> None:
     """Send a frame. Raises OSError if the other process is gone."""
     head = struct.pack(f"QQ{len(counts)}Q", len(counts), len(body), *counts)
     for part in (head + body,) if len(body) <= SMALL_BYTES else (head, body):
-        line.sendall(part)
+        channel.sendall(part)
 
 
 def receive(read: Callable[[int], bytes]) -> Frame:
@@ -38,27 +38,27 @@ def receive(read: Callable[[int], bytes]) -> Frame:
     Raises:
         EOFError, OSError: the other process is gone.
     """
-    count, size_bytes = _HEAD.unpack(_exactly(read, _HEAD.size))
-    return struct.unpack(f"{count}Q", _exactly(read, count * _COUNT_BYTES)), _exactly(read, size_bytes)
+    count, size_bytes = _HEAD.unpack(_read_exactly(read, _HEAD.size))
+    return struct.unpack(f"{count}Q", _read_exactly(read, count * _COUNT_BYTES)), _read_exactly(read, size_bytes)
 
 
-def has_answers(line: socket) -> bool:
+def has_answers(channel: socket) -> bool:
     """Whether a complete frame with answers, not with an error, can be received without waiting."""
     try:
-        there = line.recv(SMALL_BYTES, MSG_PEEK | MSG_DONTWAIT)
-        count, size_bytes = _HEAD.unpack_from(there)
+        buffered = channel.recv(SMALL_BYTES, MSG_PEEK | MSG_DONTWAIT)
+        count, size_bytes = _HEAD.unpack_from(buffered)
     except (OSError, struct.error):
         return False
-    return bool(count) and len(there) >= _HEAD.size + count * _COUNT_BYTES + int(size_bytes)
+    return bool(count) and len(buffered) >= _HEAD.size + count * _COUNT_BYTES + int(size_bytes)
 
 
-def divided(items: Iterable[T], counts: Iterable[int]) -> list[list[T]]:
+def split_by_counts(items: Iterable[T], counts: Iterable[int]) -> list[list[T]]:
     """The items in lists of these lengths."""
     rest = iter(items)
     return [list(islice(rest, count)) for count in counts]
 
 
-def _exactly(read: Callable[[int], bytes], size_bytes: int) -> bytes:
+def _read_exactly(read: Callable[[int], bytes], size_bytes: int) -> bytes:
     data = read(size_bytes)
     if len(data) < size_bytes:
         raise EOFError

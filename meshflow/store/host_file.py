@@ -85,30 +85,30 @@ def _network_fuse(folder: Path) -> str:
 
 
 @cache
-def _here() -> str:
+def _hostname() -> str:
     """The name of this host at the time of the first call."""
     return socket.gethostname()
 
 
 def _owner(path: Path) -> str:
     """The host that the file belongs to. If no other host has claimed it, this host claims it."""
-    note = path.with_name(path.name + ".host")
+    link = path.with_name(path.name + ".host")
     try:
-        note.symlink_to(_here())
+        link.symlink_to(_hostname())
     except FileExistsError:
-        return os.readlink(note)
-    return _here()
+        return os.readlink(link)
+    return _hostname()
 
 
 def own_file(path: Path) -> Path:
     """The path of a file for this host alone, in a folder that several hosts may share. The first host uses `path`
     itself."""
     try:
-        if not network_file_system(path.parent) or not path.parent.is_dir() or _owner(path) == _here():
+        if not network_file_system(path.parent) or not path.parent.is_dir() or _owner(path) == _hostname():
             return path
     except OSError:
         return path  # Opening the file will report the problem.
-    return path.with_name(f"{path.stem}-{_here()}{path.suffix}")
+    return path.with_name(f"{path.stem}-{_hostname()}{path.suffix}")
 
 
 def check_host(path: Path) -> None:
@@ -128,7 +128,7 @@ def check_host(path: Path) -> None:
             f"the store {path} is on {kind}, and it cannot be noted which host uses it ({problem}); "
             "put it on a local disk"
         ) from problem
-    if owner != _here():
+    if owner != _hostname():
         raise StoreError(
             f"the store {path} is on {kind} and belongs to host {owner}; two hosts would damage it; "
             f"join a node of that host (--join), use a file of this host's own, or MongoDB; "

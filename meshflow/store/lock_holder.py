@@ -11,7 +11,7 @@ from pathlib import Path
 
 from meshflow.store.process_start import PROGRAM
 
-_SHOWN_WORDS = 3
+_MAX_COMMAND_WORDS = 3
 """Errors reach other hosts, and further words of a command may be secret."""
 
 _ADVICE = {
@@ -22,23 +22,25 @@ _ADVICE = {
 """What is wrong with a process, by its state."""
 
 
-def blocker(path: Path) -> str:
+def describe_lock_holders(path: Path) -> str:
     """A text for errors, which begins with a semicolon and names the processes that lock the store; empty: none is
     known."""
-    told = []
+    descriptions = []
     for pid in dict.fromkeys(_holders(path)):
         with suppress(OSError):  # It has ended.
             state, parent = _state_and_parent(pid)
             command = _command(pid)
-            what = (
-                f"which writes for process {parent}" if PROGRAM in command else " ".join(command.split()[:_SHOWN_WORDS])
+            program = (
+                f"which writes for process {parent}"
+                if PROGRAM in command
+                else " ".join(command.split()[:_MAX_COMMAND_WORDS])
             )
             advice = _ADVICE.get(state, "").format(pid=pid)
-            told.append(f"; process {pid} ({what}) holds the lock" + (advice and f" and {advice}"))
-    return "".join(told)
+            descriptions.append(f"; process {pid} ({program}) holds the lock" + (advice and f" and {advice}"))
+    return "".join(descriptions)
 
 
-def continue_holder(path: Path) -> None:
+def resume_lock_holder(path: Path) -> None:
     """Let a store process that holds the lock end its transaction, if it was suspended together with its program, as
     batch systems do it. The program stays suspended, and other processes are left alone."""
     for pid in _holders(path):
@@ -48,7 +50,7 @@ def continue_holder(path: Path) -> None:
 
 
 def _holders(path: Path) -> Iterator[int]:
-    """Other processes with the turn to write, or with an exclusive lock of SQLite."""
+    """Other processes with the write lock, or with an exclusive lock of SQLite."""
     files = {}
     for name in (f"{path}.lock", f"{path}-shm", str(path)):
         with suppress(OSError):

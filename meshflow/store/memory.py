@@ -54,8 +54,16 @@ from meshflow.store.document import (
     sections_to_create,
     values_to_add,
 )
-from meshflow.store.rules import TOKENS_KEPT, VALUE_BLOBS, as_asked, is_waiting, order_of_output, outranked_by, paused
-from meshflow.store.values import Refusal, copied
+from meshflow.store.rules import (
+    MAX_TOKENS,
+    VALUE_BLOBS,
+    is_waiting,
+    log_answer,
+    order_of_output,
+    outranked_by,
+    with_pause,
+)
+from meshflow.store.values import Refusal, copy_tree
 
 T = TypeVar("T")
 
@@ -158,10 +166,10 @@ class MemoryStore:
             case RemoveOrphans():
                 return self._remove_orphans(request)
             case RemoveNodes(before):
-                gone = [node for node, entry in self._nodes.items() if entry.seen_at < before]
-                for node in gone:
+                expired = [node for node, entry in self._nodes.items() if entry.seen_at < before]
+                for node in expired:
                     del self._nodes[node]
-                return len(gone)
+                return len(expired)
             case Sweep():
                 return self._sweep()
             case _:
@@ -223,7 +231,7 @@ class MemoryStore:
         record = self._runs.get(request.run)
         if record is None or record.state.is_final:
             return False
-        self._runs[request.run] = paused(record, request.at)
+        self._runs[request.run] = with_pause(record, request.at)
         return True
 
     def _ask_stop(self, request: AskStop) -> bool:
@@ -243,14 +251,14 @@ class MemoryStore:
         if request.ended_at not in (None, record.ended_at):
             return False
         if not request.output_only:
-            self._condemn(request.run)
+            self._mark_removed(request.run)
             return True
         has_output = any(workflow_of(run) == request.run and chunks for run, chunks in self._output.items())
         if has_output:
             self._removals.setdefault(request.run, False)
         return has_output
 
-    def _condemn(self, run: RunId) -> None:
+    def _mark_removed(self, run: RunId) -> None:
         for key in [key for key in self._runs if workflow_of(key) == run]:
             del self._runs[key]
         self._documents.pop(run, None)
@@ -264,7 +272,7 @@ class MemoryStore:
         self._orphans = {run: self._orphans.get(run, request.at) for run in orphans}
         for run in orphans:
             if self._orphans[run] < request.noted_before:
-                self._condemn(run)
+                self._mark_removed(run)
         return ""
 
     def _sweep(self) -> Swept:
@@ -293,7 +301,7 @@ class MemoryStore:
                 break
             found.append(log[seq])
             size_bytes += sum(_size_of(entry) for entry in log[seq].entries)
-        return as_asked(found, request)
+        return log_answer(found, request)
 
     def _read_output(self, request: ReadOutput) -> tuple[WriteOutput, ...]:
         found = [
@@ -313,7 +321,7 @@ class MemoryStore:
         if document is None:
             raise no_document(request.run)
         exists, value = find(document.sections[request.section], path)
-        return exists, copied(value)
+        return exists, copy_tree(value)
 
     def _copy_document(self, run: RunId, source: RunId) -> bool:
         document = self._documents.get(source)
@@ -346,7 +354,7 @@ class MemoryStore:
         extend(document.sections[request.section], path, values)
         if values:
             document.tokens[request.token] = None
-            if len(document.tokens) > TOKENS_KEPT:
+            if len(document.tokens) > MAX_TOKENS:
                 del document.tokens[next(iter(document.tokens))]
         return True
 

@@ -47,8 +47,8 @@ from meshflow.ids import RunId
 from meshflow.protocol.requests import Answer, Request
 from meshflow.store.document import new_section
 from meshflow.store.mongo_requests import MongoRequests
-from meshflow.store.mongo_table import TOUCH, Form
-from meshflow.store.mongo_url import DEFAULT_DATABASE, options_of, shown
+from meshflow.store.mongo_table import TOUCH, Bson
+from meshflow.store.mongo_url import DEFAULT_DATABASE, options_of, redacted_url
 from meshflow.store.values import Refusal
 
 _LOG = logging.getLogger("meshflow.node")
@@ -74,7 +74,7 @@ _INDEXES: dict[str, Sequence[Sequence[tuple[str, int]]]] = {
 }
 _TABLES = ("runs", "log", "blobs", "output", "workflow-data", "nodes", "removals")
 
-_FILES_AT_ONCE = 100
+_FILE_BATCH = 100
 
 _INDEXES_S = 1.0
 """The time, in seconds, that the first batch waits for the indexes. Usually they exist, or are created quickly. In a
@@ -82,7 +82,7 @@ large database without indexes, this takes longer."""
 
 _DUPLICATE, _LOGIN_FAILED, _UNAUTHORIZED = 11000, 18, 13
 _TOO_LARGE = (10334, 17419, 17420)
-_PASSING = (6, 7, 50, 64, 89, 91, 100, 112, 134, 189, 262, 9001, 10058, 10107, 11600, 11602, 13435, 13436, 14031)
+_TRANSIENT = (6, 7, 50, 64, 89, 91, 100, 112, 134, 189, 262, 9001, 10058, 10107, 11600, 11602, 13435, 13436, 14031)
 """The errors of a server that steps down, shuts down, is too slow, or has too few members or a full disk. They are
 temporary."""
 
@@ -97,11 +97,11 @@ class MongoStore:
     """
 
     def __init__(self, url: str, *, database: str | None = None, **options: Any) -> None:
-        self._name = shown(url, database)
+        self._name = redacted_url(url, database)
         given = options_of(url)
         defaults = {name: value for name, value in _OPTIONS.items() if name.lower() not in given}
         try:
-            self._client: pymongo.MongoClient[Form] = pymongo.MongoClient(url, **(defaults | options))
+            self._client: pymongo.MongoClient[Bson] = pymongo.MongoClient(url, **(defaults | options))
             self._database = self._client.get_database(
                 database or self._client.get_default_database(DEFAULT_DATABASE).name,
                 read_preference=pymongo.ReadPreference.PRIMARY,
@@ -191,9 +191,9 @@ class MongoStore:
     def _prepare(self) -> None:
         if not self._is_prepared:
             self._is_prepared = True
-            making = threading.Thread(target=self._make_indexes, name="meshflow-indexes", daemon=True)
-            making.start()
-            making.join(_INDEXES_S)
+            builder = threading.Thread(target=self._make_indexes, name="meshflow-indexes", daemon=True)
+            builder.start()
+            builder.join(_INDEXES_S)
 
     def _make_indexes(self) -> None:
         """Create the indexes. This runs in a separate thread, because it takes minutes in a large database of
@@ -222,7 +222,11 @@ class MongoStore:
             return StoreError(f"{self._name} refuses the user name or the password; check `store.url`")
         if code == _UNAUTHORIZED:
             return StoreError(f"{self._name} does not allow this user what a store needs (role readWrite): {text}")
-        if not codes.isdisjoint(_PASSING) or problem.has_error_label("RetryableWriteError") or _concerns(problem):
+        if (
+            not codes.isdisjoint(_TRANSIENT)
+            or problem.has_error_label("RetryableWriteError")
+            or _write_concern_errors(problem)
+        ):
             return StoreUnavailable(f"{self._name} cannot do its work now: {text}")
         return StoreError(f"{self._name} refused a request: {text}")
 
@@ -230,17 +234,17 @@ class MongoStore:
 def _text(problem: PyMongoError) -> str:
     """The message of an error, without the description of the cluster and the raw reply that pymongo adds."""
     if isinstance(problem, BulkWriteError):
-        errors = _concerns(problem) or _write_errors(problem)
+        errors = _write_concern_errors(problem) or _write_errors(problem)
         return "; ".join(str(error.get("errmsg")) for error in errors[:3])
     return str(problem).partition(", Topology Description")[0].partition(", full error")[0]
 
 
-def _write_errors(problem: PyMongoError) -> list[Form]:
+def _write_errors(problem: PyMongoError) -> list[Bson]:
     """The errors of the single writes of a batch."""
     return list(problem.details.get("writeErrors", [])) if isinstance(problem, BulkWriteError) else []
 
 
-def _concerns(problem: PyMongoError) -> list[Any]:
+def _write_concern_errors(problem: PyMongoError) -> list[Any]:
     """The reason why writes were applied but not acknowledged in the required way; empty if there is another
     problem."""
     if isinstance(problem, BulkWriteError):
@@ -252,19 +256,19 @@ def _document_id(run: RunId) -> ObjectId | None:
     return ObjectId(run) if ObjectId.is_valid(run) else None
 
 
-def _fields(names: Sequence[str]) -> dict[str, int]:
+def _projection(names: Sequence[str]) -> dict[str, int]:
     return dict.fromkeys(names, 1) or {"_id": 1}
 
 
 class _Collection:
     """A collection of MongoDB as a `Table`."""
 
-    def __init__(self, collection: Collection[Form]) -> None:
+    def __init__(self, collection: Collection[Bson]) -> None:
         self._collection = collection
 
-    def insert(self, form: Form) -> bool:
+    def insert(self, doc: Bson) -> bool:
         try:
-            self._collection.insert_one(form)
+            self._collection.insert_one(doc)
         except DuplicateKeyError:
             return False
         except (DocumentTooLarge, OperationFailure) as problem:
@@ -272,32 +276,32 @@ class _Collection:
             raise
         return True
 
-    def insert_all(self, forms: Sequence[Form]) -> int:
-        if not forms:
+    def insert_all(self, docs: Sequence[Bson]) -> int:
+        if not docs:
             return 0
         try:
-            self._collection.insert_many(forms, ordered=True)
+            self._collection.insert_many(docs, ordered=True)
         except BulkWriteError as problem:
             if _first_error(problem)["code"] != _DUPLICATE:
                 raise
             return int(_first_error(problem)["index"])
-        return len(forms)
+        return len(docs)
 
-    def add_all(self, forms: Sequence[Form]) -> None:
+    def add_all(self, docs: Sequence[Bson]) -> None:
         statements = [
             pymongo.UpdateOne(
-                {"_id": form["_id"]},
-                {"$setOnInsert": {name: value for name, value in form.items() if name != "_id"}, **TOUCH},
+                {"_id": doc["_id"]},
+                {"$setOnInsert": {name: value for name, value in doc.items() if name != "_id"}, **TOUCH},
                 upsert=True,
             )
-            for form in forms
+            for doc in docs
         ]
         self._write(statements)
 
-    def put_all(self, forms: Sequence[Form]) -> None:
-        self._write([pymongo.ReplaceOne({"_id": form["_id"]}, form, upsert=True) for form in forms])
+    def put_all(self, docs: Sequence[Bson]) -> None:
+        self._write([pymongo.ReplaceOne({"_id": doc["_id"]}, doc, upsert=True) for doc in docs])
 
-    def _write(self, statements: Sequence[pymongo.UpdateOne | pymongo.ReplaceOne[Form]]) -> None:
+    def _write(self, statements: Sequence[pymongo.UpdateOne | pymongo.ReplaceOne[Bson]]) -> None:
         if not statements:
             return
         try:
@@ -309,38 +313,38 @@ class _Collection:
                 raise
             self._collection.bulk_write(statements, ordered=False)
 
-    def put(self, form: Form, fields: Sequence[str] = ()) -> Form | None:
-        query, wanted = {"_id": form["_id"]}, _fields(fields)
+    def put(self, doc: Bson, fields: Sequence[str] = ()) -> Bson | None:
+        query, projection = {"_id": doc["_id"]}, _projection(fields)
         try:
-            return self._collection.find_one_and_replace(query, form, wanted, upsert=True)
+            return self._collection.find_one_and_replace(query, doc, projection, upsert=True)
         except DuplicateKeyError:  # as in _write
-            return self._collection.find_one_and_replace(query, form, wanted, upsert=True)
+            return self._collection.find_one_and_replace(query, doc, projection, upsert=True)
 
-    def change(self, query: Form, update: Form, fields: Sequence[str] = ()) -> Form | None:
+    def change(self, query: Bson, update: Bson, fields: Sequence[str] = ()) -> Bson | None:
         try:
-            return self._collection.find_one_and_update(query, update, _fields(fields))
+            return self._collection.find_one_and_update(query, update, _projection(fields))
         except (DocumentTooLarge, OperationFailure) as problem:
             _refuse_if_too_large(problem)
             raise
 
-    def read(self, query: Form, fields: Sequence[str] = ()) -> Form | None:
-        return self._collection.find_one(query, _fields(fields))
+    def read(self, query: Bson, fields: Sequence[str] = ()) -> Bson | None:
+        return self._collection.find_one(query, _projection(fields))
 
     def find(
-        self, query: Form, sort: Sequence[tuple[str, int]] = (), limit: int = 0, fields: Sequence[str] | None = None
-    ) -> Generator[Form, None, None]:
-        wanted = None if fields is None else _fields(fields)
-        with self._collection.find(query, wanted, sort=list(sort) or None, limit=limit) as cursor:
+        self, query: Bson, sort: Sequence[tuple[str, int]] = (), limit: int = 0, fields: Sequence[str] | None = None
+    ) -> Generator[Bson, None, None]:
+        projection = None if fields is None else _projection(fields)
+        with self._collection.find(query, projection, sort=list(sort) or None, limit=limit) as cursor:
             yield from cursor
 
-    def remove(self, query: Form) -> int:
+    def remove(self, query: Bson) -> int:
         return self._collection.delete_many(query).deleted_count
 
 
 class _GridFiles:
     """GridFS as `Files`. Files have the tag `workflow_id`, as in Lightflow."""
 
-    def __init__(self, database: Database[Form]) -> None:
+    def __init__(self, database: Database[Bson]) -> None:
         self._files, self._chunks = database["fs.files"], database["fs.chunks"]
         self._grid = gridfs.GridFS(database)
 
@@ -363,17 +367,17 @@ class _GridFiles:
 
     def delete_all(self, run: RunId, kind: str) -> None:
         # Lightflow's files have no kind. They are values of documents.
-        query: Form = {"workflow_id": run, "kind": {"$in": [kind, None]}}
-        self.delete([form["_id"] for form in self._files.find(query, _fields(()))])
+        query: Bson = {"workflow_id": run, "kind": {"$in": [kind, None]}}
+        self.delete([doc["_id"] for doc in self._files.find(query, _projection(()))])
         self._delete_chunks(f"{run}:{kind}:")
 
     def delete_some(self, run: RunId, max_bytes: int) -> list[int]:
         sizes: list[int] = []
         references: list[object] = []
-        with self._files.find({"workflow_id": run}, _fields(["length"]), limit=_FILES_AT_ONCE) as found:
-            for form in found:
-                references.append(form["_id"])
-                sizes.append(int(form["length"]))
+        with self._files.find({"workflow_id": run}, _projection(["length"]), limit=_FILE_BATCH) as found:
+            for doc in found:
+                references.append(doc["_id"])
+                sizes.append(int(doc["length"]))
                 if sum(sizes) >= max_bytes:
                     break
         self.delete(references)
@@ -382,30 +386,30 @@ class _GridFiles:
         return sizes
 
     def delete_unfinished(self, before: float, after: str) -> str:
-        query: Form = {"files_id": {"$gt": after}, "n": 0}
-        found = list(self._chunks.find(query, _fields(["files_id"]), sort=[("files_id", 1)], limit=_FILES_AT_ONCE))
+        query: Bson = {"files_id": {"$gt": after}, "n": 0}
+        found = list(self._chunks.find(query, _projection(["files_id"]), sort=[("files_id", 1)], limit=_FILE_BATCH))
         ids = [chunk["files_id"] for chunk in found]
-        finished = {form["_id"]: None for form in self._files.find({"_id": {"$in": ids}}, _fields(()))}
-        lone = [
+        finished = {doc["_id"]: None for doc in self._files.find({"_id": {"$in": ids}}, _projection(()))}
+        orphans = [
             chunk["files_id"]
             for chunk in found
             if chunk["files_id"] not in finished and chunk["_id"].generation_time.timestamp() < before
         ]
-        if lone:
-            self._chunks.delete_many({"files_id": {"$in": lone}})
+        if orphans:
+            self._chunks.delete_many({"files_id": {"$in": orphans}})
         return ids[-1] if ids else ""
 
-    def _delete_chunks(self, beginning: str) -> None:
-        self._chunks.delete_many({"files_id": {"$gte": beginning, "$lt": beginning[:-1] + ";"}})  # ";" follows ":"
+    def _delete_chunks(self, prefix: str) -> None:
+        self._chunks.delete_many({"files_id": {"$gte": prefix, "$lt": prefix[:-1] + ";"}})  # ";" follows ":"
 
     def is_reference(self, value: object) -> bool:
         return isinstance(value, ObjectId)
 
 
-def _first_error(problem: BulkWriteError) -> Form:
+def _first_error(problem: BulkWriteError) -> Bson:
     """The first write that failed. If writes were not acknowledged in the required way, this raises the error again."""
     errors = _write_errors(problem)
-    if not errors or _concerns(problem):
+    if not errors or _write_concern_errors(problem):
         raise problem
     return errors[0]
 

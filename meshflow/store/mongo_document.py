@@ -21,16 +21,16 @@ from meshflow.store.document import (
     path_to_get,
     values_to_add,
 )
-from meshflow.store.mongo_forms import passable, place, references_in, section_of, stored
-from meshflow.store.mongo_table import Files, Form, Table
-from meshflow.store.rules import TOKENS_KEPT
-from meshflow.store.values import Kept, Refusal
+from meshflow.store.mongo_encoding import encode_tree, field_path, path_conditions, references_in, section_of
+from meshflow.store.mongo_table import Bson, Files, Table
+from meshflow.store.rules import MAX_TOKENS
+from meshflow.store.values import LargeValueRef, Refusal
 
 T = TypeVar("T")
 
-_MODIFIED: Form = {"$currentDate": {"lastModified": True}}
+_MODIFIED: Bson = {"$currentDate": {"lastModified": True}}
 
-_TRIES = 5
+_MAX_ATTEMPTS = 5
 """The maximum number of attempts, if others change the document between an update and the search for the reason why it
 had no effect."""
 
@@ -56,7 +56,7 @@ class MongoDocuments:
         document_id = self._id(run)
         if document_id is None:
             raise Refusal(f"run {run!r} cannot have a document in MongoDB; expected an id of 24 hex digits")
-        self._with_files(run, sections, lambda form: self._table.insert({"_id": document_id, **form}) or None)
+        self._with_files(run, sections, lambda doc: self._table.insert({"_id": document_id, **doc}) or None)
 
     def get(self, request: GetField) -> tuple[bool, object]:
         """Answer GetField.
@@ -65,17 +65,17 @@ class MongoDocuments:
             Refusal: see the description of the request.
         """
         path, run = path_to_get(request), workflow_of(request.run)
-        for _ in range(_TRIES):
+        for _ in range(_MAX_ATTEMPTS):
             tree = self._read(run, request.section, [path])
             if tree is None:
                 raise no_document(run)
             exists, value = find(tree, path)
-            gone: list[object] = []
-            value = self._fetched(value, gone)
-            if not gone:
+            missing: list[object] = []
+            value = self._load_large_values(value, missing)
+            if not missing:
                 return exists, value
             # Between the two reads, another program has overwritten the value and removed its file.
-        raise Refusal(f"a large value in {request.key!r} cannot be read: its file {gone[0]} is missing")
+        raise Refusal(f"a large value in {request.key!r} cannot be read: its file {missing[0]} is missing")
 
     def set(self, request: SetFields) -> bool:
         """Answer SetFields.
@@ -85,13 +85,13 @@ class MongoDocuments:
         """
         items, run = items_to_set(request), workflow_of(request.run)
         paths = [path for path, _ in items]
-        places = [place(request.section, path) for path in paths]
+        field_paths = [field_path(request.section, path) for path in paths]
 
-        def change(values: list[object]) -> Form | None:
-            update = {"$set": dict(zip(places, values, strict=True))} if places else {}
-            return self._change(run, passable(request.section, paths), update | _MODIFIED, places)
+        def change(values: list[object]) -> Bson | None:
+            update = {"$set": dict(zip(field_paths, values, strict=True))} if field_paths else {}
+            return self._change(run, path_conditions(request.section, paths), update | _MODIFIED, field_paths)
 
-        for _ in range(_TRIES):
+        for _ in range(_MAX_ATTEMPTS):
             before = self._with_files(run, [value for _, value in items], change)
             if before is not None:
                 self._files.delete(references_in(self._section(before, request.section)))
@@ -110,16 +110,20 @@ class MongoDocuments:
             Refusal: see the description of the request.
         """
         (path, values), run = values_to_add(request), workflow_of(request.run)
-        target = place(request.section, path)
+        target = field_path(request.section, path)
         is_list = {"$or": [{target: {"$exists": False}}, {target: {"$type": "array"}}]}
-        conditions: list[Form] = [{"tokens": {"$ne": request.token}}, is_list, *passable(request.section, [path])]
+        conditions: list[Bson] = [
+            {"tokens": {"$ne": request.token}},
+            is_list,
+            *path_conditions(request.section, [path]),
+        ]
 
-        def change(forms: list[object]) -> Form | None:
-            tokens = {"$each": [request.token], "$slice": -TOKENS_KEPT}
-            push = {"$push": {target: {"$each": forms}, "tokens": tokens}}
+        def change(docs: list[object]) -> Bson | None:
+            tokens = {"$each": [request.token], "$slice": -MAX_TOKENS}
+            push = {"$push": {target: {"$each": docs}, "tokens": tokens}}
             return self._change(run, conditions, push | _MODIFIED)
 
-        for _ in range(_TRIES):
+        for _ in range(_MAX_ATTEMPTS):
             if values and self._with_files(run, values, change) is not None:
                 return True
             if self._change(run, [{"tokens": request.token}], _MODIFIED) is not None:
@@ -151,17 +155,17 @@ class MongoDocuments:
 
     # --- parts ---
 
-    def _change(self, run: RunId, conditions: list[Form], update: Form, fields: Sequence[str] = ()) -> Form | None:
+    def _change(self, run: RunId, conditions: list[Bson], update: Bson, fields: Sequence[str] = ()) -> Bson | None:
         conditions = [{"_id": self._id(run)}, *conditions]
         return self._table.change({"$and": conditions}, update, fields)
 
     def _read(self, run: RunId, section: str, paths: Sequence[Path]) -> Tree | None:
         """A section of a document, reduced to the given paths, without its large values; None if there is no
         document."""
-        document = self._table.read({"_id": self._id(run)}, [place(section, path[:1]) for path in paths])
+        document = self._table.read({"_id": self._id(run)}, [field_path(section, path[:1]) for path in paths])
         return None if document is None else self._section(document, section)
 
-    def _section(self, document: Form, section: str) -> Tree:
+    def _section(self, document: Bson, section: str) -> Tree:
         return section_of(document, section, self._files.is_reference)
 
     def _with_files(self, run: RunId, tree: object, write: Callable[[Any], T | None]) -> T | None:
@@ -172,15 +176,15 @@ class MongoDocuments:
         """
         references: list[str] = []
 
-        def put_file(value: bytes | Kept) -> str:
-            data = self._files.get(value.reference) if isinstance(value, Kept) else value
+        def put_file(value: bytes | LargeValueRef) -> str:
+            data = self._files.get(value.reference) if isinstance(value, LargeValueRef) else value
             if data is None:
                 raise Refusal(f"a large value cannot be copied: its file is missing ({value!r})")
             references.append(self._files.put(run, "document", data))
             return references[-1]
 
         try:
-            outcome = write(stored(tree, put_file))
+            outcome = write(encode_tree(tree, put_file))
         except Refusal:
             self._files.delete(references)
             raise
@@ -188,17 +192,17 @@ class MongoDocuments:
             self._files.delete(references)
         return outcome
 
-    def _fetched(self, tree: object, gone: list[object]) -> object:
-        """The tree with all its large values. References to missing files are added to `gone`."""
+    def _load_large_values(self, tree: object, missing: list[object]) -> object:
+        """The tree with all its large values. References to missing files are added to `missing`."""
         match tree:
             case dict():
-                return {name: self._fetched(item, gone) for name, item in tree.items()}
+                return {name: self._load_large_values(item, missing) for name, item in tree.items()}
             case list():
-                return [self._fetched(item, gone) for item in tree]
-            case Kept(reference=reference, is_pickled=is_pickled):
+                return [self._load_large_values(item, missing) for item in tree]
+            case LargeValueRef(reference=reference, is_pickled=is_pickled):
                 data = self._files.get(reference)
                 if data is None:
-                    gone.append(reference)
+                    missing.append(reference)
                     return None
                 return Pickled(data) if is_pickled else data
             case _:

@@ -22,20 +22,20 @@ from collections.abc import Mapping, Sequence
 from meshflow.ids import KEYSPACE, RunId, workflow_of
 from meshflow.protocol.requests import RemoveOrphans, Swept
 from meshflow.store.mongo_document import MongoDocuments
-from meshflow.store.mongo_table import Files, Form, Table
+from meshflow.store.mongo_table import Bson, Files, Table
 from meshflow.store.rules import OPEN_STATES, SWEEP_BYTES, SWEEP_ROWS, dag_runs_of
 
-_LOOKED_AT = 100
+_SCAN_BATCH = 100
 """The number of runs that one search for orphans checks. Each needs about six short reads."""
 
-_RUNS_AT_ONCE = 10
+_SWEEP_BATCH = 10
 """The maximum number of runs that one sweep removes. Each needs about ten writes."""
 
 _CHUNKS = "chunks:"
 """The `after` value of a search begins with this text when all runs have been checked. No run id begins with it."""
 
-_IS_OPEN: Form = {"$in": list(OPEN_STATES)}
-_HAS_ENDED: Form = {"$nin": list(OPEN_STATES)}
+_IS_OPEN: Bson = {"$in": list(OPEN_STATES)}
+_HAS_ENDED: Bson = {"$nin": list(OPEN_STATES)}
 
 
 class MongoRemovals:
@@ -55,12 +55,12 @@ class MongoRemovals:
         found = self._runs.read({"_id": run, "state": _HAS_ENDED}, ["ended_at"])
         if found is None:
             if self._removals.read({"_id": run, "kind": "all"}) is not None:
-                self._take_out(run, None)  # An earlier attempt may have been interrupted.
+                self._unlink(run, None)  # An earlier attempt may have been interrupted.
             return False
         if ended_at not in (None, found["ended_at"]):
             return False
         self._removals.put({"_id": run, "kind": "all", "ended_at": found["ended_at"]})
-        return self._take_out(run, found["ended_at"])
+        return self._unlink(run, found["ended_at"])
 
     def remove_output(self, run: RunId) -> bool:
         """Answer RemoveRun for a request to remove only the output."""
@@ -77,37 +77,37 @@ class MongoRemovals:
         if position.startswith(_CHUNKS):
             last = self._files.delete_unfinished(request.noted_before, position.removeprefix(_CHUNKS))
             return _CHUNKS + last if last else ""
-        for _ in range(_LOOKED_AT):
-            ahead = [form["_id"]["run"] for table in self._bodies for form in _next(table, {"run": position})]
-            ahead += [form["_id"] for form in _next(self._runs, position)]
-            if not ahead:
+        for _ in range(_SCAN_BATCH):
+            next_runs = [doc["_id"]["run"] for table in self._bodies for doc in _next(table, {"run": position})]
+            next_runs += [doc["_id"] for doc in _next(self._runs, position)]
+            if not next_runs:
                 return _CHUNKS
-            run = workflow_of(min(ahead))
+            run = workflow_of(min(next_runs))
             position = dag_runs_of(run)[1]
             if run != KEYSPACE:
-                self._judge(run, request)
+                self._check_orphan(run, request)
         return position
 
     def sweep(self) -> Swept:
         """Answer Sweep."""
         row_count = size_bytes = 0
-        entries = list(self._removals.find({"kind": {"$ne": "orphan"}}, limit=_RUNS_AT_ONCE))
+        entries = list(self._removals.find({"kind": {"$ne": "orphan"}}, limit=_SWEEP_BATCH))
         for entry in entries:
             run, kind = RunId(entry["_id"]), entry["kind"]
-            is_left = kind == "output" or self._take_out(run, entry.get("ended_at"))
-            while is_left:
+            has_more = kind == "output" or self._unlink(run, entry.get("ended_at"))
+            while has_more:
                 if row_count >= SWEEP_ROWS or size_bytes >= SWEEP_BYTES:
                     return Swept(row_count, size_bytes, is_done=False)
                 sizes = self._remove_part(run, kind, SWEEP_ROWS - row_count, SWEEP_BYTES - size_bytes)
                 row_count += len(sizes)
                 size_bytes += sum(sizes)
-                is_left = bool(sizes)
+                has_more = bool(sizes)
             self._removals.remove({"_id": run, "kind": kind, "ended_at": entry.get("ended_at")})
         return Swept(row_count, size_bytes, is_done=not entries)
 
     # --- parts ---
 
-    def _take_out(self, run: RunId, ended_at: float | None) -> bool:
+    def _unlink(self, run: RunId, ended_at: float | None) -> bool:
         """Remove the record of the run that ended at this time, and its document. False: another run has this id."""
         self._runs.remove({"_id": run, "state": _HAS_ENDED, "ended_at": ended_at})
         if self._runs.read({"_id": run}) is not None:
@@ -118,7 +118,7 @@ class MongoRemovals:
         self._documents.remove(run)
         return True
 
-    def _judge(self, run: RunId, request: RemoveOrphans) -> None:
+    def _check_orphan(self, run: RunId, request: RemoveOrphans) -> None:
         """Note a run without a record. If it was noted long enough ago, remove it."""
         entry = self._removals.read({"_id": run}, ["kind", "noted_at"])
         is_noted = entry is not None and entry["kind"] == "orphan"
@@ -134,36 +134,36 @@ class MongoRemovals:
         """Remove documents of one collection. Returns their sizes; empty if no documents of the run are left."""
         for table in (self._output,) if kind == "output" else self._bodies:
             found = table.find({"_id": ids_of(run)}, [("_id", -1)], max_rows, ["bytes", "file"])
-            part = _as_far_as(list(found), max_bytes)
+            part = _limit_by_size(list(found), max_bytes)
             if part:
-                table.remove({"_id": {"$in": [form["_id"] for form in part]}})
-                self._files.delete([form["file"] for form in part if "file" in form])
-                return [form.get("bytes", 0) for form in part]
+                table.remove({"_id": {"$in": [doc["_id"] for doc in part]}})
+                self._files.delete([doc["file"] for doc in part if "file" in doc])
+                return [doc.get("bytes", 0) for doc in part]
         if kind == "output":
             return []
         low, high = dag_runs_of(run)
         records = list(self._runs.find({"_id": {"$gte": low, "$lt": high}}, limit=max_rows, fields=["_id"]))
         if records:
-            self._runs.remove({"_id": {"$in": [form["_id"] for form in records]}})
+            self._runs.remove({"_id": {"$in": [doc["_id"] for doc in records]}})
             return [0] * len(records)
         return self._files.delete_some(run, max_bytes)
 
 
-def ids_of(run: RunId) -> Form:
+def ids_of(run: RunId) -> Bson:
     """A query for every `_id` that begins with this run or, for a workflow run, with one of its dag runs."""
     after = dag_runs_of(run)[1] if run == workflow_of(run) else run + "\0"
     return {"$gte": {"run": run}, "$lt": {"run": after}}
 
 
-def _next(table: Table, position: object) -> list[Form]:
+def _next(table: Table, position: object) -> list[Bson]:
     return list(table.find({"_id": {"$gte": position}}, [("_id", 1)], 1, ["_id"]))
 
 
-def _as_far_as(forms: Sequence[Form], max_bytes: int) -> Sequence[Form]:
+def _limit_by_size(docs: Sequence[Bson], max_bytes: int) -> Sequence[Bson]:
     """The first of these documents, with a total size of about `max_bytes`. There is at least one."""
     size_bytes = 0
-    for count, form in enumerate(forms, 1):
-        size_bytes += form.get("bytes", 0)
+    for count, doc in enumerate(docs, 1):
+        size_bytes += doc.get("bytes", 0)
         if size_bytes >= max_bytes:
-            return forms[:count]
-    return forms
+            return docs[:count]
+    return docs

@@ -56,10 +56,18 @@ from meshflow.protocol.requests import (
 from meshflow.protocol.structs import replace
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.mongo_document import DocumentId, MongoDocuments
-from meshflow.store.mongo_forms import run_changes, run_form, run_record
+from meshflow.store.mongo_encoding import decode_run, encode_run, run_changes
 from meshflow.store.mongo_removals import MongoRemovals, ids_of
-from meshflow.store.mongo_table import TOUCH, Files, Form, Table
-from meshflow.store.rules import OPEN_STATES, VALUE_BLOBS, as_asked, order_of_output, outranked_by, paused, spelled_out
+from meshflow.store.mongo_table import TOUCH, Bson, Files, Table
+from meshflow.store.rules import (
+    OPEN_STATES,
+    VALUE_BLOBS,
+    escape_surrogates,
+    log_answer,
+    order_of_output,
+    outranked_by,
+    with_pause,
+)
 from meshflow.store.values import Refusal, check_blob
 
 _INLINE_BYTES = 8 * 1024 * 1024
@@ -102,7 +110,7 @@ class MongoRequests:
             case UpdateRun():
                 return self._update(request)
             case LoadRun(run):
-                return next((run_record(form) for form in self._runs.find({"_id": run})), None)
+                return next((decode_run(doc) for doc in self._runs.find({"_id": run})), None)
             case ReadLog():
                 return self._read_log(request)
             case GetBlob(run, key):
@@ -137,14 +145,14 @@ class MongoRequests:
             case ReadOutput():
                 return self._read_output(request)
             case RegisterNode(node, address, seen_at, name):
-                self._nodes.put({"_id": node, "address": address, "seen_at": seen_at, "name": spelled_out(name)})
+                self._nodes.put({"_id": node, "address": address, "seen_at": seen_at, "name": escape_surrogates(name)})
                 return True
             case ForgetNode(node):
                 self._nodes.change({"_id": node}, {"$set": {"address": ""}})
                 return True
             case ListNodes(since):
                 found = self._nodes.find({"seen_at": {"$gte": since}}, [("_id", 1)])
-                return tuple(_node_of(form) for form in found)
+                return tuple(_node_of(doc) for doc in found)
             case RemoveRun(run, output_only, ended_at):
                 return self._removals.remove_output(run) if output_only else self._removals.remove(run, ended_at)
             case RemoveOrphans():
@@ -171,7 +179,7 @@ class MongoRequests:
         self._blobs.put_all([self._blob(run, key, data) for key, data in request.blobs.items()])
         if sections is not None:
             self.documents.create(run, sections)
-        if self._runs.insert(run_form(record)):
+        if self._runs.insert(encode_run(record)):
             return True
         self._runs.change({"_id": record.run}, TOUCH)
         return False
@@ -187,7 +195,7 @@ class MongoRequests:
         return is_new
 
     def _list(self, request: ListRuns) -> tuple[RunRecord, ...]:
-        conditions: list[Form] = []
+        conditions: list[Bson] = []
         if request.is_open is not None:
             conditions.append({"state": {"$in" if request.is_open else "$nin": list(OPEN_STATES)}})
         if request.workflows_only:
@@ -206,11 +214,11 @@ class MongoRequests:
             return ()
         query = {"$and": conditions} if conditions else {}
         found = self._runs.find(query, [("created_at", -1), ("_id", -1)], request.limit or 0)
-        return tuple(run_record(form) for form in found)
+        return tuple(decode_run(doc) for doc in found)
 
     def _update(self, request: UpdateRun) -> bool:
         changes = run_changes(request)
-        query: Form = {"_id": request.run, "epoch": {"$lte": request.epoch}}
+        query: Bson = {"_id": request.run, "epoch": {"$lte": request.epoch}}
         if request.started_at is not None:
             first = {"$set": {**changes, "started_at": request.started_at}, **TOUCH}
             if self._runs.change({**query, "started_at": None}, first) is not None:
@@ -219,17 +227,17 @@ class MongoRequests:
 
     def _pause(self, request: PauseRun) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
-        form = self._runs.read(query, ["created"])
-        if form is None:
+        doc = self._runs.read(query, ["created"])
+        if doc is None:
             return False
-        changed = wire.encode(paused(wire.decode(RunRecord, form["created"]), request.at))
+        changed = wire.encode(with_pause(wire.decode(RunRecord, doc["created"]), request.at))
         return self._runs.change(query, {"$set": {"created": changed}, **TOUCH}) is not None
 
     def _ask_stop(self, request: AskStop) -> bool:
         query = {"_id": request.run, "state": {"$in": list(OPEN_STATES)}}
         lower = {"stop": {"$in": list(outranked_by(request.stop))}}
-        asked = {"stop": request.stop.value, "stop_reason": spelled_out(request.reason)}
-        if self._runs.change({**query, **lower}, {"$set": asked, **TOUCH}) is not None:
+        stop_fields = {"stop": request.stop.value, "stop_reason": escape_surrogates(request.reason)}
+        if self._runs.change({**query, **lower}, {"$set": stop_fields, **TOUCH}) is not None:
             return True
         return self._runs.change(query, TOUCH) is not None
 
@@ -238,14 +246,14 @@ class MongoRequests:
         self._files.delete_all(run, "document")
         low, high = VALUE_BLOBS
         values = {"_id": {"$gte": {"run": run, "key": low}, "$lt": {"run": run, "key": high}}}
-        self._files.delete([form["file"] for form in self._blobs.find({**values, "file": {"$exists": True}})])
+        self._files.delete([doc["file"] for doc in self._blobs.find({**values, "file": {"$exists": True}})])
         self._blobs.remove(values)
         return is_removed
 
     # --- log ---
 
     def _append(self, batches: Sequence[Batch]) -> list[bool]:
-        forms = [
+        docs = [
             {
                 "_id": {"run": batch.run, "seq": batch.seq},
                 "token": batch.token,
@@ -255,40 +263,40 @@ class MongoRequests:
             for batch in batches
         ]
         answers: list[bool] = []
-        while len(answers) < len(forms):
-            answers += [True] * self._log.insert_all(forms[len(answers) :])
-            if len(answers) < len(forms):
-                answers.append(self._is_there(forms[len(answers)]))
+        while len(answers) < len(docs):
+            answers += [True] * self._log.insert_all(docs[len(answers) :])
+            if len(answers) < len(docs):
+                answers.append(self._is_same_entry(docs[len(answers)]))
         return answers
 
-    def _is_there(self, form: Form) -> bool:
+    def _is_same_entry(self, doc: Bson) -> bool:
         """Whether the existing entry at this position is the same one. This happens if the answer to an earlier attempt
         was lost."""
-        present = self._log.change({"_id": form["_id"]}, TOUCH, ["token", "file"])
-        if present is None:
-            raise StoreUnavailable(f"the log entry {form['_id']} was there and is not; its run is being removed")
-        if "file" in form:
-            self._files.delete([form["file"]])
-        return bool(present["token"] == form["token"])
+        existing = self._log.change({"_id": doc["_id"]}, TOUCH, ["token", "file"])
+        if existing is None:
+            raise StoreUnavailable(f"the log entry {doc['_id']} was there and is not; its run is being removed")
+        if "file" in doc:
+            self._files.delete([doc["file"]])
+        return bool(existing["token"] == doc["token"])
 
     def _read_log(self, request: ReadLog) -> tuple[Batch, ...]:
         since, end = ({"run": request.run, "seq": seq} for seq in (request.since, _MAX_SEQ))
         found: list[Batch] = []
         size_bytes = 0
-        with closing(self._log.find({"_id": {"$gte": since, "$lt": end}}, [("_id", 1)])) as forms:
-            for form in forms:
-                data = self._data_of(form)
+        with closing(self._log.find({"_id": {"$gte": since, "$lt": end}}, [("_id", 1)])) as docs:
+            for doc in docs:
+                data = self._data_of(doc)
                 found.append(wire.decode(Batch, data))
                 size_bytes += len(data)
                 if size_bytes >= request.max_bytes:
                     break
-        return as_asked(found, request)
+        return log_answer(found, request)
 
     # --- blobs and output ---
 
     def _get_blob(self, run: RunId, key: str) -> bytes | None:
-        form = self._blobs.read({"_id": {"run": run, "key": key}}, ["data", "file"])
-        return None if form is None else self._data_of(form)
+        doc = self._blobs.read({"_id": {"run": run, "key": key}}, ["data", "file"])
+        return None if doc is None else self._data_of(doc)
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)
@@ -297,7 +305,7 @@ class MongoRequests:
             self._files.delete([before["file"]])
         return True
 
-    def _blob(self, run: RunId, key: str, data: bytes) -> Form:
+    def _blob(self, run: RunId, key: str, data: bytes) -> Bson:
         return {"_id": {"run": run, "key": key}, **self._body(run, "blob", data)}
 
     def _write_output(self, chunks: Sequence[WriteOutput]) -> list[bool]:
@@ -305,7 +313,7 @@ class MongoRequests:
             [
                 {
                     "_id": {
-                        **{"run": chunk.run, "task": spelled_out(chunk.task), "attempt": chunk.attempt},
+                        **{"run": chunk.run, "task": escape_surrogates(chunk.task), "attempt": chunk.attempt},
                         **{"stream": chunk.stream, "offset": chunk.offset},
                     },
                     "at": chunk.at,
@@ -317,33 +325,33 @@ class MongoRequests:
         return [True] * len(chunks)
 
     def _read_output(self, request: ReadOutput) -> tuple[WriteOutput, ...]:
-        query: Form = {"_id": ids_of(request.run)}
+        query: Bson = {"_id": ids_of(request.run)}
         if request.task is not None:
-            query["_id.task"] = spelled_out(request.task)
+            query["_id.task"] = escape_surrogates(request.task)
         if request.attempt is not None:
             query["_id.attempt"] = request.attempt
-        found = [self._chunk(form) for form in self._output.find(query)]
+        found = [self._chunk(doc) for doc in self._output.find(query)]
         return tuple(sorted(found, key=order_of_output))
 
-    def _chunk(self, form: Form) -> WriteOutput:
-        key, data = form["_id"], self._data_of(form)
+    def _chunk(self, doc: Bson) -> WriteOutput:
+        key, data = doc["_id"], self._data_of(doc)
         return WriteOutput(
-            key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]), data, form["at"]
+            key["run"], key["task"], int(key["attempt"]), key["stream"], int(key["offset"]), data, doc["at"]
         )
 
-    def _body(self, run: RunId, kind: str, data: bytes) -> Form:
+    def _body(self, run: RunId, kind: str, data: bytes) -> Bson:
         """The stored form of bytes that may be too large for a document."""
-        body: Form = {"data": data} if len(data) <= _INLINE_BYTES else {"file": self._files.put(run, kind, data)}
+        body: Bson = {"data": data} if len(data) <= _INLINE_BYTES else {"file": self._files.put(run, kind, data)}
         return {"bytes": len(data), **body}
 
-    def _data_of(self, form: Form) -> bytes:
-        if "data" in form:
-            return bytes(form["data"])
-        data = self._files.get(form["file"])
+    def _data_of(self, doc: Bson) -> bytes:
+        if "data" in doc:
+            return bytes(doc["data"])
+        data = self._files.get(doc["file"])
         if data is None:
-            raise StoreError(f"the file {form['file']} of {form['_id']} is missing; was it removed by another program?")
+            raise StoreError(f"the file {doc['file']} of {doc['_id']} is missing; was it removed by another program?")
         return data
 
 
-def _node_of(form: Form) -> RegisterNode:
-    return RegisterNode(NodeId(form["_id"]), form["address"], form["seen_at"], form.get("name", ""))
+def _node_of(doc: Bson) -> RegisterNode:
+    return RegisterNode(NodeId(doc["_id"]), doc["address"], doc["seen_at"], doc.get("name", ""))

@@ -9,52 +9,52 @@ from typing import Any, Protocol
 
 from meshflow.ids import RunId
 
-Form = dict[str, Any]
+Bson = dict[str, Any]
 """A document of MongoDB, or a part of one, a query or an update."""
 
-TOUCH: Form = {"$inc": {"writes": 1}}
+TOUCH: Bson = {"$inc": {"writes": 1}}
 """An update that changes only a counter. When a majority has acknowledged it, the existing data is safe, too."""
 
 
 class Table(Protocol):
     """A collection. `fields` are the fields of returned documents; none: only `_id`."""
 
-    def insert(self, form: Form) -> bool:
+    def insert(self, doc: Bson) -> bool:
         """Insert a document. Returns False if there is already one with this `_id`.
 
         Raises:
             Refusal: it is too large.
         """
 
-    def insert_all(self, forms: Sequence[Form]) -> int:
+    def insert_all(self, docs: Sequence[Bson]) -> int:
         """Insert documents in order, until an `_id` already exists. Returns the number of inserted documents."""
 
-    def add_all(self, forms: Sequence[Form]) -> None:
+    def add_all(self, docs: Sequence[Bson]) -> None:
         """Insert the documents whose `_id` does not exist yet, and touch the others."""
 
-    def put_all(self, forms: Sequence[Form]) -> None:
+    def put_all(self, docs: Sequence[Bson]) -> None:
         """Insert documents, or replace those with the same `_id`."""
 
-    def put(self, form: Form, fields: Sequence[str] = ()) -> Form | None:
+    def put(self, doc: Bson, fields: Sequence[str] = ()) -> Bson | None:
         """Insert a document, or replace the one with the same `_id`. Returns the replaced one."""
 
-    def change(self, query: Form, update: Form, fields: Sequence[str] = ()) -> Form | None:
+    def change(self, query: Bson, update: Bson, fields: Sequence[str] = ()) -> Bson | None:
         """Update one document that matches the query. Returns its previous form; None if there is none.
 
         Raises:
             Refusal: the document would become too large.
         """
 
-    def read(self, query: Form, fields: Sequence[str] = ()) -> Form | None:
+    def read(self, query: Bson, fields: Sequence[str] = ()) -> Bson | None:
         """One document that matches the query."""
 
     def find(
-        self, query: Form, sort: Sequence[tuple[str, int]] = (), limit: int = 0, fields: Sequence[str] | None = None
-    ) -> Generator[Form, None, None]:
+        self, query: Bson, sort: Sequence[tuple[str, int]] = (), limit: int = 0, fields: Sequence[str] | None = None
+    ) -> Generator[Bson, None, None]:
         """All documents that match the query, in order. With `limit` 0, there is no limit. Without `fields`, the
         documents are complete."""
 
-    def remove(self, query: Form) -> int:
+    def remove(self, query: Bson) -> int:
         """Remove all documents that match the query. Returns their number."""
 
 

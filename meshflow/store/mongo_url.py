@@ -17,23 +17,23 @@ def store_name(url: str, database: str | None = None) -> str:
     `database` takes precedence over the one in the URL. Loopback addresses are replaced by the name of this host,
     because they mean another machine on every host. Options are left out, because some are secret.
     """
-    scheme, hosts, named, _ = _parts(url)
+    scheme, hosts, url_database, _ = _parts(url)
     names = [host.lower().removesuffix(f":{_DEFAULT_PORT}") for host in hosts.split(",")]
-    here = socket.gethostname()
+    hostname = socket.gethostname()
     for index, name in enumerate(names):
         for loopback in _LOOPBACK:
             if name == loopback or name.startswith(loopback + ":"):
-                names[index] = here + name.removeprefix(loopback)
-    return f"{scheme}://{','.join(sorted(names))}/{database or named or DEFAULT_DATABASE}"
+                names[index] = hostname + name.removeprefix(loopback)
+    return f"{scheme}://{','.join(sorted(names))}/{database or url_database or DEFAULT_DATABASE}"
 
 
-def shown(url: str, database: str | None = None) -> str:
+def redacted_url(url: str, database: str | None = None) -> str:
     """A MongoDB URL as the user has written it, for messages, but without user, password and options, which may be
     secret. In contrast to `store_name`, the hosts keep their form and order, so that the user recognises them. If the
     host is missing, the text in place of the port may be a password, and is left out."""
-    scheme, hosts, named, _ = _parts(url)
+    scheme, hosts, url_database, _ = _parts(url)
     names = [host if _HOST.fullmatch(host) else f"{host.partition(':')[0]}:..." for host in hosts.split(",")]
-    return f"{scheme}://{','.join(names)}/{database or named or DEFAULT_DATABASE}"
+    return f"{scheme}://{','.join(names)}/{database or url_database or DEFAULT_DATABASE}"
 
 
 def options_of(url: str) -> list[str]:
@@ -44,8 +44,8 @@ def options_of(url: str) -> list[str]:
 def _parts(url: str) -> tuple[str, str, str, list[str]]:
     """The scheme, the hosts, the database and the names of the options."""
     scheme, _, rest = url.partition("://")
-    if (parsed := _parsed(rest)) is not None:
-        hosts = ",".join(_written(*node) for node in parsed["nodelist"])
+    if (parsed := _parse(rest)) is not None:
+        hosts = ",".join(_format_host(*node) for node in parsed["nodelist"])
         return scheme, hosts, parsed["database"] or "", [option.lower() for option in parsed["options"]]
     # The password contains characters that should be escaped, or the URL is completely wrong. In both cases, no secret
     # may be shown. An "@" in an option would make the end of the option look like a host.
@@ -55,7 +55,7 @@ def _parts(url: str) -> tuple[str, str, str, list[str]]:
     return scheme, hosts, database, []
 
 
-def _parsed(rest: str) -> dict[str, Any] | None:
+def _parse(rest: str) -> dict[str, Any] | None:
     """The result of pymongo's parser for a URL, which is passed without its scheme: for `mongodb+srv`, pymongo would
     query the DNS. Options that only this scheme allows are left out. None: the URL is malformed."""
     from pymongo.errors import PyMongoError
@@ -67,6 +67,6 @@ def _parsed(rest: str) -> dict[str, Any] | None:
         return None
 
 
-def _written(host: str, port: int | None) -> str:
+def _format_host(host: str, port: int | None) -> str:
     name = f"[{host}]" if ":" in host else host
     return name if port in (None, _DEFAULT_PORT) else f"{name}:{port}"

@@ -31,27 +31,27 @@ def main() -> None:
     os._exit(0)  # If the parent was killed, the files stay as they are: another program may be removing them.
 
 
-def _serve(line: socket) -> None:
-    read = line.makefile("rb").read
+def _serve(channel: socket) -> None:
+    read = channel.makefile("rb").read
     (busy_ms,), name = frames.receive(read)
     try:
         store = SqliteStore(Path(os.fsdecode(name)), busy_s=busy_ms / 1000)
     except MeshflowError as problem:
-        frames.send(line, *_failure(problem))
+        frames.send(channel, *_failure(problem))
         return
-    frames.send(line, (), wire.encode(StoreAnswers(0, ())))
+    frames.send(channel, (), wire.encode(StoreAnswers(0, ())))
     while (frame := frames.receive(read))[1]:
-        frames.send(line, *_answers(store, *frame))
+        frames.send(channel, *_answers(store, *frame))
         del frame  # It may be large, and the next one may come much later.
     store.close()
 
 
 def _answers(store: SqliteStore, counts: Sequence[int], body: bytes) -> frames.Frame:
     try:
-        lists = frames.divided(wire.decode(StoreAsk, body).requests, counts)
+        lists = frames.split_by_counts(wire.decode(StoreAsk, body).requests, counts)
         answers = store.perform_asks(list(zip(lists[::2], lists[1::2], strict=True)))
-        together = StoreAnswers(0, tuple([answer for each in answers for answer in each]))
-        return [len(each) for each in answers], wire.encode(together, is_sound=True)
+        combined = StoreAnswers(0, tuple([answer for each in answers for answer in each]))
+        return [len(each) for each in answers], wire.encode(combined, is_sound=True)
     except MeshflowError as problem:
         return _failure(problem)
 

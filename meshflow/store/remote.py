@@ -81,7 +81,7 @@ class RemoteStore:
             StoreUnavailable: no node with the store answered. Some of the requests may have been performed.
             TooLargeForMesh: a request or its answer is too large for a message. The requests before it were performed.
         """
-        return without_refused(self._perform, requests)
+        return perform_valid(self._perform, requests)
 
     def _perform(self, requests: Sequence[Request]) -> list[Answer]:
         if not requests:
@@ -96,22 +96,22 @@ class RemoteStore:
 
     def _ask(self, requests: Sequence[Request]) -> list[Answer]:
         reasons = []
-        for holder in self._in_turn():
+        for holder in self._ordered_holders():
             try:
-                answered = self._call(holder, StoreAsk(next(self._numbers), tuple(requests)))
+                reply = self._call(holder, StoreAsk(next(self._numbers), tuple(requests)))
             except StoreUnavailable as problem:
                 reasons.append(str(problem))
                 continue
-            if answered.error == ANSWERS_TOO_LARGE:
+            if reply.error == ANSWERS_TOO_LARGE:
                 raise AnswersTooLarge(ANSWERS_TOO_LARGE)
-            if not answered.error and len(answered.answers) == len(requests):
+            if not reply.error and len(reply.answers) == len(requests):
                 self._last = holder
-                return list(answered.answers)
-            reasons.append(f"the node at '{holder}': {answered.error or 'the number of its answers is wrong'}")
+                return list(reply.answers)
+            reasons.append(f"the node at '{holder}': {reply.error or 'the number of its answers is wrong'}")
         detail = "; ".join(reasons) or "no node of this mesh says that it has the store"
         raise StoreUnavailable(f"the store cannot be reached through the mesh: {detail}")
 
-    def _in_turn(self) -> Iterator[str]:
+    def _ordered_holders(self) -> Iterator[str]:
         """The addresses of the nodes, beginning with the one that answered last."""
         holders = iter(self._holders())
         for first in holders:
@@ -126,7 +126,7 @@ class RemoteStore:
         self._call.close()
 
 
-def without_refused(perform: Callable[[Sequence[Request]], list[Answer]], requests: Sequence[Request]) -> list[Answer]:
+def perform_valid(perform: Callable[[Sequence[Request]], list[Answer]], requests: Sequence[Request]) -> list[Answer]:
     """The answers to `requests`. Those with values that no store accepts are refused, and `perform` gets the others."""
     refused = {index: reason for index, request in enumerate(requests) if (reason := _refusal(request))}
     answers = iter(perform([request for index, request in enumerate(requests) if index not in refused]))

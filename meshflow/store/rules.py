@@ -16,7 +16,7 @@ MAX_BYTES = 512 * 1024 * 1024
 """The maximum size of a single value or blob. It is half of the limit of SQLite for one row, and several times the
 memory that a task can use."""
 
-TOKENS_KEPT = 1024
+MAX_TOKENS = 1024
 """The number of tokens of recent extensions that a document remembers. A batch is repeated within seconds, and a
 document gets at most some hundred extensions per second."""
 
@@ -51,7 +51,7 @@ def is_waiting(start_at: float | None, stop: str, owner: str | None, until: floa
     )
 
 
-def as_asked(batches: list[Batch], request: ReadLog) -> tuple[Batch, ...]:
+def log_answer(batches: list[Batch], request: ReadLog) -> tuple[Batch, ...]:
     """The answer to a request for which a store has found these batches."""
     if request.with_values:
         return tuple(batches)
@@ -72,12 +72,12 @@ def order_of_output(chunk: WriteOutput) -> tuple[object, ...]:
     return (chunk.at, chunk.offset, chunk.run, chunk.task, chunk.attempt, chunk.stream)
 
 
-def paused(record: RunRecord, at: float | None) -> RunRecord:
+def with_pause(record: RunRecord, at: float | None) -> RunRecord:
     """The record after a `PauseRun`."""
     return record if at is not None and record.paused_at is not None else replace(record, paused_at=at)
 
 
-def spelled_out(text: str) -> str:
+def escape_surrogates(text: str) -> str:
     """The text in a form that every store accepts. UTF-8 cannot encode lone surrogates, which come from file names and
     output in other encodings. They are replaced by escape sequences, as in `wire.py`."""
     return text if text.isascii() else text.encode("utf-8", "backslashreplace").decode("utf-8")

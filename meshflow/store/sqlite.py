@@ -50,26 +50,26 @@ from meshflow.protocol.requests import (
     WriteOutput,
 )
 from meshflow.protocol.structs import replace
-from meshflow.store.base import BUSY_S, Asks, continued
+from meshflow.store.base import BUSY_S, Asks, perform_with_follow_ups
 from meshflow.store.document import new_section, sections_to_create
 from meshflow.store.rules import (
     PROGRESS,
     VALUE_BLOBS,
-    as_asked,
     dag_runs_of,
+    escape_surrogates,
     is_waiting,
+    log_answer,
     order_of_output,
     outranked_by,
-    paused,
-    spelled_out,
+    with_pause,
 )
 from meshflow.store.sqlite_document import SqliteDocuments
 from meshflow.store.sqlite_file import DUE_AT, IS_OPEN, connect, store_error
+from meshflow.store.sqlite_lock import WriteLock
 from meshflow.store.sqlite_removals import SqliteRemovals
-from meshflow.store.sqlite_turn import Turns
 from meshflow.store.values import Refusal, check_blob
 
-_SPARE_BYTES = 256 * 1024 * 1024
+_RESERVED_BYTES = 256 * 1024 * 1024
 """The room on the disk that values in parts must leave, so that the logs of runs can still be written."""
 
 _READS = (LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes)
@@ -98,7 +98,7 @@ class SqliteStore:
     def __init__(self, path: Path, *, busy_s: float = BUSY_S) -> None:
         self._path = path.expanduser().absolute()
         self._busy_s = busy_s
-        self._turns = Turns(self._path, busy_s)
+        self._write_lock = WriteLock(self._path, busy_s)
         self._session: _Session | None = _Session(connect(self._path, busy_s), self._log_inode())
         self._inode = self._path.stat().st_ino
 
@@ -117,7 +117,7 @@ class SqliteStore:
         try:
             if is_read:
                 return self._open_session().perform("BEGIN", asks)
-            with self._turns.mine():
+            with self._write_lock.hold():
                 return self._open_session().perform("BEGIN IMMEDIATE", asks)
         except BaseException as problem:
             # After any error, closing ends the transaction. The next batch begins with the current state of the file.
@@ -195,10 +195,10 @@ class _Session:
 
     def perform(self, begin: str, asks: Asks) -> list[list[Answer]]:
         self._connection.execute(begin)
-        answers = [continued(self._perform, *ask) for ask in asks]
+        answers = [perform_with_follow_ups(self._perform, *ask) for ask in asks]
         self._documents.write_back()
         self._connection.execute("COMMIT")
-        self._documents.forget()
+        self._documents.clear_cache()
         return answers
 
     def _perform(self, request: Request) -> Answer:
@@ -237,8 +237,8 @@ class _Session:
             case CreateRun():
                 return self._create(request)
             case CreateScheduled(record, schedule, at):
-                noted = "UPDATE runs SET epoch = ?, ended_at = ? WHERE run = ? AND epoch < ?"
-                is_due = self._change(noted, at, float(at), schedule, at)
+                statement = "UPDATE runs SET epoch = ?, ended_at = ? WHERE run = ? AND epoch < ?"
+                is_due = self._change(statement, at, float(at), schedule, at)
                 return is_due and self._create(CreateRun(record, {}))
             case ListRuns():
                 return self._list(request)
@@ -325,21 +325,25 @@ class _Session:
         where = f"WHERE {' AND '.join(conditions)} " if conditions else ""
         parameters.append(-1 if request.limit is None else request.limit)
         found = self._records(f"{where}ORDER BY {order} DESC, run DESC LIMIT ?", parameters)
-        until = request.starts_before  # Earlier builds write the start only into the record.
+        until = request.starts_before  # Version 0.1.0 writes the start only into the record.
         return tuple([each for each in found if not is_waiting(each.start_at, each.stop.value, each.owner, until)])
 
     def _update(self, request: UpdateRun) -> bool:
         return self._change(
             _UPDATE_RUN,
-            *(request.epoch, request.state and request.state.value, request.reason and spelled_out(request.reason)),
+            *(
+                request.epoch,
+                request.state and request.state.value,
+                request.reason and escape_surrogates(request.reason),
+            ),
             *(request.owner, request.started_at, request.ended_at, request.total, request.done),
             *(request.run, request.epoch),
         )
 
     def _pause(self, request: PauseRun) -> bool:
-        """The time is in the encoded record. With a new column, nodes of earlier builds could not share the file."""
+        """The time is in the encoded record. With a new column, nodes of version 0.1.0 could not share the file."""
         for (created,) in self._select(f"SELECT created FROM runs WHERE run = ? AND {IS_OPEN}", request.run):
-            changed = wire.encode(paused(wire.decode(RunRecord, created), request.at))
+            changed = wire.encode(with_pause(wire.decode(RunRecord, created), request.at))
             return self._change("UPDATE runs SET created = ? WHERE run = ?", changed, request.run)
         return False
 
@@ -348,7 +352,7 @@ class _Session:
         is_changed = self._change(
             f"UPDATE runs SET stop = ?, stop_reason = ? WHERE run = ? AND {IS_OPEN}"
             f" AND stop IN ({', '.join('?' * len(lower))})",
-            *(request.stop.value, spelled_out(request.reason), request.run, *lower),
+            *(request.stop.value, escape_surrogates(request.reason), request.run, *lower),
         )
         return is_changed or bool(self._select(f"SELECT 1 FROM runs WHERE run = ? AND {IS_OPEN}", request.run))
 
@@ -358,8 +362,8 @@ class _Session:
         data = wire.encode(batch, is_sound=True)
         if self._change("INSERT INTO log VALUES (?, ?, ?) ON CONFLICT DO NOTHING", batch.run, batch.seq, data):
             return True
-        ((present,),) = self._select("SELECT batch FROM log WHERE run = ? AND seq = ?", batch.run, batch.seq)
-        return wire.decode(Batch, present).token == batch.token
+        ((existing,),) = self._select("SELECT batch FROM log WHERE run = ? AND seq = ?", batch.run, batch.seq)
+        return wire.decode(Batch, existing).token == batch.token
 
     def _read_log(self, request: ReadLog) -> tuple[Batch, ...]:
         rows = self._connection.execute(
@@ -373,12 +377,12 @@ class _Session:
             if size_bytes >= request.max_bytes:
                 rows.close()
                 break
-        return as_asked(found, request)
+        return log_answer(found, request)
 
     def _put_blob(self, run: RunId, key: str, data: bytes) -> bool:
         check_blob(key, data)
         if data:
-            self._check_room(key)
+            self._check_free_space(key)
         return self._change(
             "INSERT INTO blobs VALUES (?, ?, ?) ON CONFLICT (run, key) DO UPDATE SET data = excluded.data",
             run,
@@ -386,24 +390,24 @@ class _Session:
             data,
         )
 
-    def _check_room(self, key: str) -> None:
+    def _check_free_space(self, key: str) -> None:
         """Raises Refusal if this is the key of a part, and the disk has no room for the rest of its value."""
         if not (needed_bytes := parts.bytes_from(key)):
             return
         path = self._select("PRAGMA database_list")[0][2]
         disk = os.statvfs(path)
         unused_bytes = self._select("PRAGMA freelist_count")[0][0] * self._select("PRAGMA page_size")[0][0]
-        room_bytes = max(0, disk.f_bavail * disk.f_frsize + unused_bytes - _SPARE_BYTES)
-        if needed_bytes > room_bytes:
+        free_bytes = max(0, disk.f_bavail * disk.f_frsize + unused_bytes - _RESERVED_BYTES)
+        if needed_bytes > free_bytes:
             raise Refusal(
-                f"it needs {needed_bytes} bytes in the store {path}, whose disk has room for {room_bytes}; make room, "
+                f"it needs {needed_bytes} bytes in the store {path}, whose disk has room for {free_bytes}; make room, "
                 "for example with meshflow gc"
             )
 
     def _copy_blob(self, request: CopyBlob) -> bool:
         if request.run == request.source:
             return bool(self._select("SELECT 1 FROM blobs WHERE run = ? AND key = ?", request.run, request.key))
-        self._check_room(request.key)
+        self._check_free_space(request.key)
         return self._change(
             "INSERT INTO blobs SELECT ?, key, data FROM blobs WHERE run = ? AND key = ?"
             " ON CONFLICT (run, key) DO UPDATE SET data = excluded.data",
@@ -413,7 +417,7 @@ class _Session:
     def _write_output(self, request: WriteOutput) -> bool:
         self._change(
             "INSERT INTO output VALUES (?, ?, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING",
-            *(request.run, spelled_out(request.task), request.attempt, request.stream, request.offset),
+            *(request.run, escape_surrogates(request.task), request.attempt, request.stream, request.offset),
             *(request.at, request.data),
         )
         return True
@@ -431,13 +435,13 @@ class _Session:
         return self._change(
             "INSERT INTO nodes (node, address, seen_at, name) VALUES (?, ?, ?, ?) ON CONFLICT (node) DO UPDATE"
             " SET address = excluded.address, seen_at = excluded.seen_at, name = excluded.name",
-            *(entry.node, entry.address, entry.seen_at, spelled_out(entry.name)),
+            *(entry.node, entry.address, entry.seen_at, escape_surrogates(entry.name)),
         )
 
 
 def _row(record: RunRecord) -> list[object]:
     texts = {"state": record.state.value, "stop": record.stop.value, "created": wire.encode(record)}
-    texts |= {name: spelled_out(getattr(record, name)) for name in ("reason", "stop_reason")}
+    texts |= {name: escape_surrogates(getattr(record, name)) for name in ("reason", "stop_reason")}
     return [texts[name] if name in texts else getattr(record, name) for name in _COLUMNS]
 
 

@@ -24,8 +24,8 @@ from meshflow.store.document import (
     path_to_get,
     values_to_add,
 )
-from meshflow.store.rules import LARGE_BYTES, TOKENS_KEPT
-from meshflow.store.values import Kept
+from meshflow.store.rules import LARGE_BYTES, MAX_TOKENS
+from meshflow.store.values import LargeValueRef
 
 _INLINE, _LARGE_PICKLED, _LARGE_BYTES = b"p", b"P", b"B"
 _REFERENCE_BYTES = 8
@@ -43,7 +43,7 @@ class _Field(Struct, frozen=False):
 
 class SqliteDocuments:
     """Performs the requests about documents, within the transaction that the owner of this object has begun.
-    `write_back` must be called before the commit, and `forget` after it."""
+    `write_back` must be called before the commit, and `clear_cache` after it."""
 
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._connection = connection
@@ -67,9 +67,9 @@ class SqliteDocuments:
         if not self._exists(run):
             raise no_document(run)
         if not path:
-            return True, self._fetched(self._section(run, request.section))
+            return True, self._load_large_values(self._section(run, request.section))
         exists, value = find(self._field(run, request.section, path[0]).tree, path)
-        return exists, self._fetched(value)
+        return exists, self._load_large_values(value)
 
     def set(self, request: SetFields) -> bool:
         """Answer SetFields.
@@ -103,7 +103,7 @@ class SqliteDocuments:
         extend(field.tree, path, values)
         if values:
             field.is_changed = True
-            self._remember(run, request.token)
+            self._record_token(run, request.token)
         return True
 
     def copy(self, request: CopyDocument) -> bool:
@@ -114,17 +114,17 @@ class SqliteDocuments:
         cursor = self._connection.execute("INSERT INTO documents VALUES (?) ON CONFLICT DO NOTHING", (run,))
         if cursor.rowcount:
             for key, value in self._section(source, "data").items():
-                self._fields[run, "data", key] = _Field({key: self._duplicated(run, value)}, {}, is_changed=True)
+                self._fields[run, "data", key] = _Field({key: self._copy_tree(run, value)}, {}, is_changed=True)
         return True
 
     def remove(self, run: RunId) -> bool:
         """Remove a document with all its data."""
-        is_there = self.take_out(run)
+        existed = self.unlink(run)
         for table in ("fields", "large_values", "tokens"):
             self._connection.execute(f"DELETE FROM {table} WHERE run = ?", (run,))
-        return is_there
+        return existed
 
-    def take_out(self, run: RunId) -> bool:
+    def unlink(self, run: RunId) -> bool:
         """Make a document unreachable. The caller must remove its data."""
         for key in [key for key in self._fields if key[0] == run]:
             del self._fields[key]
@@ -136,7 +136,7 @@ class SqliteDocuments:
             if field.is_changed:
                 self._write(run, section, key, field)
 
-    def forget(self) -> None:
+    def clear_cache(self) -> None:
         """Drop the cached data, because another process may change it from now on."""
         self._fields.clear()
 
@@ -159,7 +159,11 @@ class SqliteDocuments:
     def _section(self, run: RunId, section: str) -> Tree:
         rows = self._select("SELECT key FROM fields WHERE run = ? AND section = ? ORDER BY rowid", run, section)
         keys: dict[object, None] = dict.fromkeys(key for (key,) in rows)
-        keys.update(dict.fromkeys(key for of, among, key in self._fields if (of, among) == (run, section)))
+        keys.update(
+            dict.fromkeys(
+                key for field_run, field_section, key in self._fields if (field_run, field_section) == (run, section)
+            )
+        )
         tree: Tree = {}
         for key in keys:
             tree.update(self._field(run, section, str(key)).tree)
@@ -168,42 +172,42 @@ class SqliteDocuments:
     def _read(self, key: str, row: object) -> _Field:
         assert isinstance(row, bytes), f"field {key!r} is {row!r}"
         stored: dict[int, None] = {}
-        return _Field({key: _restored(wire.decode_value(row), stored)}, stored)
+        return _Field({key: _decode_tree(wire.decode_value(row), stored)}, stored)
 
     def _write(self, run: RunId, section: str, key: str, field: _Field) -> None:
         used: dict[int, None] = {}
-        value = wire.encode_value(self._shelved(run, field.tree[key], used))
+        value = wire.encode_value(self._encode_tree(run, field.tree[key], used))
         self._connection.execute(
             "INSERT INTO fields VALUES (?, ?, ?, ?)"
             " ON CONFLICT (run, section, key) DO UPDATE SET value = excluded.value",
             (run, section, key, value),
         )
-        gone = [(reference,) for reference in field.stored if reference not in used]
-        self._connection.executemany("DELETE FROM large_values WHERE id = ?", gone)
+        unused = [(reference,) for reference in field.stored if reference not in used]
+        self._connection.executemany("DELETE FROM large_values WHERE id = ?", unused)
 
-    def _remember(self, run: RunId, token: str) -> None:
+    def _record_token(self, run: RunId, token: str) -> None:
         ((latest,),) = self._select("SELECT coalesce(max(number), 0) FROM tokens WHERE run = ?", run)
         assert isinstance(latest, int)
         self._connection.execute("INSERT INTO tokens VALUES (?, ?, ?)", (run, latest + 1, token))
-        oldest = latest + 1 - TOKENS_KEPT
+        oldest = latest + 1 - MAX_TOKENS
         self._connection.execute("DELETE FROM tokens WHERE run = ? AND number <= ?", (run, oldest))
 
     # --- trees ---
 
-    def _shelved(self, run: RunId, tree: object, used: dict[int, None]) -> object:
+    def _encode_tree(self, run: RunId, tree: object, used: dict[int, None]) -> object:
         """The stored form of a tree. Large values that are not in the store yet are added."""
         match tree:
             case dict():
-                return {name: self._shelved(run, item, used) for name, item in tree.items()}
+                return {name: self._encode_tree(run, item, used) for name, item in tree.items()}
             case list():
-                return [self._shelved(run, item, used) for item in tree]
+                return [self._encode_tree(run, item, used) for item in tree]
             case Pickled(data) if len(data) > LARGE_BYTES:
                 return _reference(_LARGE_PICKLED, self._put_large(run, data), used)
             case Pickled(data):
                 return Pickled(_INLINE + data)
             case bytes() if len(tree) > LARGE_BYTES:
                 return _reference(_LARGE_BYTES, self._put_large(run, tree), used)
-            case Kept(reference=int(reference), is_pickled=is_pickled):
+            case LargeValueRef(reference=int(reference), is_pickled=is_pickled):
                 return _reference(_LARGE_PICKLED if is_pickled else _LARGE_BYTES, reference, used)
             case _:
                 return tree
@@ -213,32 +217,32 @@ class SqliteDocuments:
         assert cursor.lastrowid is not None
         return cursor.lastrowid
 
-    def _duplicated(self, run: RunId, tree: object) -> object:
+    def _copy_tree(self, run: RunId, tree: object) -> object:
         """A copy of the tree. Its large values are copied for `run`."""
         match tree:
             case dict():
-                return {name: self._duplicated(run, item) for name, item in tree.items()}
+                return {name: self._copy_tree(run, item) for name, item in tree.items()}
             case list():
-                return [self._duplicated(run, item) for item in tree]
-            case Kept(reference=reference, is_pickled=is_pickled):
+                return [self._copy_tree(run, item) for item in tree]
+            case LargeValueRef(reference=reference, is_pickled=is_pickled):
                 cursor = self._connection.execute(
                     "INSERT INTO large_values (run, data) SELECT ?, data FROM large_values WHERE id = ?",
                     (run, reference),
                 )
                 if not cursor.rowcount:
                     raise PeerError(f"a field names a large value that is not there: {reference!r}")
-                return Kept(cursor.lastrowid, is_pickled)
+                return LargeValueRef(cursor.lastrowid, is_pickled)
             case _:
                 return tree
 
-    def _fetched(self, tree: object) -> object:
+    def _load_large_values(self, tree: object) -> object:
         """A copy of the tree with all large values in it."""
         match tree:
             case dict():
-                return {name: self._fetched(item) for name, item in tree.items()}
+                return {name: self._load_large_values(item) for name, item in tree.items()}
             case list():
-                return [self._fetched(item) for item in tree]
-            case Kept(reference=reference, is_pickled=is_pickled):
+                return [self._load_large_values(item) for item in tree]
+            case LargeValueRef(reference=reference, is_pickled=is_pickled):
                 for (data,) in self._select("SELECT data FROM large_values WHERE id = ?", reference):
                     if isinstance(data, bytes):
                         return Pickled(data) if is_pickled else data
@@ -252,18 +256,18 @@ def _reference(kind: bytes, reference: int, used: dict[int, None]) -> Pickled:
     return Pickled(kind + reference.to_bytes(_REFERENCE_BYTES, "big"))
 
 
-def _restored(tree: object, stored: dict[int, None]) -> object:
-    """The tree for a stored form, with a Kept for each large value. The large values are added to `stored`."""
+def _decode_tree(tree: object, stored: dict[int, None]) -> object:
+    """The tree for a stored form, with a LargeValueRef for each large value. The large values are added to `stored`."""
     match tree:
         case dict():
-            return {name: _restored(item, stored) for name, item in tree.items()}
+            return {name: _decode_tree(item, stored) for name, item in tree.items()}
         case list():
-            return [_restored(item, stored) for item in tree]
+            return [_decode_tree(item, stored) for item in tree]
         case Pickled(data) if data[:1] == _INLINE:
             return Pickled(data[1:])
         case Pickled(data):
             reference = int.from_bytes(data[1:], "big")
             stored[reference] = None
-            return Kept(reference, is_pickled=data[:1] == _LARGE_PICKLED)
+            return LargeValueRef(reference, is_pickled=data[:1] == _LARGE_PICKLED)
         case _:
             return tree

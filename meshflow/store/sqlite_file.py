@@ -6,7 +6,7 @@ Invariants:
 2. A file of another program, a damaged file, or a file of a later MeshFlow is refused and not changed.
 3. The version of the schema is `PRAGMA user_version`. It only increases, by one migration at a time, in one
    transaction.
-4. The column `start_at` and its index do not count as a version, so that nodes of earlier builds can share the file.
+4. The column `start_at` and its index do not count as a version, so that nodes of version 0.1.0 can share the file.
    These leave the column empty, which only makes a run count as due.
 """
 
@@ -21,7 +21,7 @@ from meshflow.errors import PeerError, StoreError, StoreUnavailable
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.store.host_file import check_host
-from meshflow.store.lock_holder import blocker
+from meshflow.store.lock_holder import describe_lock_holders
 from meshflow.store.rules import OPEN_STATES
 
 _APPLICATION_ID = 0x4D455346  # "MESF"; distinguishes a store from the files of other programs
@@ -62,15 +62,15 @@ MIGRATIONS: tuple[tuple[str, ...], ...] = (
 )
 """The statements that convert each version of the schema to the next one. A released migration is never changed."""
 
-_OLDEST = 3, 24
+_MIN_SQLITE_VERSION = 3, 24
 """The first version of SQLite with `ON CONFLICT (...) DO UPDATE`. Versions before 3.35 need the columns."""
 
-_WAL_KEPT_BYTES = 64 * 1024 * 1024
+_MAX_WAL_BYTES = 64 * 1024 * 1024
 """The maximum size of the write-ahead log after a checkpoint. The log may become larger during a long read."""
 
-_SAYS_NO = 11, 26  # SQLITE_CORRUPT, SQLITE_NOTADB
+_CORRUPT = 11, 26  # SQLITE_CORRUPT, SQLITE_NOTADB
 _BLOCKED = 5, 6, 15  # SQLITE_BUSY, SQLITE_LOCKED, SQLITE_PROTOCOL
-_WHAT_TO_DO = {
+_ADVICE = {
     5: "another process has been writing to it for too long",  # SQLITE_BUSY
     6: "another process has been writing to it for too long",  # SQLITE_LOCKED
     8: "it cannot be written to; check the permissions of the file and of its folder",  # SQLITE_READONLY
@@ -83,14 +83,14 @@ _WHAT_TO_DO = {
 def store_error(path: Path, problem: sqlite3.Error) -> StoreError:
     """The error of the store that corresponds to an error of SQLite: StoreUnavailable, unless a retry is pointless."""
     code = getattr(problem, "sqlite_errorcode", 0) & 0xFF  # The upper bits contain details.
-    if code in _SAYS_NO:
+    if code in _CORRUPT:
         return StoreError(
             f"{path} is not a usable store ({problem}); restore it from a backup, "
             f"or save what can be saved with `sqlite3 {path} .recover`, and move it away to start with an empty one"
         )
     if isinstance(problem, sqlite3.OperationalError):
-        why = f"{_WHAT_TO_DO.get(code, problem)} ({problem}){blocker(path) if code in _BLOCKED else ''}"
-        return StoreUnavailable(f"the store {path} cannot be used now: {why}")
+        reason = f"{_ADVICE.get(code, problem)} ({problem}){describe_lock_holders(path) if code in _BLOCKED else ''}"
+        return StoreUnavailable(f"the store {path} cannot be used now: {reason}")
     return StoreError(f"the store {path} refused a request: {problem}")
 
 
@@ -104,7 +104,7 @@ def connect(path: Path, busy_s: float, migrations: Sequence[Sequence[str]] = MIG
         StoreError: it is not a store, damaged, from a later version of MeshFlow, or from another host; or SQLite is too
             old.
     """
-    if sqlite3.sqlite_version_info < _OLDEST:
+    if sqlite3.sqlite_version_info < _MIN_SQLITE_VERSION:
         raise StoreError(
             f"this Python has SQLite {sqlite3.sqlite_version}, and the embedded store needs 3.24 or later; "
             "use a newer Python, or MongoDB (store.url)"
@@ -149,7 +149,7 @@ def _prepare(
     connection.execute("PRAGMA synchronous = FULL")
     # Some builds overwrite all freed pages. Other writers would wait for this as long as it took to write them.
     connection.execute("PRAGMA secure_delete = FAST")
-    connection.execute(f"PRAGMA journal_size_limit = {_WAL_KEPT_BYTES}")
+    connection.execute(f"PRAGMA journal_size_limit = {_MAX_WAL_BYTES}")
     if version < len(migrations):
         _migrate(connection, path, migrations)
     if not _has_start_times(connection):

@@ -23,7 +23,7 @@ from meshflow.store.rules import SWEEP_BYTES, SWEEP_ROWS, dag_runs_of
 from meshflow.store.sqlite_document import SqliteDocuments
 from meshflow.store.sqlite_file import IS_OPEN
 
-_LOOKED_AT = 1000
+_SCAN_BATCH = 1000
 """The number of runs that one search for orphans checks, in about 20 ms."""
 
 _VACUUMED_PAGES = 2048
@@ -31,7 +31,7 @@ _VACUUMED_PAGES = 2048
 
 _INCREMENTAL = 2  # the answer of PRAGMA auto_vacuum
 
-_PARTS = (
+_TABLES = (
     ("log", "rowid", "batch", "run DESC, seq DESC"),
     ("output", "rowid", "data", "run"),
     ("blobs", "rowid", "data", "run"),
@@ -54,7 +54,7 @@ class SqliteRemovals:
         statement = f"DELETE FROM runs WHERE run = ? AND NOT {IS_OPEN} AND ended_at IS coalesce(?, ended_at)"
         if run != workflow_of(run) or not self._change(statement, run, ended_at):
             return False
-        self._condemn(run)
+        self._mark_removed(run)
         return True
 
     def remove_output(self, run: RunId) -> bool:
@@ -69,18 +69,18 @@ class SqliteRemovals:
     def remove_orphans(self, request: RemoveOrphans) -> str:
         """Answer RemoveOrphans."""
         position = request.after
-        for _ in range(_LOOKED_AT):
-            ahead = [
+        for _ in range(_SCAN_BATCH):
+            next_runs = [
                 self._select(f"SELECT min(run) FROM {table} WHERE run >= ?", position)[0][0]
                 for table in ("log", "output", "blobs", "runs")
             ]
-            found = [run for run in ahead if run is not None]
+            found = [run for run in next_runs if run is not None]
             if not found:
                 return ""
             run = workflow_of(RunId(min(found)))
             position = _end_of(run)
             if run != KEYSPACE:
-                self._judge(run, request)
+                self._check_orphan(run, request)
         return position
 
     def sweep(self) -> Swept:
@@ -89,7 +89,7 @@ class SqliteRemovals:
         while row_count < SWEEP_ROWS and size_bytes < SWEEP_BYTES:
             entries = self._select("SELECT run, kind FROM removals WHERE kind <> 'orphan' LIMIT 1")
             if not entries:
-                return Swept(row_count, size_bytes, row_count == 0 and self._give_space_back())
+                return Swept(row_count, size_bytes, row_count == 0 and self._vacuum())
             run, kind = entries[0]
             if kind == "all" and self._select("SELECT 1 FROM runs WHERE run = ?", run):
                 # A submission has completed after all, although its client no longer waits.
@@ -112,13 +112,13 @@ class SqliteRemovals:
     def _change(self, statement: str, *parameters: object) -> bool:
         return self._connection.execute(statement, parameters).rowcount > 0
 
-    def _condemn(self, run: RunId) -> None:
-        self._documents.take_out(run)
+    def _mark_removed(self, run: RunId) -> None:
+        self._documents.unlink(run)
         # Sweeps remove the records of dag runs, but open ones must go now, because a node might claim them.
         self._change(f"DELETE FROM runs WHERE run >= ? AND run < ? AND {IS_OPEN}", run, _end_of(run))
         self._change("INSERT INTO removals VALUES (?, 'all', 0) ON CONFLICT (run) DO UPDATE SET kind = 'all'", run)
 
-    def _judge(self, run: RunId, request: RemoveOrphans) -> None:
+    def _check_orphan(self, run: RunId, request: RemoveOrphans) -> None:
         """Note a run with rows but without a record. If it was noted long enough ago, remove it."""
         entries = self._select("SELECT kind, noted_at FROM removals WHERE run = ?", run)
         is_noted = bool(entries) and entries[0][0] == "orphan"
@@ -126,13 +126,13 @@ class SqliteRemovals:
             if is_noted:
                 self._change("DELETE FROM removals WHERE run = ?", run)
         elif is_noted and entries[0][1] < request.noted_before:
-            self._condemn(run)
+            self._mark_removed(run)
         else:
             self._change("INSERT INTO removals VALUES (?, 'orphan', ?) ON CONFLICT DO NOTHING", run, request.at)
 
     def _remove_part(self, run: RunId, kind: str, max_rows: int, max_bytes: int) -> list[int]:
         """Remove rows of one table. Returns their sizes; empty if the run has no rows left."""
-        for table, key, data, order in _PARTS:
+        for table, key, data, order in _TABLES:
             if kind == "output" and table != "output":
                 continue
             rows = self._connection.execute(
@@ -154,7 +154,7 @@ class SqliteRemovals:
                 return sizes
         return []
 
-    def _give_space_back(self) -> bool:
+    def _vacuum(self) -> bool:
         """Remove free pages from the end of the file. Returns whether none are left. This is also true if the file was
         created without support for it."""
         if self._select("PRAGMA auto_vacuum")[0][0] != _INCREMENTAL:

@@ -25,7 +25,7 @@ from meshflow.protocol.requests import Answer, Request
 from meshflow.store import frames
 from meshflow.store.base import BUSY_S, Asks
 from meshflow.store.process_start import Child, take_child
-from meshflow.store.remote import without_refused
+from meshflow.store.remote import perform_valid
 
 
 class StoreProcess:
@@ -44,7 +44,7 @@ class StoreProcess:
 
     def perform(self, requests: Sequence[Request]) -> list[Answer]:
         """See `SqliteStore.perform`."""
-        return without_refused(lambda rest: self.perform_asks([(rest, ())])[0], requests)
+        return perform_valid(lambda rest: self.perform_asks([(rest, ())])[0], requests)
 
     def perform_asks(self, asks: Asks) -> list[list[Answer]]:
         """See `SqliteStore.perform_asks`."""
@@ -100,10 +100,10 @@ class StoreProcess:
         except BaseException:  # After Ctrl-C, the next batch would get the answers of this one.
             self._kill()
             raise
-        answered = wire.decode(StoreAnswers, body)
-        if answered.error:
-            raise frames.ERRORS[answered.number](answered.error)
-        return frames.divided(answered.answers, counts)
+        reply = wire.decode(StoreAnswers, body)
+        if reply.error:
+            raise frames.ERRORS[reply.number](reply.error)
+        return frames.split_by_counts(reply.answers, counts)
 
     def _kill(self) -> None:
         if self._child is not None:
@@ -114,5 +114,5 @@ class StoreProcess:
 
 def _frame(asks: Asks) -> frames.Frame:
     lists = [requests for ask in asks for requests in ask]
-    together = StoreAsk(0, tuple([each for requests in lists for each in requests]))
-    return [len(requests) for requests in lists], wire.encode(together, is_sound=True)
+    combined = StoreAsk(0, tuple([each for requests in lists for each in requests]))
+    return [len(requests) for requests in lists], wire.encode(combined, is_sound=True)

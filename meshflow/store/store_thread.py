@@ -55,10 +55,10 @@ _MAX_GROUP = 512
 lock."""
 
 _FIRST_PAUSE_S = 0.1
-_LONGEST_PAUSE_S = 2.0
-_SOON_S = 0.5
+_MAX_PAUSE_S = 2.0
+_QUICK_CLOSE_S = 0.5
 
-_NOT_NEEDED = (
+_DISPOSABLE = (
     *(LoadRun, ListRuns, ReadLog, GetBlob, GetField, ReadOutput, ListNodes),
     *(RegisterNode, ForgetNode, CreateScheduled, RemoveRun, RemoveOrphans, RemoveNodes, Sweep),
 )
@@ -68,7 +68,7 @@ Refuse = Callable[[str], None]
 _Finish = Callable[[], list[list[Answer]]]
 
 
-class _Asked(Struct):
+class _Submission(Struct):
     requests: Sequence[Request]
     reply: Reply
     refuse: Refuse | None
@@ -81,18 +81,18 @@ def _is_needed(request: Request) -> bool:
     the same work for the mesh, nor on a claim without further entries in the log, because the next claim follows."""
     if isinstance(request, Append):
         return not all(isinstance(entry, Claimed) for entry in request.batch.entries)
-    return not isinstance(request, _NOT_NEEDED)
+    return not isinstance(request, _DISPOSABLE)
 
 
-def _answers(store: Store, group: Sequence[_Asked]) -> list[list[Answer]]:
+def _answers(store: Store, group: Sequence[_Submission]) -> list[list[Answer]]:
     """The answers for each of these. Only a store with transactions saves time by going on with further requests."""
-    if any(asked.then for asked in group) and (perform_asks := getattr(store, "perform_asks", None)):
-        return list(perform_asks([(asked.requests, asked.then) for asked in group]))
-    answers = iter(store.perform([request for asked in group for request in asked.requests]))
-    return [list(islice(answers, len(asked.requests))) for asked in group]
+    if any(submission.then for submission in group) and (perform_asks := getattr(store, "perform_asks", None)):
+        return list(perform_asks([(submission.requests, submission.then) for submission in group]))
+    answers = iter(store.perform([request for submission in group for request in submission.requests]))
+    return [list(islice(answers, len(submission.requests))) for submission in group]
 
 
-class Storage:
+class StoreThread:
     """Sends requests to a store without blocking the loop. `open_store` is called in the store's thread, at the start
     and after problems. `on_state` gets the reason when the store stops answering, and an empty text when it answers
     again."""
@@ -103,14 +103,14 @@ class Storage:
         self._open_store = open_store
         self._loop = loop
         self._on_state = on_state
-        self._queue: deque[_Asked] = deque()
+        self._queue: deque[_Submission] = deque()
         self._has_work = threading.Condition()
         self._is_closing = False
-        self._in_work: list[_Asked] = []
-        self._line: socket | None = None
-        """The socket on which the loop waits for the answers to `_in_work`; None: it does not wait."""
+        self._in_flight: list[_Submission] = []
+        self._socket: socket | None = None
+        """The socket on which the loop waits for the answers to `_in_flight`; None: it does not wait."""
         self._finish: _Finish | None = None
-        """Returns the answers to `_in_work`, if the loop has begun it."""
+        """Returns the answers to `_in_flight`, if the loop has begun it."""
         self._is_idle = False
         """Whether the thread waits for work, so that the loop may use the store."""
         self._store: Store | None = None
@@ -126,7 +126,7 @@ class Storage:
     def ask_all(self, asks: Iterable[tuple[Sequence[Request], Reply, Refuse | None, Sequence[Request]]]) -> None:
         """Send several requests together, so that they share one commit."""
         with self._has_work:
-            self._queue += [_Asked(*each) for each in asks]
+            self._queue += [_Submission(*each) for each in asks]
             self._begin()
 
     @property
@@ -134,14 +134,16 @@ class Storage:
         """Whether no data would be lost if the waiting requests were never performed."""
         with self._has_work:
             return not any(
-                _is_needed(request) for asked in (*self._queue, *self._in_work) for request in asked.requests
+                _is_needed(request)
+                for submission in (*self._queue, *self._in_flight)
+                for request in submission.requests
             )
 
     def close(self, timeout_s: float) -> None:
         """Perform the waiting requests, for at most `timeout_s`, and close the store. If nothing depends on them, the
         wait for a store that does not answer is shorter."""
         if self.is_safe:
-            timeout_s = min(timeout_s, _SOON_S)
+            timeout_s = min(timeout_s, _QUICK_CLOSE_S)
         with self._has_work:
             self._is_closing = True
             self._stop_waiting()
@@ -153,36 +155,36 @@ class Storage:
     def _run(self) -> None:
         pause_s = _FIRST_PAUSE_S
         while (group := self._next_group()) is not None:
-            left, problem = self._commit(group)
+            unanswered, problem = self._commit(group)
             del group  # The group may contain large values, and the next one may arrive much later.
-            if not left:
+            if not unanswered:
                 pause_s = _FIRST_PAUSE_S
                 continue
-            self._put_back(left, problem)
-            del left
+            self._requeue(unanswered, problem)
+            del unanswered
             with self._has_work:
                 if not self._is_closing:
                     self._has_work.wait(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            pause_s = min(2 * pause_s, _MAX_PAUSE_S)
         if self._store is not None:
             self._store.close()
 
-    def _next_group(self) -> list[_Asked] | None:
+    def _next_group(self) -> list[_Submission] | None:
         with self._has_work:
-            self._in_work, self._is_idle = [], True
-            while self._line is not None or not (self._queue or self._in_work or self._is_closing):
+            self._in_flight, self._is_idle = [], True
+            while self._socket is not None or not (self._queue or self._in_flight or self._is_closing):
                 self._has_work.wait()
             self._is_idle = False
-            return self._in_work or self._take_group() or None
+            return self._in_flight or self._take_group() or None
 
-    def _take_group(self) -> list[_Asked]:
-        self._in_work, count = [], 0
-        while self._queue and (not self._in_work or count + len(self._queue[0].requests) <= _MAX_GROUP):
-            self._in_work.append(self._queue.popleft())
-            count += len(self._in_work[-1].requests)
-        return self._in_work
+    def _take_group(self) -> list[_Submission]:
+        self._in_flight, count = [], 0
+        while self._queue and (not self._in_flight or count + len(self._queue[0].requests) <= _MAX_GROUP):
+            self._in_flight.append(self._queue.popleft())
+            count += len(self._in_flight[-1].requests)
+        return self._in_flight
 
-    def _commit(self, group: list[_Asked]) -> tuple[list[_Asked], str]:
+    def _commit(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
         """Perform a group of requests. Returns the ones without an answer, and the reason."""
         try:
             if self._store is None:
@@ -203,27 +205,27 @@ class Storage:
         self._call(self._answer, group, answers)
         return [], ""
 
-    def _commit_each(self, group: list[_Asked]) -> tuple[list[_Asked], str]:
-        for index, asked in enumerate(group):
-            left, problem = self._commit([asked])
-            if left:
+    def _commit_each(self, group: list[_Submission]) -> tuple[list[_Submission], str]:
+        for index, submission in enumerate(group):
+            unanswered, problem = self._commit([submission])
+            if unanswered:
                 return group[index:], problem
         return [], ""
 
-    def _put_back(self, group: list[_Asked], problem: str) -> None:
-        refused = [asked for asked in group if asked.refuse is not None]
+    def _requeue(self, group: list[_Submission], problem: str) -> None:
+        refused = [submission for submission in group if submission.refuse is not None]
         with self._has_work:
-            self._queue.extendleft(reversed([asked for asked in group if asked.refuse is None]))
-            refused += [asked for asked in self._queue if asked.refuse is not None]
-            self._queue = deque(asked for asked in self._queue if asked.refuse is None)
+            self._queue.extendleft(reversed([submission for submission in group if submission.refuse is None]))
+            refused += [submission for submission in self._queue if submission.refuse is not None]
+            self._queue = deque(submission for submission in self._queue if submission.refuse is None)
             if self._is_closing:
                 self._queue.clear()
         self._call(self._refuse, refused, problem)
 
     def _call(
         self,
-        callback: Callable[[list[_Asked], list[list[Answer]]], None] | Callable[[list[_Asked], str], None],
-        group: list[_Asked],
+        callback: Callable[[list[_Submission], list[list[Answer]]], None] | Callable[[list[_Submission], str], None],
+        group: list[_Submission],
         outcome: list[list[Answer]] | str,
     ) -> None:
         try:
@@ -236,38 +238,38 @@ class Storage:
 
     def _begin(self) -> None:
         """Send the next group to an idle store process, or else wake the thread. The caller holds `_has_work`."""
-        if self._is_idle and self._queue and not self._in_work and isinstance(self._store, StoreProcess):
-            self._line, self._finish = self._store.begin([(each.requests, each.then) for each in self._take_group()])
-            if self._line is not None:
-                self._loop.add_reader(self._line.fileno(), self._receive)
-        if self._line is None and (self._queue or self._in_work):
+        if self._is_idle and self._queue and not self._in_flight and isinstance(self._store, StoreProcess):
+            self._socket, self._finish = self._store.begin([(each.requests, each.then) for each in self._take_group()])
+            if self._socket is not None:
+                self._loop.add_reader(self._socket.fileno(), self._receive)
+        if self._socket is None and (self._queue or self._in_flight):
             self._has_work.notify()
 
     def _receive(self) -> None:
         with self._has_work:
-            line, group, finish = self._line, self._in_work, self._finish
-            assert line is not None
+            channel, group, finish = self._socket, self._in_flight, self._finish
+            assert channel is not None
             assert finish is not None
             self._stop_waiting()
-            if has_answers(line):
+            if has_answers(channel):
                 self._finish = None
                 with suppress(MeshflowError):  # The thread repeats the group, and deals with the error.
                     self._loop.call_soon(self._answer, group, finish())  # After earlier answers of the thread.
-                    self._in_work = []
+                    self._in_flight = []
             self._begin()
 
     def _stop_waiting(self) -> None:
-        if self._line is not None:
-            self._loop.remove_reader(self._line.fileno())
-            self._line = None
+        if self._socket is not None:
+            self._loop.remove_reader(self._socket.fileno())
+            self._socket = None
 
-    def _answer(self, group: list[_Asked], answers: list[list[Answer]]) -> None:
+    def _answer(self, group: list[_Submission], answers: list[list[Answer]]) -> None:
         self._on_state("")
-        for asked, mine in zip(group, answers, strict=True):
-            asked.reply(mine)
+        for submission, own_answers in zip(group, answers, strict=True):
+            submission.reply(own_answers)
 
-    def _refuse(self, group: list[_Asked], problem: str) -> None:
+    def _refuse(self, group: list[_Submission], problem: str) -> None:
         self._on_state(problem)
-        for asked in group:
-            if asked.refuse is not None:
-                asked.refuse(problem)
+        for submission in group:
+            if submission.refuse is not None:
+                submission.refuse(problem)

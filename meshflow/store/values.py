@@ -10,7 +10,7 @@ from datetime import UTC, datetime, timedelta
 
 from meshflow.protocol.requests import Pickled
 from meshflow.protocol.structs import Struct
-from meshflow.store.rules import MAX_BYTES, spelled_out
+from meshflow.store.rules import MAX_BYTES, escape_surrogates
 
 MAX_VALUE_LEVELS = 64
 """The maximum number of nested lists and dicts in a value."""
@@ -25,7 +25,7 @@ class Refusal(Exception):
     """The request cannot be performed. The text is the reason, which its sender gets in a Refused."""
 
 
-class Kept(Struct):
+class LargeValueRef(Struct):
     """Represents a large value in a tree. The store keeps the value elsewhere."""
 
     reference: object
@@ -95,7 +95,7 @@ def _native_key(name: object) -> str:
 
 
 def _plain(text: str) -> str:
-    return spelled_out(str.__str__(text))  # The text may be of a subclass with another __str__.
+    return escape_surrogates(str.__str__(text))  # The text may be of a subclass with another __str__.
 
 
 def check_blob(key: str, data: bytes) -> None:
@@ -113,10 +113,10 @@ def _check_size(value: str | bytes) -> None:
         raise Refusal(f"it has {len(value)} bytes, more than {MAX_BYTES}; write it to a file and store its path")
 
 
-def copied(tree: object) -> object:
+def copy_tree(tree: object) -> object:
     """A copy of a tree. Its leaves are shared, because they cannot be changed."""
     if isinstance(tree, dict):
-        return {name: copied(item) for name, item in tree.items()}
+        return {name: copy_tree(item) for name, item in tree.items()}
     if isinstance(tree, list):
-        return [copied(item) for item in tree]
+        return [copy_tree(item) for item in tree]
     return tree

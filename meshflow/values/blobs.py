@@ -29,7 +29,7 @@ from meshflow.protocol.member import Status
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, GetBlob, Refused
 from meshflow.protocol.structs import Struct, field
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.values.exchange import Exchange
 from meshflow.values.large_values import Callback, LargeValues, is_in_parts
@@ -69,7 +69,7 @@ class Blobs:
         node: Node,
         transport: Transport,
         shelf: Shelf,
-        storage: Storage,
+        storage: StoreThread,
         large: LargeValues,
         loop: asyncio.AbstractEventLoop,
     ) -> None:

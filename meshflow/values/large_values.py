@@ -4,7 +4,7 @@ Waiting values count together with the results that wait for an owner (`core/wor
 there is room for all, and the rest goes to the spool. They are read back after the store has accepted the earlier ones.
 
 Invariants:
-1. Values are saved in the order of their arrival, each once. `Storage` decides how often a request to the store is
+1. Values are saved in the order of their arrival, each once. `StoreThread` decides how often a request to the store is
    repeated.
 2. In addition to what `Backlog` allows, at most `_AT_ONCE_BYTES` of them, or a single value, are in memory.
 3. A value in parts (`protocol/parts.py`) stays in its file and waits for no other value. One part of it is in memory.
@@ -24,7 +24,7 @@ from meshflow.protocol import parts
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import Answer, PutBlob, Refused
 from meshflow.protocol.structs import Struct
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 from meshflow.system.memory_file import MemoryFile
 
 INLINE_BYTES = 64 * 1024
@@ -50,7 +50,7 @@ class _Waiting(Struct):
 class LargeValues:
     """Saves values in the store, and limits the memory for the waiting ones."""
 
-    def __init__(self, storage: Storage, backlog: Backlog, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, storage: StoreThread, backlog: Backlog, loop: asyncio.AbstractEventLoop) -> None:
         self._storage = storage
         self._backlog = backlog
         self._loop = loop

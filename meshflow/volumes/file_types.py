@@ -12,8 +12,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, BinaryIO
 
-from meshflow.config.document import FLOAT, POWER, parse_yaml
-from meshflow.config.texts import lookalike, to_text
+from meshflow.config.document import EXPONENT_FLOAT, FLOAT, parse_yaml
+from meshflow.config.texts import ambiguous_encoding, to_text
 from meshflow.errors import UsageError
 
 GROUP = "meshflow.file_types"
@@ -85,7 +85,7 @@ def _save_yaml(value: Any, file: BinaryIO) -> None:
         """Only in double quotes does this end of a line not become a blank."""
         return dumper.represent_scalar("tag:yaml.org,2002:str", text, '"' if "\x85" in text else None)
 
-    Dumper.add_implicit_resolver(FLOAT, POWER, [*"+-0123456789"])
+    Dumper.add_implicit_resolver(FLOAT, EXPONENT_FLOAT, [*"+-0123456789"])
     Dumper.add_representer(str, represent)
     _save_text(yaml.dump(value, Dumper=Dumper, sort_keys=False, allow_unicode=True), file)
 
@@ -107,7 +107,7 @@ def load_legacy_yaml(file: BinaryIO) -> Any:
 def _is_other_encoding(data: bytes) -> bool:
     """Whether these bytes are no UTF-8, even if they are valid as that."""
     is_wide = json.detect_encoding(data).startswith(("utf-16", "utf-32")) and _WIDE_LINE.search(data)
-    return bool(is_wide or lookalike(data))
+    return bool(is_wide or ambiguous_encoding(data))
 
 
 def _save_text(text: str, file: BinaryIO) -> None:

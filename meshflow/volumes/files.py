@@ -6,8 +6,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from meshflow.config.document import naming
-from meshflow.config.texts import BadText, lookalike
+from meshflow.config.document import errors_in_file
+from meshflow.config.texts import BadText, ambiguous_encoding
 from meshflow.errors import UsageError
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import PLAIN, FileType, find_file_type, load_legacy_yaml, type_of_name
@@ -70,7 +70,7 @@ def load_file(ref: FileRef, type: str | FileType | None = None, *, encoding: str
     file_type = _resolve_type(ref.type if type is None else type)
     is_legacy = getattr(ref, "mode", None) is None  # Only references of version 0.1.0 have none.
     load = load_legacy_yaml if file_type.name == "yaml" and is_legacy else file_type.load
-    with Storage(ref.volume).opened(ref) as file, naming(ref.key, Exception):
+    with Storage(ref.volume).opened(ref) as file, errors_in_file(ref.key, Exception):
         return load(file if encoding is None else _in_utf8(file.read(), encoding))
 
 
@@ -83,7 +83,7 @@ def _in_utf8(data: bytes, encoding: str) -> BytesIO:
 
 def _mark_utf8(data: bytes) -> BytesIO:
     """UTF-8 in which no other encoding is guessed."""
-    return BytesIO(BOM_UTF8 + data if lookalike(data) else data)
+    return BytesIO(BOM_UTF8 + data if ambiguous_encoding(data) else data)
 
 
 def _is_array(value: Any) -> bool:

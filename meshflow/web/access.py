@@ -62,7 +62,7 @@ def is_local(host: str) -> bool:
         return host == "localhost"
 
 
-def lasting_token(path: Path) -> str:
+def persistent_token(path: Path) -> str:
     """The token in a file. If there is no such file, it is made with a new token, and only its owner can read it.
 
     Raises:
@@ -111,13 +111,13 @@ class Guard:
             await self._app(scope, receive, send)
             return
         app, path = self._app, scope["path"]
-        why = self._refusal(scope, Headers(scope=scope))
-        if why and path == HEALTH:  # The probe of a container knows neither names nor tokens.
+        refusal = self._refusal(scope, Headers(scope=scope))
+        if refusal and path == HEALTH:  # The probe of a container knows neither names nor tokens.
             scope = {**scope, IS_REFUSED: True}
-        elif why:
-            app = json_response(error_document("denied", 9, why), 403)
+        elif refusal:
+            app = json_response(error_document("denied", 9, refusal), 403)
         elif self._path and path == self._path:
-            app = _below(path, scope["query_string"])
+            app = _redirect_to_folder(path, scope["query_string"])
         elif self._path and path.startswith(f"{self._path}/"):
             path = path.removeprefix(self._path)
             scope = {**scope, "root_path": self._path}
@@ -127,7 +127,7 @@ class Guard:
                 headers = MutableHeaders(scope=message)
                 for name, text in _HEADERS.items():
                     headers.append(name, text)
-                if path == "/" and not why and self._is_among(_in_address(scope)):
+                if path == "/" and not refusal and self._has_token(_query_tokens(scope)):
                     headers.append("Set-Cookie", self._cookie(scope))
             await send(message)
 
@@ -143,11 +143,11 @@ class Guard:
             return f"pages of {origin} may not ask here; behind a proxy, name the page: meshflow web --url URL"
         if scope["method"] not in ("GET", "HEAD") and headers.get("x-meshflow") is None:
             return "a change needs the header X-MeshFlow, which other sites cannot send"
-        if self._token and not self._is_among([*_in_address(scope), *_in_headers(headers)]):
+        if self._token and not self._has_token([*_query_tokens(scope), *_header_tokens(headers)]):
             return "the token is missing or wrong; see the address that 'meshflow web' has printed, or its --token-file"
         return ""
 
-    def _is_among(self, given: Sequence[str]) -> bool:
+    def _has_token(self, given: Sequence[str]) -> bool:
         return bool(self._token) and any(hmac.compare_digest(each.encode(), self._token.encode()) for each in given)
 
     def _cookie(self, scope: Scope) -> str:
@@ -164,17 +164,17 @@ def bracketed(host: str) -> str:
     return f"[{host}]" if host.count(":") > 1 and not host.startswith("[") else host
 
 
-def _below(path: str, query: bytes) -> Response:
+def _redirect_to_folder(path: str, query: bytes) -> Response:
     """The page names its files relative to its address, so this must end in a slash."""
     return RedirectResponse(f"./{quote(path.rpartition('/')[2])}/{'?' if query else ''}{query.decode('latin-1')}")
 
 
-def _in_address(scope: Scope) -> list[str]:
+def _query_tokens(scope: Scope) -> list[str]:
     query = parse_qs(scope["query_string"].decode("latin-1").replace("+", "%2B"))
     return [*query.get("token", ()), *query.get(TOKEN_NAME, ())]
 
 
-def _in_headers(headers: Headers) -> list[str]:
+def _header_tokens(headers: Headers) -> list[str]:
     # One by one, because cookies of several paths may have the same name.
     cookies = [cookie_parser(each) for line in headers.getlist("cookie") for each in line.split(";")]
     own = [text for each in cookies for name, text in each.items() if name.startswith(TOKEN_NAME)]

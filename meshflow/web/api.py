@@ -26,9 +26,9 @@ from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
 from meshflow.web import output, queries
 from meshflow.web.attachments import attachment
-from meshflow.web.changes import News
-from meshflow.web.problems import described
-from meshflow.web.queries import Asked, Look, Site
+from meshflow.web.changes import ChangeFeed
+from meshflow.web.problems import describe_error
+from meshflow.web.queries import Query, QueryContext, QueryRequest
 from meshflow.web.worker import answer_of_worker
 
 if TYPE_CHECKING:
@@ -39,16 +39,16 @@ _COMMAND_S = 120.0
 """The time limit for a worker, because the import of a workflow may take long."""
 _DOWNLOAD_S = 3600.0
 
-_MOST_BODY_BYTES = 1024 * 1024
-_MOST_DEPTH = 64
+_MAX_BODY_BYTES = 1024 * 1024
+_MAX_DEPTH = 64
 """Of lists and objects in a request. Stores hold 100 levels, some of which they need themselves."""
-_MOST_TEXT_CHARS = 4000
-_MOST_NAME_BYTES = 250
+_MAX_TEXT_CHARS = 4000
+_MAX_NAME_BYTES = 250
 """Of a file or a folder, without an ending such as `.py`."""
 
 _JSON = "application/json"
 _EVENTS = "text/event-stream"
-_FRESH = {"Cache-Control": "no-store"}
+_NO_CACHE = {"Cache-Control": "no-store"}
 
 _log = logging.getLogger(__name__)
 
@@ -68,13 +68,13 @@ class Endpoint(NamedTuple):
     """The type of the answer."""
 
 
-class Api(Site):
+class Api(QueryContext):
     """Answers requests for one mesh. `options` are the options of the command line that connect other commands to the
     same mesh."""
 
     def __init__(self, client: "Client", options: Sequence[str] = ()) -> None:
         super().__init__(client)
-        self.news = News(client)
+        self.changes = ChangeFeed(client)
         self._options = options
 
     def routes(self) -> list[Route]:
@@ -87,13 +87,13 @@ class Api(Site):
     def _guarded(self, endpoint: Endpoint) -> Callable[[Request], Awaitable[Response]]:
         async def handler(request: Request) -> Response:
             try:
-                if any(len(text) > _MOST_TEXT_CHARS for text in request.query_params.values()):
-                    raise UsageError(f"a parameter in the address has more than {_MOST_TEXT_CHARS} characters")
+                if any(len(text) > _MAX_TEXT_CHARS for text in request.query_params.values()):
+                    raise UsageError(f"a parameter in the address has more than {_MAX_TEXT_CHARS} characters")
                 return await endpoint.handler(self, request)
             except Exception as problem:
                 if not isinstance(problem, MeshflowError):
                     _log.exception("%s %s has failed", endpoint.method, endpoint.path)
-                return json_response(*described(problem))
+                return json_response(*describe_error(problem))
 
         return handler
 
@@ -107,11 +107,11 @@ def json_response(content: Document, status: int = 200, headers: Mapping[str, st
     return Response(dumps(content), status, headers, _JSON)
 
 
-def _seen(look: Look) -> Callable[["Api", Request], Awaitable[Response]]:
+def _query(query: Query) -> Callable[["Api", Request], Awaitable[Response]]:
     """The answer for a view. The mesh is asked in a thread, because this may take a while."""
 
     async def handler(api: Api, request: Request) -> Response:
-        return await run_in_threadpool(lambda: json_response(look(api, request)))
+        return await run_in_threadpool(lambda: json_response(query(api, request)))
 
     return handler
 
@@ -120,9 +120,9 @@ async def _body(request: Request) -> dict[str, Any]:
     data = bytearray()
     async for part in request.stream():
         data += part
-        if len(data) > _MOST_BODY_BYTES:
-            raise UsageError(f"more than {_MOST_BODY_BYTES} bytes were sent")
-    too_deep = UsageError(f"the request body has more than {_MOST_DEPTH} levels of lists and objects")
+        if len(data) > _MAX_BODY_BYTES:
+            raise UsageError(f"more than {_MAX_BODY_BYTES} bytes were sent")
+    too_deep = UsageError(f"the request body has more than {_MAX_DEPTH} levels of lists and objects")
     try:
         is_own = request.headers.get("content-type") == MEDIA_TYPE
         content = loads(data.decode()) if is_own else json.loads(data or b"{}")
@@ -133,7 +133,7 @@ async def _body(request: Request) -> dict[str, Any]:
     if not isinstance(content, dict):
         raise UsageError("the request body is not a JSON object")
     level: list[Any] = [content]
-    for _ in range(_MOST_DEPTH):
+    for _ in range(_MAX_DEPTH):
         inside = (each for outer in level for each in (outer.values() if isinstance(outer, dict) else outer))
         level = [each for each in inside if isinstance(each, list | dict)]
     if level:
@@ -145,7 +145,7 @@ async def _body(request: Request) -> dict[str, Any]:
 
 
 async def _events(api: Api, request: Request) -> Response:
-    return StreamingResponse(api.news.stream(), media_type=_EVENTS, headers=_FRESH)
+    return StreamingResponse(api.changes.stream(), media_type=_EVENTS, headers=_NO_CACHE)
 
 
 async def _openapi(api: Api, request: Request) -> Response:
@@ -155,7 +155,7 @@ async def _openapi(api: Api, request: Request) -> Response:
 # --- all the output of a run ---
 
 
-async def _chosen_output(api: Api, request: Request) -> tuple["RunHandle", str | None, int | None]:
+async def _output_selection(api: Api, request: Request) -> tuple["RunHandle", str | None, int | None]:
     """The run, the task and the attempt."""
     attempt = request.query_params.get("attempt", "")
     if not re.fullmatch("[0-9]{0,9}", attempt):
@@ -164,26 +164,26 @@ async def _chosen_output(api: Api, request: Request) -> tuple["RunHandle", str |
     return run, request.query_params.get("task") or None, int(attempt) if attempt else None
 
 
-async def _stored(run: "RunHandle", task: str | None, attempt: int | None) -> Iterator[Line]:
+async def _stored_lines(run: "RunHandle", task: str | None, attempt: int | None) -> Iterator[Line]:
     """The first line is read at once, so that an error comes before the answer begins."""
     lines = stored_lines(run, task, attempt)
     return chain(await run_in_threadpool(list, islice(lines, 1)), lines)
 
 
 async def _log_file(api: Api, request: Request) -> Response:
-    run, task, attempt = await _chosen_output(api, request)
+    run, task, attempt = await _output_selection(api, request)
     name = "-".join(filter(None, (run.name, run.id[:8], task)))
     headers = attachment(f"{name}.log", "text/plain; charset=utf-8")
-    return StreamingResponse(output.as_file(await _stored(run, task, attempt), task), headers=headers)
+    return StreamingResponse(output.as_file(await _stored_lines(run, task, attempt), task), headers=headers)
 
 
 async def _lines(api: Api, request: Request) -> Response:
-    run, task, attempt = await _chosen_output(api, request)
+    run, task, attempt = await _output_selection(api, request)
     if request.query_params.get("follow") in ("1", "true") and await run_in_threadpool(lambda: not run.state.is_final):
         events = output.followed_events(run, task, attempt)
     else:
-        events = output.stored_events(run, await _stored(run, task, attempt))
-    return StreamingResponse(events, media_type=_EVENTS, headers=_FRESH)
+        events = output.stored_events(run, await _stored_lines(run, task, attempt))
+    return StreamingResponse(events, media_type=_EVENTS, headers=_NO_CACHE)
 
 
 # --- requests that run code of users ---
@@ -197,7 +197,7 @@ async def _result(api: Api, request: Request) -> Response:
     return await api.in_worker("result", run=await _run_id(api, request), task=request.query_params.get("task", ""))
 
 
-async def _made(api: Api, request: Request) -> Response:
+async def _artifacts(api: Api, request: Request) -> Response:
     return await api.in_worker("made", run=await _run_id(api, request), task=request.query_params.get("task", ""))
 
 
@@ -237,64 +237,67 @@ def _is_name(name: object) -> bool:
     if not isinstance(name, str) or re.search("^-|[\0\ud800-\udfff]", name):
         return False
     data = name.encode()
-    return 0 < len(data) <= _MOST_TEXT_CHARS and max(map(len, data.split(b"/"))) <= _MOST_NAME_BYTES
+    return 0 < len(data) <= _MAX_TEXT_CHARS and max(map(len, data.split(b"/"))) <= _MAX_NAME_BYTES
 
 
-def _ending(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
-    def end(site: Site, asked: Asked) -> Document:
-        run = site.client.run(asked.path_params["run"])
+def _end_run(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
+    def end(site: QueryContext, request: QueryRequest) -> Document:
+        run = site.client.run(request.path_params["run"])
         has_ended = not getattr(run, verb)("asked for on the page")
         return document("ending", run.id, action=verb, has_ended=has_ended)
 
-    return _seen(end)
+    return _query(end)
 
 
-def _pausing(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
-    def change(site: Site, asked: Asked) -> Document:
-        run = site.client.run(asked.path_params["run"])
+def _pause_run(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
+    def change(site: QueryContext, request: QueryRequest) -> Document:
+        run = site.client.run(request.path_params["run"])
         return document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)())
 
-    return _seen(change)
+    return _query(change)
 
 
-def _drain(site: Site, asked: Asked) -> Document:
-    node = asked.path_params["node"]
+def _drain(site: QueryContext, request: QueryRequest) -> Document:
+    node = request.path_params["node"]
     return document("ending", node, target="node", accepted=site.client.stop_node(node))
 
 
-def _turning(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
-    def turn(site: Site, asked: Asked) -> Document:
-        return document("pause", getattr(site.client.schedules, verb)(asked.path_params["schedule"]), action=verb)
+def _pause_schedule(verb: str) -> Callable[[Api, Request], Awaitable[Response]]:
+    def turn(site: QueryContext, request: QueryRequest) -> Document:
+        return document("pause", getattr(site.client.schedules, verb)(request.path_params["schedule"]), action=verb)
 
-    return _seen(turn)
+    return _query(turn)
 
 
 _OF_RUN = {"limit": "the most to be listed"}
 _OF_OUTPUT = {"task": "the name of a task", "attempt": "a number"}
 
 ENDPOINTS = (
-    Endpoint("GET", "/mesh", _seen(queries.mesh), "The mesh: its nodes, what waits, and what needs a person."),
-    Endpoint("GET", "/queues", _seen(queries.queues), "The queues, their nodes, and the runs that wait for them."),
-    Endpoint("POST", "/nodes/{node}/drain", _seen(_drain), "Let a node finish its tasks and leave."),
-    Endpoint("GET", "/runs", _seen(queries.runs), "Runs, newest first.",
+    Endpoint("GET", "/mesh", _query(queries.mesh), "The mesh: its nodes, what waits, and what needs a person."),
+    Endpoint("GET", "/queues", _query(queries.queues), "The queues, their nodes, and the runs that wait for them."),
+    Endpoint("POST", "/nodes/{node}/drain", _query(_drain), "Let a node finish its tasks and leave."),
+    Endpoint("GET", "/runs", _query(queries.runs), "Runs, newest first.",
              {"q": "words that a run has to have", "state": "states, with commas", "workflow": "a name",
               "since": "seconds since 1970", "before": "seconds since 1970, such as `older` of an answer", **_OF_RUN}),
     Endpoint("POST", "/runs", _submit, "Submit a workflow.",
              body={"workflow": "its name", "arguments": "an object with its arguments"}),
-    Endpoint("GET", "/runs/{run}", _seen(queries.run), "A run, why it is in its state, and its dag runs."),
-    Endpoint("GET", "/runs/{run}/tasks", _seen(queries.tasks), "The tasks of a run, and the reasons why they wait.",
+    Endpoint("GET", "/runs/{run}", _query(queries.run), "A run, why it is in its state, and its dag runs."),
+    Endpoint("GET", "/runs/{run}/tasks", _query(queries.tasks), "The tasks of a run, and the reasons why they wait.",
              {"q": "a part of the name", "state": "a state", "offset": "how many to leave out", **_OF_RUN}),
-    Endpoint("GET", "/runs/{run}/task", _seen(queries.task), "A task, why it waits or failed, its attempts.",
+    Endpoint("GET", "/runs/{run}/task", _query(queries.task), "A task, why it waits or failed, its attempts.",
              {"task": "DAG/NAME of the task"}),
-    Endpoint("GET", "/runs/{run}/tasks/{dag}/{task:path}", _seen(queries.task), "The same, with the task in the path."),
-    Endpoint("GET", "/runs/{run}/graph", _seen(queries.graph), "The dags of a run as drawings: boxes and arrows."),
-    Endpoint("GET", "/runs/{run}/timeline", _seen(queries.timeline), "When attempts ran, and where.", _OF_RUN),
-    Endpoint("GET", "/runs/{run}/slots", _seen(queries.slots), "What each slot did, and the time by node and by task."),
-    Endpoint("GET", "/runs/{run}/code", _seen(queries.code), "The submitted files, and the versions of packages."),
-    Endpoint("GET", "/runs/{run}/made", _made, "Results, files, notebooks and the document, as the page shows them.",
+    Endpoint("GET", "/runs/{run}/tasks/{dag}/{task:path}", _query(queries.task),
+             "The same, with the task in the path."),
+    Endpoint("GET", "/runs/{run}/graph", _query(queries.graph), "The dags of a run as drawings: boxes and arrows."),
+    Endpoint("GET", "/runs/{run}/timeline", _query(queries.timeline), "When attempts ran, and where.", _OF_RUN),
+    Endpoint("GET", "/runs/{run}/slots", _query(queries.slots),
+             "What each slot did, and the time by node and by task."),
+    Endpoint("GET", "/runs/{run}/code", _query(queries.code), "The submitted files, and the versions of packages."),
+    Endpoint("GET", "/runs/{run}/made", _artifacts,
+             "Results, files, notebooks and the document, as the page shows them.",
              {"task": "DAG/NAME of a task"}),
     Endpoint("GET", "/runs/{run}/report", _report, "The run as one HTML file.", media="text/html"),
-    Endpoint("GET", "/runs/{run}/logs", _seen(queries.logs), "The last lines that tasks printed.",
+    Endpoint("GET", "/runs/{run}/logs", _query(queries.logs), "The last lines that tasks printed.",
              _OF_OUTPUT | _OF_RUN),
     Endpoint("GET", "/runs/{run}/logs.txt", _log_file, "All lines that tasks printed, as a file.", _OF_OUTPUT,
              media="text/plain"),
@@ -308,13 +311,14 @@ ENDPOINTS = (
     Endpoint("GET", "/runs/{run}/result", _result, "What a run or a task returned.", {"task": "the name of a task"}),
     Endpoint("POST", "/runs/{run}/retry", _retry, "Run again what did not complete.",
              body={"dry_run": "only tell what would run again", "arguments": "changed arguments"}),
-    Endpoint("POST", "/runs/{run}/stop", _ending("stop"), "Start nothing new, and let running tasks end."),
-    Endpoint("POST", "/runs/{run}/cancel", _ending("cancel"), "End a run at once."),
-    Endpoint("POST", "/runs/{run}/pause", _pausing("pause"), "Start no further task until the run is resumed."),
-    Endpoint("POST", "/runs/{run}/resume", _pausing("resume"), "Let a paused run continue."),
-    Endpoint("GET", "/schedules", _seen(queries.schedules), "The schedules, and when each runs next."),
-    Endpoint("POST", "/schedules/{schedule}/pause", _turning("pause"), "Let a schedule start no runs."),
-    Endpoint("POST", "/schedules/{schedule}/resume", _turning("resume"), "Let a paused schedule start runs again."),
+    Endpoint("POST", "/runs/{run}/stop", _end_run("stop"), "Start nothing new, and let running tasks end."),
+    Endpoint("POST", "/runs/{run}/cancel", _end_run("cancel"), "End a run at once."),
+    Endpoint("POST", "/runs/{run}/pause", _pause_run("pause"), "Start no further task until the run is resumed."),
+    Endpoint("POST", "/runs/{run}/resume", _pause_run("resume"), "Let a paused run continue."),
+    Endpoint("GET", "/schedules", _query(queries.schedules), "The schedules, and when each runs next."),
+    Endpoint("POST", "/schedules/{schedule}/pause", _pause_schedule("pause"), "Let a schedule start no runs."),
+    Endpoint("POST", "/schedules/{schedule}/resume", _pause_schedule("resume"),
+             "Let a paused schedule start runs again."),
     Endpoint("GET", "/workflows", _workflows, "The workflows that can be submitted, with their parameters."),
     Endpoint("GET", "/events", _events, "Server-sent events that name the runs that have changed.",
              media="text/event-stream"),

@@ -1,6 +1,6 @@
 """What a run has made, as parts for the page: the results of its tasks, its files, notebooks and document.
 
-This unpickles the data of users. So it runs in a command (`cli/commands/page_values.py`, `meshflow report`), never in
+This unpickles the data of users. So it runs in a command (`cli/web_worker.py`, `meshflow report`), never in
 the server of the page.
 
 Invariant: a value that cannot be read or shown is replaced by the reason, and does not hide the others.
@@ -37,29 +37,29 @@ from meshflow.views.references import NotFound
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.output_files import outputs_of, without_files
 from meshflow.web.attachments import safe_name
-from meshflow.web.parts import MOST_BYTES, Part, inner_value, parts_of, parts_of_file, text_part
+from meshflow.web.parts import MAX_BYTES, Part, inner_value, parts_of, parts_of_file, text_part
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import DagView, RunView, TaskView
 
-_MOST_TASKS = 100
-_MOST_INSTANCES = 200
-_MOST_FILES = 500
-_MOST_SHOWN_FILES = 50
-_MOST_NOTEBOOKS = 20
-_MOST_RETRIES = 20
+_MAX_TASKS = 100
+_MAX_INSTANCES = 200
+_MAX_FILES = 500
+_MAX_SHOWN_FILES = 50
+_MAX_NOTEBOOKS = 20
+_MAX_RETRIES = 20
 """The notebook of a reused task is looked for in so many earlier runs."""
-_MOST_CHARS = 24 * 1024 * 1024
+_MAX_CHARS = 24 * 1024 * 1024
 """The size of all parts together. Further ones are left out."""
-_MOST_EMBEDDED_BYTES = 16 * 1024 * 1024
+_MAX_EMBEDDED_BYTES = 16 * 1024 * 1024
 """The size of all downloads in a report together."""
 
 
-def made(client: "Client", view: "RunView", task: str = "", *, is_offline: bool = False) -> Document:
+def list_artifacts(client: "Client", view: "RunView", task: str = "", *, is_offline: bool = False) -> Document:
     """The results, files and notebooks of a run and its document, or those of one task, `DAG/NAME`. At most
-    `_MOST_TASKS` tasks are read. `is_offline`: the addresses of downloads contain their data; large ones are left out.
+    `_MAX_TASKS` tasks are read. `is_offline`: the addresses of downloads contain their data; large ones are left out.
 
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
@@ -67,17 +67,17 @@ def made(client: "Client", view: "RunView", task: str = "", *, is_offline: bool 
     reader, total = _Reader(client, view, is_offline), 0
     reader.read_notebooks(_started(view, task))  # First, so that there is room for those that have failed.
     for dag in view.dags.values():
-        found = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else _by_interest(dag)
+        found = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else _by_relevance(dag)
         found = [each for each in found if each.state is State.COMPLETED]
-        reader.read(dag, found[: max(0, _MOST_TASKS - total)])
+        reader.read(dag, found[: max(0, _MAX_TASKS - total)])
         total += len(found)
     return document(
         "made",
         view.run,
-        results=listing("results", reader.results, unread=max(0, total - _MOST_TASKS)),
-        files=listing("files", reader.files[:_MOST_FILES], total=len(reader.files)),
+        results=listing("results", reader.results, unread=max(0, total - _MAX_TASKS)),
+        files=listing("files", reader.files[:_MAX_FILES], total=len(reader.files)),
         notebooks=listing("notebooks", reader.notebooks_without_file()),
-        document=[] if task else reader.shown(reader.document_parts),
+        document=[] if task else reader.render(reader.document_parts),
     )
 
 
@@ -129,20 +129,21 @@ def _notebook_name(content: bytes) -> str:
 
 
 def _started(view: "RunView", task: str) -> list[tuple["DagView", "TaskView"]]:
-    """The tasks that may have executed a notebook, those that did not complete first. `task` is as in `made`."""
-    unwell: list[tuple[DagView, TaskView]] = []
-    well: list[tuple[DagView, TaskView]] = []
+    """The tasks that may have executed a notebook, those that did not complete first. `task` is as in
+    `list_artifacts`."""
+    incomplete: list[tuple[DagView, TaskView]] = []
+    complete: list[tuple[DagView, TaskView]] = []
     completed = State.COMPLETED
     for dag in view.dags.values():
         own = [each for each in dag.tasks if f"{dag.name}/{each.name}" == task] if task else dag.tasks
         if task and own:
             own += [dag.tasks[place] for place in own[0].instances or ()]
-        unwell += [(dag, each) for each in own if each.state is not completed and each.ended_at and each.attempt]
-        well += islice(((dag, each) for each in own if each.state is completed), _MOST_TASKS)
-    return unwell[:_MOST_TASKS] + well[:_MOST_TASKS]
+        incomplete += [(dag, each) for each in own if each.state is not completed and each.ended_at and each.attempt]
+        complete += islice(((dag, each) for each in own if each.state is completed), _MAX_TASKS)
+    return incomplete[:_MAX_TASKS] + complete[:_MAX_TASKS]
 
 
-def _by_interest(dag: "DagView") -> list["TaskView"]:
+def _by_relevance(dag: "DagView") -> list["TaskView"]:
     """The task with the result of the dag, those with files, and then the others from the last to the first."""
     specs = Tasks.of(dag.spec.tasks if dag.spec else ())
     ranks = [2 * (name == dag.result) + shape.has_files for name, shape in zip(specs.names, specs.shapes, strict=True)]
@@ -157,7 +158,7 @@ class _Reader:
         self.files: list[Document] = []
         self._notebooks: list[Document] = []
         self._client, self._view = client, view
-        self._room = _MOST_CHARS
+        self._remaining_chars = _MAX_CHARS
         self._is_offline = is_offline
         self._embedded_chars = 0
 
@@ -165,31 +166,31 @@ class _Reader:
         if not tasks:
             return
         names = {name for task in tasks for name in _sources(dag, task)}
-        want = save_requester(self._client.mesh)
+        request_save = save_requester(self._client.mesh)
         pickles = available_results(
-            self._client.ask, self._view, dag.name, names, request_save=want
+            self._client.ask, self._view, dag.name, names, request_save=request_save
         )  # Reads the log only once.
         for task in tasks:
             of_flow, of_task = partial(self._flow, dag, task), partial(self._result, dag, task, pickles)
-            if parts := self.shown(of_flow if self._run.record.has_parts else of_task):
+            if parts := self.render(of_flow if self._run.record.has_parts else of_task):
                 own = [
                     self._link(f"{task.name}.{form}", task=f"{dag.name}/{task.name}", format=form)
                     for form in ("json", "pkl")
                 ]
                 more = {"parts": parts, "downloads": [] if self._is_offline else own}
-                shown = document("shown", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, **more)
-                self.results.append(shown)
+                rendered = document("shown", f"{dag.run}/{task.name}", dag=dag.name, task=task.name, **more)
+                self.results.append(rendered)
 
     def read_notebooks(self, tasks: Sequence[tuple["DagView", "TaskView"]]) -> None:
         for dag, task in tasks:
-            if len(self._notebooks) == _MOST_NOTEBOOKS:
+            if len(self._notebooks) == _MAX_NOTEBOOKS:
                 return
             if content := self.notebook(dag, task):
                 name, query = _notebook_name(content), {"task": f"{dag.name}/{task.name}", "notebook": "1"}
                 more = {
                     "key": json.loads(content)["metadata"]["name"],
                     "state": task.state.value,
-                    "parts": self.shown(partial(parts_of_file, ".ipynb", content)),
+                    "parts": self.render(partial(parts_of_file, ".ipynb", content)),
                     "downloads": self._embedded(name, content) if self._is_offline else [self._link(name, **query)],
                 }
                 self._notebooks.append(
@@ -211,7 +212,7 @@ class _Reader:
 
     def _embedded(self, name: str, data: bytes) -> list[dict[str, str]]:
         """The download of a report. There is none of data with a password, which the report must not have."""
-        if len(data) > MOST_BYTES or self._embedded_chars + len(data) > _MOST_EMBEDDED_BYTES:
+        if len(data) > MAX_BYTES or self._embedded_chars + len(data) > _MAX_EMBEDDED_BYTES:
             return []
         if hide_passwords(text := data.decode("latin-1")) != text:
             return []
@@ -229,7 +230,7 @@ class _Reader:
             return [self._link(name, **query, **place, format=form) for form, name in names.items()]
         if _has_secret_name(value):
             return []
-        for form in formats if is_small and self._embedded_chars < _MOST_EMBEDDED_BYTES else ():
+        for form in formats if is_small and self._embedded_chars < _MAX_EMBEDDED_BYTES else ():
             if form in ("png", "jpg", "gif", "svg"):  # The part has the picture itself.
                 break
             with suppress(UsageError):
@@ -239,8 +240,8 @@ class _Reader:
 
     def notebooks_without_file(self) -> list[Document]:
         """The notebooks that are not shown among the files."""
-        shown = {(each["dag"], each["task"], each["key"]) for each in self.files if each["parts"]}
-        return [each for each in self._notebooks if (each["dag"], each["task"], each["key"]) not in shown]
+        rendered = {(each["dag"], each["task"], each["key"]) for each in self.files if each["parts"]}
+        return [each for each in self._notebooks if (each["dag"], each["task"], each["key"]) not in rendered]
 
     @cached_property
     def _run(self) -> "RunHandle":
@@ -251,13 +252,13 @@ class _Reader:
         """The runs whose results this one may have kept, the latest first."""
         runs: list[RunId] = []
         run = self._view.retry_of
-        while run is not None and len(runs) < _MOST_RETRIES:
+        while run is not None and len(runs) < _MAX_RETRIES:
             runs.append(run)
             record = self._client.ask(LoadRun(run))
             run = record.retry_of if isinstance(record, RunRecord) else None
         return runs
 
-    def shown(self, make: Callable[[], list[Part]]) -> list[Part]:
+    def render(self, make: Callable[[], list[Part]]) -> list[Part]:
         try:
             parts = make()
         except MeshflowError as problem:
@@ -265,21 +266,21 @@ class _Reader:
         except Exception as problem:  # Unpickling and drawing run code of users, which may raise anything.
             return [text_part(f"this cannot be shown here: {type(problem).__name__}: {problem}", form="problem")]
         length = len(json.dumps(parts)) - sum(len(each["url"]) for part in parts for each in part.get("downloads", ()))
-        if length > self._room:
+        if length > self._remaining_chars:
             return [text_part("left out, because the run has made more than one page can show", form="problem")]
-        self._room -= length
+        self._remaining_chars -= length
         return parts
 
     def _flow(self, dag: "DagView", task: "TaskView") -> list[Part]:
         value = user_data(load_result(self._run, name := f"{dag.name}/{task.name}"))
-        links = partial(self._links, {"task": name}, size_bytes(value) <= MOST_BYTES)
+        links = partial(self._links, {"task": name}, size_bytes(value) <= MAX_BYTES)
         return [] if value is None else parts_of(value, "", links)
 
     def _result(self, dag: "DagView", task: "TaskView", pickles: dict[str, Pickle]) -> list[Part]:
         loaded = [self._load(dag, name, pickles) for name in _sources(dag, task)]
         is_cut = len(loaded) < len(task.instances or ())
         sizes = (len(each) if isinstance(each := pickles.get(name), bytes) else 0 for name in _sources(dag, task))
-        links = partial(self._links, {"task": f"{dag.name}/{task.name}"}, not is_cut and sum(sizes) <= MOST_BYTES)
+        links = partial(self._links, {"task": f"{dag.name}/{task.name}"}, not is_cut and sum(sizes) <= MAX_BYTES)
         if task.instances is None:
             value = _plain(loaded[0])
             return [] if value is None else parts_of(value, "", links)
@@ -302,8 +303,8 @@ class _Reader:
         for file in _files(data, name).values():
             own = file.key.rpartition("/")[2]
             downloads = [] if self._is_offline else [self._link(own, task=f"{dag.name}/{name}", file=file.key)]
-            is_shown = len(self.files) < _MOST_SHOWN_FILES and file.size <= MOST_BYTES
-            parts = self.shown(partial(self._content, file, downloads)) if is_shown else []
+            is_shown = len(self.files) < _MAX_SHOWN_FILES and file.size <= MAX_BYTES
+            parts = self.render(partial(self._content, file, downloads)) if is_shown else []
             place = f"{file.volume.url.rstrip('/')}/{file.key}"
             more = {
                 "key": file.key,
@@ -332,7 +333,7 @@ def _sources(dag: "DagView", task: "TaskView") -> list[str]:
     """The tasks whose values are the result of this one."""
     if task.instances is None:
         return [task.name]
-    return [dag.tasks[place].name for place in task.instances[:_MOST_INSTANCES]]
+    return [dag.tasks[place].name for place in task.instances[:_MAX_INSTANCES]]
 
 
 def _plain(data: MultiTaskData) -> Any:

@@ -7,17 +7,20 @@ import re
 from urllib.parse import quote
 
 _UNSAFE = re.compile(r'[\\/:*?"<>|]')
-_MOST_NAME_BYTES = 150
-_MOST_ENDING_CHARS = 16
+_MAX_NAME_BYTES = 150
+_MAX_ENDING_CHARS = 16
 
 
 def safe_name(name: str) -> str:
     """A name of a file that every operating system accepts, with the same ending."""
-    name = "".join(sign if sign.isprintable() else "_" for sign in _UNSAFE.sub("_", name)).strip(" .") or "file"
+    name = (
+        "".join(character if character.isprintable() else "_" for character in _UNSAFE.sub("_", name)).strip(" .")
+        or "file"
+    )
     stem, dot, ending = name.rpartition(".")
-    if not dot or len(ending) > _MOST_ENDING_CHARS:
+    if not dot or len(ending) > _MAX_ENDING_CHARS:
         stem, dot, ending = name, "", ""
-    return stem.encode()[:_MOST_NAME_BYTES].decode(errors="ignore") + dot + ending
+    return stem.encode()[:_MAX_NAME_BYTES].decode(errors="ignore") + dot + ending
 
 
 def attachment(name: str, media: str = "application/octet-stream") -> dict[str, str]:

@@ -23,28 +23,28 @@ if TYPE_CHECKING:
     from meshflow.protocol.client_messages import Watched
     from meshflow.session.connection.mesh import Mesh
 
-_GATHER_S = 0.25
+_DEBOUNCE_S = 0.25
 """The minimum time between two messages to a page. More would not be visible, and a run with many tasks has thousands
 of events."""
 
-_ALIVE_S = 15.0
+_KEEPALIVE_S = 15.0
 """The maximum time between two messages, so that a lost connection is noticed."""
 
 _COMPARE_S = 1.0
-"""The time between two looks at the records of the open runs."""
+"""The time between two comparisons of the records of the open runs."""
 
 _RETRY_S = 2.0
 
-_MOST_RUNS = 1000
+_MAX_RUNS = 1000
 """The number of runs whose last changes are stored. All pages already know older changes."""
 
 
-class Changes(Subscription):
-    """Calls `note` with the id of each run that has changed."""
+class ChangeSubscription(Subscription):
+    """Calls `on_change` with the id of each run that has changed."""
 
-    def __init__(self, mesh: "Mesh", note: Callable[[str], None]) -> None:
+    def __init__(self, mesh: "Mesh", on_change: Callable[[str], None]) -> None:
         super().__init__(mesh, ALL_RUNS, [])
-        self._note = note
+        self._on_change = on_change
         self._records: dict[str, object] = {}
         self._compare_at = 0.0
 
@@ -58,22 +58,22 @@ class Changes(Subscription):
         before, self._records = self._records, {record.run: record for record in answers[0]}
         for run in before | self._records:
             if before.get(run) != self._records.get(run):
-                self._note(run)
+                self._on_change(run)
         self._compare_at = now + _COMPARE_S
 
-    def receive(self, news: "Watched", now: float) -> None:
+    def receive(self, push: "Watched", now: float) -> None:
         """Note the runs of a push."""
-        if news.batch is not None:
-            self._note(workflow_of(news.batch.run))
-        for chunk in news.output:
-            self._note(workflow_of(chunk.run))
+        if push.batch is not None:
+            self._on_change(workflow_of(push.batch.run))
+        for chunk in push.output:
+            self._on_change(workflow_of(chunk.run))
 
     def take(self) -> list[follower.RunUpdate]:
         """Nothing: no log is read."""
         return []
 
 
-class News:
+class ChangeFeed:
     """Listens to the mesh in a thread, as long as a page is open, and wakes the pages."""
 
     def __init__(self, client: "Client") -> None:
@@ -92,7 +92,7 @@ class News:
             with self._lock:
                 self._lock.wait_for(lambda: self._page_count)
             try:
-                changes = changes or Changes(self._client.connections.dedicated(), self._note)
+                changes = changes or ChangeSubscription(self._client.connections.dedicated(), self._note)
                 changes.step()
                 self._problem = changes.problem
             except MeshflowError as problem:
@@ -104,7 +104,7 @@ class News:
             self._count += 1
             self._changed.pop(run, None)
             self._changed[run] = self._count
-            if len(self._changed) > _MOST_RUNS:
+            if len(self._changed) > _MAX_RUNS:
                 del self._changed[next(iter(self._changed))]
 
     async def stream(self) -> AsyncIterator[str]:
@@ -112,24 +112,24 @@ class News:
         with self._lock:
             if not self._is_followed:
                 self._is_followed = True
-                threading.Thread(target=self._follow, name="meshflow-web-news", daemon=True).start()
-            seen, told_at, problem = self._count, time.monotonic(), ""
+                threading.Thread(target=self._follow, name="meshflow-web-changes", daemon=True).start()
+            seen, sent_at, problem = self._count, time.monotonic(), ""
             self._page_count += 1
             self._lock.notify()
         try:
             yield "retry: 1000\n\n"
             while True:
-                await asyncio.sleep(_GATHER_S)
+                await asyncio.sleep(_DEBOUNCE_S)
                 with self._lock:
                     changed = [run for run, count in self._changed.items() if count > seen]
                     seen = self._count
                 if changed or problem != self._problem:
                     problem = self._problem
                     yield f"data: {dumps({'runs': changed, 'problem': problem or None})}\n\n"
-                    told_at = time.monotonic()
-                elif time.monotonic() - told_at > _ALIVE_S:
+                    sent_at = time.monotonic()
+                elif time.monotonic() - sent_at > _KEEPALIVE_S:
                     yield ": still here\n\n"
-                    told_at = time.monotonic()
+                    sent_at = time.monotonic()
         finally:
             with self._lock:
                 self._page_count -= 1

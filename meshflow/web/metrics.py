@@ -98,8 +98,8 @@ class _EndedRuns:
                 before = math.nextafter(oldest, math.inf) if oldest < page[0].created_at else oldest
                 self._note(page := _ended(client, before))
             still_open = {job.run for job in jobs if job.parent is None}
-            gone = self._open - still_open - {run.run for run in recent}
-            self._note(client.mesh.perform([LoadRun(run) for run in gone]) if gone else ())
+            closed = self._open - still_open - {run.run for run in recent}
+            self._note(client.mesh.perform([LoadRun(run) for run in closed]) if closed else ())
             self._open, self._read_until = still_open, min(recent[0].created_at, time.time()) if recent else -math.inf
             return recent, list(self._last.values())
 
@@ -155,7 +155,7 @@ def _of_jobs(reports: Sequence[NodeReport], jobs: Sequence[RunRecord], now: floa
     yield _family("waiting_jobs", "Jobs that wait, by queue", ["queue"], {(q,): waiting.get(q, 0) for q in queues})
     serving = Counter(queue for member in members if not member.is_draining for queue in member.queues)
     yield _family("queue_nodes", "Nodes that take jobs from a queue", ["queue"], {(q,): serving[q] for q in queues})
-    codes = Counter(trouble.code for trouble in find_problems(reports, jobs))
+    codes = Counter(problem.code for problem in find_problems(reports, jobs))
     yield _family("warnings", "Warnings of meshflow status", ["code"], {(code,): n for code, n in codes.items()})
 
 

@@ -13,14 +13,14 @@ from meshflow.client.documents import Document, line_document, listing
 from meshflow.errors import MeshflowError
 from meshflow.strict_json import dumps
 from meshflow.views.output import Line
-from meshflow.web.problems import described
+from meshflow.web.problems import describe_error
 
 if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
 
-_AT_ONCE = 1000
+_BATCH_LINES = 1000
 _PAUSE_S = 0.2
-_ALIVE_S = 15.0
+_KEEPALIVE_S = 15.0
 """The longest time between two events, so that no proxy ends the connection."""
 
 
@@ -40,25 +40,25 @@ async def stored_events(run: "RunHandle", lines: Iterable[Line]) -> AsyncIterato
 async def followed_events(run: "RunHandle", task: str | None, attempt: int | None) -> AsyncIterator[str]:
     """As `stored_events`, until the run ends. No thread waits meanwhile."""
     with closing(run.session.mesh.clone()) as mesh:
-        following, sent_at = run.follow(with_events=False, mesh=mesh), 0.0
+        subscription, sent_at = run.follow(with_events=False, mesh=mesh), 0.0
         try:
-            while not following.is_done:
-                news = await run_in_threadpool(following.step, 0.0)
-                lines = [each for each in news if isinstance(each, Line) and each.is_of(task, attempt)]
-                for batch in _batches(lines) if lines else [[]] * (time.monotonic() - sent_at > _ALIVE_S):
+            while not subscription.is_done:
+                updates = await run_in_threadpool(subscription.step, 0.0)
+                lines = [each for each in updates if isinstance(each, Line) and each.is_of(task, attempt)]
+                for batch in _batches(lines) if lines else [[]] * (time.monotonic() - sent_at > _KEEPALIVE_S):
                     yield _lines_event(run, batch)
                     sent_at = time.monotonic()
-                if not following.is_reading:
+                if not subscription.is_reading:
                     await asyncio.sleep(_PAUSE_S)
         except MeshflowError as problem:
-            yield _event(described(problem)[0])
+            yield _event(describe_error(problem)[0])
         else:
             yield _lines_event(run, [], is_last=True)
 
 
 def _batches(lines: Iterable[Line]) -> Iterator[list[Line]]:
     rest = iter(lines)
-    while batch := list(islice(rest, _AT_ONCE)):
+    while batch := list(islice(rest, _BATCH_LINES)):
         yield batch
 
 

@@ -31,16 +31,16 @@ Part = dict[str, Any]
 """Has `name` and `form`. The form `text` has `text`, `code` too, `picture` has `url`, and `table` has `columns`, `rows`
 and `total`. `downloads` lists the files with its whole value."""
 
-MOST_BYTES = 4 * 1024 * 1024
+MAX_BYTES = 4 * 1024 * 1024
 """Larger pictures and files are only named."""
 
-_MOST_ROWS = 200
-_MOST_COLUMNS = 40
-_MOST_PARTS = 50
-_MOST_CHARS = 20_000
-_MOST_CELL_CHARS = 200
-_MOST_DEPTH = 4
-_MOST_OPENED_BYTES = 256 * 1024
+_MAX_ROWS = 200
+_MAX_COLUMNS = 40
+_MAX_PARTS = 50
+_MAX_CHARS = 20_000
+_MAX_CELL_CHARS = 200
+_MAX_DEPTH = 4
+_MAX_OPENED_BYTES = 256 * 1024
 """Larger values are shortened by their own libraries."""
 
 _MEDIA = {"png": "image/png", "jpg": "image/jpeg", "gif": "image/gif", "svg": "image/svg+xml"}
@@ -54,36 +54,36 @@ def parts_of(value: Any, name: str = "", links: Links | None = None, at: tuple[i
     """The parts that show a value. Tables and pictures inside a dictionary or a list get their own parts. `at` are the
     positions that lead to the value, for `inner_value`."""
 
-    def offered(part: Part, *formats: str) -> Part:
+    def with_downloads(part: Part, *formats: str) -> Part:
         return part | {"downloads": links(value, name, at, formats)} if links and formats else part
 
-    if form := _shown_format(data := image_bytes(value)):
-        return [offered(_picture(data, name) or {}, form)]
+    if form := _browser_format(data := image_bytes(value)):
+        return [with_downloads(_picture(data, name) or {}, form)]
     if part := _table(value, name):
-        return [offered(part, *_formats(value))]
+        return [with_downloads(part, *_formats(value))]
     entries = _entries(value)
-    if entries and len(at) < _MOST_DEPTH:
+    if entries and len(at) < _MAX_DEPTH:
         rows, parts = [], []
-        for place, (key, each) in enumerate(islice(entries.items(), _MOST_ROWS)):
-            shown_value = without_secrets(each, key) if isinstance(each, str | int) else each
-            own = parts_of(shown_value, f"{name}.{key}" if name else str(key), links, (*at, place))
+        for place, (key, each) in enumerate(islice(entries.items(), _MAX_ROWS)):
+            redacted = without_secrets(each, key) if isinstance(each, str | int) else each
+            own = parts_of(redacted, f"{name}.{key}" if name else str(key), links, (*at, place))
             if [part["form"] for part in own] == ["text"] and not own[0].get("downloads"):
                 rows.append([key, own[0]["text"]])
             else:
                 parts += own
-        total = len(rows) + max(0, len(entries) - _MOST_ROWS)
+        total = len(rows) + max(0, len(entries) - _MAX_ROWS)
         is_flat = all(each is None or isinstance(each, str | int | float) for each in entries.values())
-        fields = [offered(_rows(name, [], rows, total), *["csv"] * is_flat, "json")] if rows else []
-        return fields + _few(parts)
-    if isinstance(value, list | tuple) and value and len(at) < _MOST_DEPTH and _has_own_part(value[0]):
-        shown = enumerate(value[:_MOST_PARTS])
-        parts = [part for place, each in shown for part in parts_of(each, f"{name}[{place}]", links, (*at, place))]
-        return parts + _rest(len(value) - _MOST_PARTS)
+        fields = [with_downloads(_rows(name, [], rows, total), *["csv"] * is_flat, "json")] if rows else []
+        return fields + _limit_parts(parts)
+    if isinstance(value, list | tuple) and value and len(at) < _MAX_DEPTH and _has_own_part(value[0]):
+        visible = enumerate(value[:_MAX_PARTS])
+        parts = [part for place, each in visible for part in parts_of(each, f"{name}[{place}]", links, (*at, place))]
+        return parts + _rest(len(value) - _MAX_PARTS)
     if isinstance(value, bytes):
-        return [offered(text_part(size(len(value)), name), image_format(value) or "bin")]
+        return [with_downloads(text_part(size(len(value)), name), image_format(value) or "bin")]
     text = _text(value)
-    if len(text) > _MOST_CELL_CHARS or (hasattr(value, "ndim") and value.ndim and ("..." in text or not at)):
-        return [offered(text_part(text, name), *_formats(value))]
+    if len(text) > _MAX_CELL_CHARS or (hasattr(value, "ndim") and value.ndim and ("..." in text or not at)):
+        return [with_downloads(text_part(text, name), *_formats(value))]
     return [text_part(text, name)]
 
 
@@ -116,7 +116,7 @@ def _text(value: Any) -> str:
     is_tensor = is_array and hasattr(value, "detach")
     is_opened = is_tensor or (is_array and hasattr(value, "ndim") and value.ndim) or type(value) in (list, tuple, dict)
     is_table = library_of(value) in ("pandas", "polars") and hasattr(value, "head") and hasattr(value, "shape")
-    if (is_opened or is_table) and size_bytes(value) <= _MOST_OPENED_BYTES:
+    if (is_opened or is_table) and size_bytes(value) <= _MAX_OPENED_BYTES:
         return as_line(value)
     if is_table:
         return f"{as_line(value.head())} ..."
@@ -126,7 +126,7 @@ def _text(value: Any) -> str:
 
 
 def _has_own_part(value: Any) -> bool:
-    return hasattr(value, "columns") or bool(_shown_format(image_bytes(value)))
+    return hasattr(value, "columns") or bool(_browser_format(image_bytes(value)))
 
 
 def _formats(value: Any) -> list[str]:
@@ -139,7 +139,7 @@ def _formats(value: Any) -> list[str]:
         is_plain = type(value).__name__ in ("ndarray", "Tensor") and str(value.dtype) != "object"
         return [*["csv"] * (value.ndim <= 2 and not hasattr(value, "units")), *["npy"] * is_plain, "json"]
     if isinstance(value, list | tuple):
-        rows = value[:_MOST_ROWS]
+        rows = value[:_MAX_ROWS]
         is_ragged = len({len(row) if type(row) in (list, tuple) else -1 for row in rows}) > 1
         return ["json"] if is_ragged else ["csv", "json"]
     return ["json"]
@@ -169,52 +169,50 @@ def parts_of_file(key: str, data: bytes) -> list[Part]:
 
 def text_part(text: str, name: str = "", form: str = "text") -> Part:
     """A text, or its beginning."""
-    return {"form": form, "name": _cut(name, _MOST_CELL_CHARS), "text": _cut(text, _MOST_CHARS)}
+    return {"form": form, "name": _truncate(name, _MAX_CELL_CHARS), "text": _truncate(text, _MAX_CHARS)}
 
 
-def _cut(text: str, most: int) -> str:
+def _truncate(text: str, most: int) -> str:
     text = hide_passwords(text[: 2 * most]) + text[2 * most :]
-    shown = text[:most].encode(errors="replace").decode()  # JSON in UTF-8 cannot have halves of characters.
-    return shown if len(text) <= most else f"{shown} ... ({len(text) - most} more characters)"
+    visible = text[:most].encode(errors="replace").decode()  # JSON in UTF-8 cannot have halves of characters.
+    return visible if len(text) <= most else f"{visible} ... ({len(text) - most} more characters)"
 
 
-def _few(parts: list[Part]) -> list[Part]:
-    return parts[:_MOST_PARTS] + _rest(len(parts) - _MOST_PARTS)
+def _limit_parts(parts: list[Part]) -> list[Part]:
+    return parts[:_MAX_PARTS] + _rest(len(parts) - _MAX_PARTS)
 
 
 def _rest(count: int) -> list[Part]:
     return [text_part(f"and {count} more")] if count > 0 else []
 
 
-def _shown_format(data: bytes) -> str:
+def _browser_format(data: bytes) -> str:
     """The format of a picture that a browser shows; empty: it is none."""
     return form if (form := image_format(data)) in _MEDIA else ""
 
 
 def _picture(value: bytes | str, name: str) -> Part | None:
-    if not (form := _shown_format(data := image_bytes(value))):
+    if not (form := _browser_format(data := image_bytes(value))):
         return None
-    if len(data) > MOST_BYTES:
+    if len(data) > MAX_BYTES:
         return text_part(f"a picture of {size(len(data))}, which is too large to show", name)
     url = f"data:{_MEDIA[form]};base64,{base64.b64encode(data).decode()}"
-    return {"form": "picture", "name": _cut(name, _MOST_CELL_CHARS), "url": url}
+    return {"form": "picture", "name": _truncate(name, _MAX_CELL_CHARS), "url": url}
 
 
 def _table(value: Any, name: str) -> Part | None:
     if hasattr(value, "itertuples") and hasattr(value, "columns"):  # A table of pandas, with its index.
         columns = [", ".join(str(level) for level in value.index.names if level is not None), *value.columns]
-        return _rows(name, columns, list(islice(value.itertuples(), _MOST_ROWS)), len(value))
+        return _rows(name, columns, list(islice(value.itertuples(), _MAX_ROWS)), len(value))
     if library_of(value) and hasattr(value, "shape") and value.shape:
-        head = (
-            value.head(_MOST_ROWS) if library_of(value) == "pandas" and hasattr(value, "head") else value[:_MOST_ROWS]
-        )
+        head = value.head(_MAX_ROWS) if library_of(value) == "pandas" and hasattr(value, "head") else value[:_MAX_ROWS]
         if (table := table_of(head)) is not None:
             return _rows(name, table.names, list(zip(*table.columns, strict=True)), len(value))
     if getattr(value, "ndim", 0) == 2 and hasattr(value, "tolist"):
-        return _rows(name, range(value.shape[1]), value[:_MOST_ROWS, :_MOST_COLUMNS].tolist(), len(value))
+        return _rows(name, range(value.shape[1]), value[:_MAX_ROWS, :_MAX_COLUMNS].tolist(), len(value))
     if not isinstance(value, list | tuple) or not value or fields_of(value):
         return None
-    rows: list[Any] = [fields_of(row) if hasattr(row, "_asdict") else row for row in value[:_MOST_ROWS]]
+    rows: list[Any] = [fields_of(row) if hasattr(row, "_asdict") else row for row in value[:_MAX_ROWS]]
     if all(isinstance(row, Mapping) for row in rows):
         columns = list(dict.fromkeys(key for row in rows for key in row))
         return _rows(name, columns, [[row.get(key, "") for key in columns] for row in rows], len(value))
@@ -225,15 +223,15 @@ def _table(value: Any, name: str) -> Part | None:
 
 def _rows(name: str, columns: Sequence[object], rows: Sequence[Sequence[object]], total: int) -> Part:
     def cells(row: Sequence[object]) -> list[str]:
-        texts = [size(len(cell)) if isinstance(cell, bytes) else _text(cell) for cell in row[:_MOST_COLUMNS]]
-        return [_cut(text, _MOST_CELL_CHARS) for text in texts]
+        texts = [size(len(cell)) if isinstance(cell, bytes) else _text(cell) for cell in row[:_MAX_COLUMNS]]
+        return [_truncate(text, _MAX_CELL_CHARS) for text in texts]
 
-    more = [f"{len(columns) - _MOST_COLUMNS} more columns"] if len(columns) > _MOST_COLUMNS else []
+    more = [f"{len(columns) - _MAX_COLUMNS} more columns"] if len(columns) > _MAX_COLUMNS else []
     return {
         "form": "table",
-        "name": _cut(name, _MOST_CELL_CHARS),
+        "name": _truncate(name, _MAX_CELL_CHARS),
         "columns": cells(columns) + more,
-        "rows": [cells(row) for row in rows[:_MOST_ROWS]],
+        "rows": [cells(row) for row in rows[:_MAX_ROWS]],
         "total": total,
     }
 

@@ -19,7 +19,7 @@ def error_document(code: str, exit_code: int, message: str, hint: str | None = N
     return document("error", None, code=code, exit_code=exit_code, message=hide_passwords(message), hint=hint)
 
 
-def described(problem: BaseException) -> tuple[Document, int]:
+def describe_error(problem: BaseException) -> tuple[Document, int]:
     """The document and the status for an error. 409: the run is not as the request needs it; it has failed, say."""
     if not isinstance(problem, MeshflowError):
         return error_document("failure", 1, f"the request has failed with {type(problem).__name__}: {problem}"), 500

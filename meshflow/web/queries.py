@@ -36,21 +36,21 @@ from meshflow.views.graph import critical_tasks, draw_folded, stem, stems
 from meshflow.views.nodes import call_counts, find_problems, waiting_by_queue
 from meshflow.views.timeline import Span, bars, lanes
 from meshflow.web.sources import sources
-from meshflow.web.views import Seen, Views
+from meshflow.web.views import CachedRun, ViewCache
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
     from meshflow.views.nodes import NodeReport
     from meshflow.views.run import DagView, RunView, TaskView
 
-_MOST_LISTED = 500
-_MOST_TASKS = 1000
-_MOST_SPANS = 2000
-_MOST_EXPLAINED = 20
+_MAX_LISTED = 500
+_MAX_TASKS = 1000
+_MAX_SPANS = 2000
+_MAX_EXPLAINED = 20
 """The maximum number of open runs in a list with reasons for their states."""
 
 
-class Asked(Protocol):
+class QueryRequest(Protocol):
     """A request, with the names of HTTP."""
 
     @property
@@ -62,70 +62,70 @@ class Asked(Protocol):
         """The parameters after the question mark."""
 
 
-class Site:
+class QueryContext:
     """The mesh of the page."""
 
     def __init__(self, client: "Client") -> None:
         self.client = client
-        self.views = Views(client)
+        self.views = ViewCache(client)
         self.summaries = Summaries(client, self._view_of)
 
     @contextmanager
     def _view_of(self, run: str) -> Iterator["RunView"]:
-        with self.views.see(run) as seen:
-            yield seen.view
+        with self.views.open(run) as cached:
+            yield cached.view
 
 
-Look = Callable[[Site, Asked], Document]
+Query = Callable[[QueryContext, QueryRequest], Document]
 
 
-def _number(asked: Asked, name: str, usual: int) -> int:
-    text = asked.query_params.get(name, "")
+def _number(request: QueryRequest, name: str, default: int) -> int:
+    text = request.query_params.get(name, "")
     if text and not re.fullmatch("[0-9]{1,18}", text):
         raise UsageError(f"{name} is {text!r:.40}, which is no number of up to 18 digits")
-    return int(text or usual)
+    return int(text or default)
 
 
-def _limit(asked: Asked, most: int, usual: int) -> int:
-    return min(_number(asked, "limit", usual), most)
+def _limit(request: QueryRequest, most: int, default: int) -> int:
+    return min(_number(request, "limit", default), most)
 
 
-def mesh(site: Site, asked: Asked) -> Document:
+def mesh(context: QueryContext, request: QueryRequest) -> Document:
     """The nodes, the waiting jobs, and problems that a person must solve."""
-    reports, jobs = site.client.nodes(), site.client.open_jobs()
-    troubles, nodes = find_problems(reports, jobs), [*map(node_document, reports)]
-    _add_labels(site, [each for node in nodes for each in node["running"] or ()])
+    reports, jobs = context.client.nodes(), context.client.open_jobs()
+    problems, nodes = find_problems(reports, jobs), [*map(node_document, reports)]
+    _add_labels(context, [each for node in nodes for each in node["running"] or ()])
     return document(
         "mesh",
-        site.client.config.settings.mesh.name,
+        context.client.config.settings.mesh.name,
         nodes=listing("nodes", nodes),
         calls=listing("calls", map(calls_document, call_counts(reports))),
         open_runs=sum(job.parent is None for job in jobs),
         waiting=waiting_by_queue(reports, jobs),
-        warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in troubles],
+        warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
     )
 
 
-def _add_labels(site: Site, running: Sequence[Document]) -> None:
+def _add_labels(context: QueryContext, running: Sequence[Document]) -> None:
     """Give running instances their labels, which only the logs of their runs have."""
     instances = [each for each in running if each["task"].endswith("]") and not is_calls(each["run"])]
-    for run in [*dict.fromkeys(workflow_of(each["run"]) for each in instances)][:_MOST_EXPLAINED]:
-        with suppress(Exception), site.views.see(run) as seen:
-            finder = TaskFinder(seen.view)
+    for run in [*dict.fromkeys(workflow_of(each["run"]) for each in instances)][:_MAX_EXPLAINED]:
+        with suppress(Exception), context.views.open(run) as cached:
+            finder = TaskFinder(cached.view)
             for each in [each for each in instances if workflow_of(each["run"]) == run]:
                 for dag, place in finder.find(f"{dag_run_name(each['run'])}/{each['task']}"):
                     each.update(label=dag.tasks[place].label or None)
 
 
-def queues(site: Site, asked: Asked) -> Document:
+def queues(context: QueryContext, request: QueryRequest) -> Document:
     """The queues, each with its nodes and the runs that wait for it."""
-    reports, jobs = site.client.nodes(), site.client.open_jobs()
+    reports, jobs = context.client.nodes(), context.client.open_jobs()
     waiting, nodes = waiting_by_queue(reports, jobs), nodes_of(reports)
     found: dict[str, list[Document]] = {name: [] for name in (*waiting, *(q for node in nodes for q in node.queues))}
     is_due = [job for job in jobs if job.parent is None and (job.start_at or 0.0) <= time.time()]
-    for record in is_due[-_MOST_EXPLAINED:][::-1] if waiting else ():
-        with suppress(Exception), site.views.see(record.run) as seen:  # One bad run must not spoil the list.
-            for queue, times in _waiting_since(seen.view).items():
+    for record in is_due[-_MAX_EXPLAINED:][::-1] if waiting else ():
+        with suppress(Exception), context.views.open(record.run) as cached:  # One bad run must not spoil the list.
+            for queue, times in _waiting_since(cached.view).items():
                 since = instant(min(times))
                 waits = document("waiting", record.run, name=record.name, count=len(times), since=since)
                 found.setdefault(queue, []).append(waits)
@@ -157,104 +157,104 @@ def _waiting_since(view: "RunView") -> dict[str, list[float]]:
     return found
 
 
-def runs(site: Site, asked: Asked) -> Document:
+def runs(context: QueryContext, request: QueryRequest) -> Document:
     """Runs, newest first."""
-    query, limit = asked.query_params, _limit(asked, _MOST_LISTED, 100)
+    query, limit = request.query_params, _limit(request, _MAX_LISTED, 100)
     words, states = query.get("q", "").lower().split(), [each for each in query.get("state", "").split(",") if each]
 
-    def fits(record: RunRecord) -> bool:
+    def matches(record: RunRecord) -> bool:
         if states and record.state.value not in states:
             return False
-        text = f"{record.run} {record.name} {_written(record)}".lower() if words else ""
+        text = f"{record.run} {record.name} {_search_text(record)}".lower() if words else ""
         return all(word in text for word in words)
 
-    records = list(islice(filter(fits, _records(site, asked)), limit + 1))
+    records = list(islice(filter(matches, _records(context, request)), limit + 1))
     has_more, records = len(records) > limit, records[:limit]
     is_any_open = any(not record.state.is_final for record in records)
-    counted = {record.run: record for record in site.client.runs(is_open=True)} if is_any_open else {}
+    counted = {record.run: record for record in context.client.runs(is_open=True)} if is_any_open else {}
     current = [counted.get(record.run, record) for record in records]
-    summaries = site.summaries.of_records(current, site.client.nodes() if is_any_open else [])
-    items = [_listed(site, record, summaries[record.run]) for record in current]
+    summaries = context.summaries.of_records(current, context.client.nodes() if is_any_open else [])
+    items = [_list_item(context, record, summaries[record.run]) for record in current]
     return listing("runs", items, older=repr(records[-1].created_at) if has_more and records else None)
 
 
-def _listed(site: Site, record: RunRecord, summary: RunSummary) -> Document:
+def _list_item(context: QueryContext, record: RunRecord, summary: RunSummary) -> Document:
     """A run for a list; without its arguments and times, if it cannot be shown with them."""
     with suppress(Exception):
-        return run_document(record, site.client.mesh.node_name, summary)
+        return run_document(record, context.client.mesh.node_name, summary)
     bare = RunRecord(record.run, record.name, record.workflow, record.queue, state=record.state, reason=record.reason)
     return run_document(bare)
 
 
-def _written(record: RunRecord) -> str:
+def _search_text(record: RunRecord) -> str:
     """The reason and the arguments as the page shows them, so that people find what they see, and no secret."""
     arguments = redacted_arguments(record.arguments)
     return " ".join([hide_passwords(record.reason), *(f"{name}={value}" for name, value in arguments.items())])
 
 
-def _records(site: Site, asked: Asked) -> Iterator[RunRecord]:
+def _records(context: QueryContext, request: QueryRequest) -> Iterator[RunRecord]:
     """The runs of the workflow and the time in the request."""
     since, found = (
-        _time(asked, "since"),
-        all_runs(site.client, asked.query_params.get("workflow") or None, _time(asked, "before")),
+        _time(request, "since"),
+        all_runs(context.client, request.query_params.get("workflow") or None, _time(request, "before")),
     )
     return takewhile(lambda record: since is None or record.created_at >= since, chain.from_iterable(found))
 
 
-def _time(asked: Asked, name: str) -> float | None:
-    text = asked.query_params.get(name, "")
+def _time(request: QueryRequest, name: str) -> float | None:
+    text = request.query_params.get(name, "")
     if text and not re.fullmatch(r"\d{1,12}(\.\d+)?", text):
         raise UsageError(f"{name} is {text!r}; expected are the seconds since 1970")
     return float(text) if text else None
 
 
-def run(site: Site, asked: Asked) -> Document:
+def run(context: QueryContext, request: QueryRequest) -> Document:
     """A run with the reason for its state and its dag runs."""
 
     def make() -> Document:
-        view = seen.view
-        reports = [] if view.state.is_final else site.client.nodes()
+        view = cached.view
+        reports = [] if view.state.is_final else context.client.nodes()
         content = view_document(view, with_tasks=False)
-        content["explanation"] = reason_document(explain_run(seen.run, reports, view=view))
-        content["now"] = None if view.state.is_final else summary_document(site.summaries.of_view(view, reports))
+        content["explanation"] = reason_document(explain_run(cached.run, reports, view=view))
+        content["now"] = None if view.state.is_final else summary_document(context.summaries.of_view(view, reports))
         for dag, own in zip(content["dags"], view.dags.values(), strict=True):
             dag["states"] = own.states()
             del dag["tasks"]
         return content
 
-    with site.views.see(asked.path_params["run"]) as seen:
-        return seen.once("run", make)
+    with context.views.open(request.path_params["run"]) as cached:
+        return cached.memoize("run", make)
 
 
-def tasks(site: Site, asked: Asked) -> Document:
+def tasks(context: QueryContext, request: QueryRequest) -> Document:
     """The tasks of a run, and the reasons why they wait."""
-    query, offset = asked.query_params, _number(asked, "offset", 0)
+    query, offset = request.query_params, _number(request, "offset", 0)
     words, name = query.get("q", "").lower(), query.get("state", "")
-    with site.views.see(asked.path_params["run"]) as seen:
-        view = seen.view
-        found = [(dag, _fitting(dag, name, words)) for dag in view.dags.values()]
+    with context.views.open(request.path_params["run"]) as cached:
+        view = cached.view
+        found = [(dag, _matching_tasks(dag, name, words)) for dag in view.dags.values()]
         mapped = sum(bool(task.instances) for _, each in found for task in each)
-        shown = islice(((dag, task) for dag, own in found for task in own), offset, None)
-        waits = {} if view.state.is_final else wait_reasons(view, site.client.nodes())
+        selected = islice(((dag, task) for dag, own in found for task in own), offset, None)
+        waits = {} if view.state.is_final else wait_reasons(view, context.client.nodes())
         items = [
             (own := task_document(dag, task))
             | {"reason": waits.get((dag.name, task.name)) or own["reason"], "run": view.run}
-            for dag, task in islice(shown, _limit(asked, _MOST_TASKS, 200))
+            for dag, task in islice(selected, _limit(request, _MAX_TASKS, 200))
         ]
     return listing("tasks", items, total=sum(len(each) for _, each in found), mapped=mapped)
 
 
-def _fitting(dag: "DagView", state: str, words: str) -> list["TaskView"]:
+def _matching_tasks(dag: "DagView", state: str, words: str) -> list["TaskView"]:
     """The tasks in this state with these words in their names or labels. An empty one fits all. With a state, mapped
     tasks are left out, as where states are counted."""
     found = [task for task in dag.tasks if task.state._value_ == state and not task.instances] if state else dag.tasks
     return [task for task in found if words in f"{dag.name}/{task.title}".lower()] if words else found
 
 
-def graph(site: Site, asked: Asked) -> Document:
+def graph(context: QueryContext, request: QueryRequest) -> Document:
     """The dags of a run as drawings."""
-    with site.views.see(asked.path_params["run"]) as seen:
-        return seen.once("graph", lambda: listing("graphs", _graphs(seen.view)))
+    with context.views.open(request.path_params["run"]) as cached:
+        return cached.memoize("graph", lambda: listing("graphs", _graphs(cached.view)))
 
 
 def _graphs(view: "RunView") -> Iterator[Document]:
@@ -277,31 +277,31 @@ def _graphs(view: "RunView") -> Iterator[Document]:
             yield document("graph", dag.run, name=dag.name, state=dag.state.value, boxes=boxes, arrows=drawing.arrows)
 
 
-def timeline(site: Site, asked: Asked) -> Document:
+def timeline(context: QueryContext, request: QueryRequest) -> Document:
     """The times and nodes of the attempts of a run."""
-    with site.views.see(asked.path_params["run"]) as seen:
-        spans, decisive = seen.spans(), _decisive(seen.view)
-    longest = sorted(spans, key=lambda span: span.start - span.end)[: _limit(asked, _MOST_SPANS, _MOST_SPANS)]
-    items = [_span(span, span.end, decisive) for span in sorted(longest, key=lambda span: span.start)]
+    with context.views.open(request.path_params["run"]) as cached:
+        spans, critical = cached.spans(), _critical_tasks(cached.view)
+    longest = sorted(spans, key=lambda span: span.start - span.end)[: _limit(request, _MAX_SPANS, _MAX_SPANS)]
+    items = [_span(span, span.end, critical) for span in sorted(longest, key=lambda span: span.start)]
     return listing("spans", items, total=len(spans))
 
 
-def slots(site: Site, asked: Asked) -> Document:
+def slots(context: QueryContext, request: QueryRequest) -> Document:
     """What each slot did for a run, and which nodes and tasks have used how much time."""
-    with site.views.see(asked.path_params["run"]) as seen:
-        return seen.once("slots", lambda: _slots(seen.spans(), _decisive(seen.view), seen.view.tasks))
+    with context.views.open(request.path_params["run"]) as cached:
+        return cached.memoize("slots", lambda: _slots(cached.spans(), _critical_tasks(cached.view), cached.view.tasks))
 
 
-def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]], tasks: Sequence["TaskView"]) -> Document:
+def _slots(spans: Sequence[Span], critical: Collection[tuple[str, str]], tasks: Sequence["TaskView"]) -> Document:
     whole_s = max(map(attrgetter("end"), spans)) - spans[0].start if spans else 0.0
     by_node = sorted(lanes(spans).items())
-    finest_s = whole_s * sum(len(own) for _, own in by_node) / _MOST_SPANS if len(spans) > _MOST_SPANS else 0.0
+    finest_s = whole_s * sum(len(own) for _, own in by_node) / _MAX_SPANS if len(spans) > _MAX_SPANS else 0.0
     items = [
         document(
             "slot",
             f"{node}/{number}",
             node=node,
-            bars=[_span(bar.first, bar.end, decisive) | {"count": bar.attempts} for bar in bars(lane, finest_s)],
+            bars=[_span(bar.first, bar.end, critical) | {"count": bar.attempts} for bar in bars(lane, finest_s)],
         )
         for node, own in by_node
         for number, lane in enumerate(own)
@@ -310,9 +310,9 @@ def _slots(spans: Sequence[Span], decisive: Collection[tuple[str, str]], tasks: 
     for name, span in zip(stems(map(attrgetter("task"), spans)), spans, strict=True):
         of_tasks[name].append(span.end - span.start)
     of_nodes = {node: [span.end - span.start for lane in own for span in lane] for node, own in by_node}
-    names = {task for _, task in decisive}
-    first = [span for span in spans if span.task in names and (span.dag, span.task) in decisive][:_MOST_EXPLAINED]
-    path = [_span(span, span.end, decisive) for span in first]  # A bar of many attempts names only its first.
+    names = {task for _, task in critical}
+    first = [span for span in spans if span.task in names and (span.dag, span.task) in critical][:_MAX_EXPLAINED]
+    path = [_span(span, span.end, critical) for span in first]  # A bar of many attempts names only its first.
     measured = [(task, task.usage) for task in tasks if task.usage and not task.is_reused]
     uses = {
         "by_node": _use(of_nodes, [(task.node, usage) for task, usage in measured]),
@@ -338,10 +338,10 @@ def _use(took_s: Mapping[str, Sequence[float]], measured: Sequence[tuple[str, Us
         )
         for name, own in took_s.items()
     ]
-    return sorted(found, key=lambda each: -each["busy_s"])[:_MOST_EXPLAINED]
+    return sorted(found, key=lambda each: -each["busy_s"])[:_MAX_EXPLAINED]
 
 
-def _decisive(view: "RunView") -> set[tuple[str, str]]:
+def _critical_tasks(view: "RunView") -> set[tuple[str, str]]:
     """The dag runs and names of the tasks on the critical paths. Of a mapped task, this is its last instance."""
     found = set()
     for dag in view.dags.values():
@@ -353,7 +353,7 @@ def _decisive(view: "RunView") -> set[tuple[str, str]]:
     return found
 
 
-def _span(span: Span, end: float, decisive: Collection[tuple[str, str]]) -> Document:
+def _span(span: Span, end: float, critical: Collection[tuple[str, str]]) -> Document:
     return document(
         "span",
         f"{span.dag}/{span.task}#{span.attempt}",
@@ -365,30 +365,30 @@ def _span(span: Span, end: float, decisive: Collection[tuple[str, str]]) -> Docu
         state=span.state,
         start=instant(span.start),
         end=instant(end),
-        is_critical=(span.dag, span.task) in decisive,
+        is_critical=(span.dag, span.task) in critical,
     )
 
 
-def task(site: Site, asked: Asked) -> Document:
+def task(context: QueryContext, request: QueryRequest) -> Document:
     """A task with its attempts.
 
     Raises:
         NotFound: the run has no such task.
         UsageError: the request names none, or several.
     """
-    path = asked.path_params
-    name = f"{path['dag']}/{path['task']}" if "task" in path else asked.query_params.get("task", "")
-    with site.views.see(path["run"]) as seen:
-        found = TaskFinder(seen.view).find(name)
+    path = request.path_params
+    name = f"{path['dag']}/{path['task']}" if "task" in path else request.query_params.get("task", "")
+    with context.views.open(path["run"]) as cached:
+        found = TaskFinder(cached.view).find(name)
         if len(found) > 1 or not name:
             raise UsageError(f"task is {name!r}; name one task as DAG/NAME")
         dag, task = (found[0][0].name, found[0][0].tasks[found[0][1]].name) if found else name.partition("/")[::2]
-        events = seen.attempts([(dag, task)])[dag, task]
-        return task_detail(seen, [] if seen.view.state.is_final else site.client.nodes(), dag, task, events)
+        events = cached.attempts([(dag, task)])[dag, task]
+        return task_detail(cached, [] if cached.view.state.is_final else context.client.nodes(), dag, task, events)
 
 
 def task_detail(
-    seen: Seen,
+    cached: CachedRun,
     reports: Sequence["NodeReport"],
     dag: str,
     task: str,
@@ -401,13 +401,13 @@ def task_detail(
         NotFound: the run has no such task.
     """
     started = [event for event in events if event["event"] == "started"]
-    finder = finder or TaskFinder(seen.view)
-    explanation = reason_document(explain_run(seen.run, reports, f"{dag}/{task}", view=seen.view, finder=finder))
+    finder = finder or TaskFinder(cached.view)
+    explanation = reason_document(explain_run(cached.run, reports, f"{dag}/{task}", view=cached.view, finder=finder))
     own = next((view.summarize(view.tasks[place]) for view, place in finder.find(f"{dag}/{task}")), None)
     events = [] if own and own.instances else events  # Those of its instances count.
     return document(
         "task_detail",
-        f"{seen.run.id}/{dag}/{task}",
+        f"{cached.run.id}/{dag}/{task}",
         name=task,
         dag=dag,
         state=own and own.state.value,
@@ -418,28 +418,28 @@ def task_detail(
     )
 
 
-def code(site: Site, asked: Asked) -> Document:
+def code(context: QueryContext, request: QueryRequest) -> Document:
     """The code that a run has used, and the versions of Python and of its packages."""
-    with site.views.see(asked.path_params["run"]) as seen:
-        return seen.once("code", lambda: sources(site.client, seen.view))
+    with context.views.open(request.path_params["run"]) as cached:
+        return cached.memoize("code", lambda: sources(context.client, cached.view))
 
 
-def logs(site: Site, asked: Asked) -> Document:
+def logs(context: QueryContext, request: QueryRequest) -> Document:
     """The last lines that tasks printed."""
-    query = asked.query_params
-    task, attempt = query.get("task") or None, _number(asked, "attempt", 0) or None
-    with site.views.see(asked.path_params["run"]) as seen:
-        run, lines = seen.run, list(seen.run.logs(task=task, attempt=attempt, view=seen.view))
-    shown = lines[max(0, len(lines) - _number(asked, "limit", 500)) :]
-    return listing("lines", [line_document(run.id, line) for line in shown], total=len(lines))
+    query = request.query_params
+    task, attempt = query.get("task") or None, _number(request, "attempt", 0) or None
+    with context.views.open(request.path_params["run"]) as cached:
+        run, lines = cached.run, list(cached.run.logs(task=task, attempt=attempt, view=cached.view))
+    selected = lines[max(0, len(lines) - _number(request, "limit", 500)) :]
+    return listing("lines", [line_document(run.id, line) for line in selected], total=len(lines))
 
 
-def schedules(site: Site, asked: Asked) -> Document:
+def schedules(context: QueryContext, request: QueryRequest) -> Document:
     """The schedules with their next times."""
     from meshflow.client.documents import plan_document
 
     items = []
-    for plan in site.client.schedules.all():
+    for plan in context.client.schedules.all():
         with suppress(Exception):  # One bad schedule must not spoil the list.
             items.append(plan_document(plan))
     return listing("schedules", items)

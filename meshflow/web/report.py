@@ -20,7 +20,7 @@ from meshflow.session.runs.explanation import TaskFinder
 from meshflow.strict_json import dumps
 from meshflow.version import __version__
 from meshflow.web import queries
-from meshflow.web.artifacts import made
+from meshflow.web.artifacts import list_artifacts
 from meshflow.web.files import PAGE
 from meshflow.web.sources import sources
 
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
     from meshflow.views.run import TaskView
 
-_MOST_TASKS = 1000
-_MOST_LINES = 5000
-_MOST_FAILURES = 100
+_MAX_TASKS = 1000
+_MAX_LINES = 5000
+_MAX_FAILURES = 100
 """The number of tasks with failed attempts whose last lines are included, even if they are not the last of the run."""
 
 _POLICY = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; img-src data:"
 
 
-class _Asked(NamedTuple):
+class _Request(NamedTuple):
     """A request, as from the page."""
 
     path_params: Mapping[str, str]
@@ -55,42 +55,42 @@ def report(client: "Client", run: "RunHandle") -> str:
     Raises:
         NoMesh, StoreUnavailable: the mesh does not answer.
     """
-    site, address = queries.Site(client), f"runs/{run.id}"
-    with closing(site.views):
-        kept = without_passwords(_answers(site, run))
-    return _page(kept, _plain(kept[address], kept[f"{address}/tasks"]))
+    context, address = queries.QueryContext(client), f"runs/{run.id}"
+    with closing(context.views):
+        answers = without_passwords(_answers(context, run))
+    return _page(answers, _plain(answers[address], answers[f"{address}/tasks"]))
 
 
-def _answers(site: queries.Site, run: "RunHandle") -> dict[str, Any]:
+def _answers(context: queries.QueryContext, run: "RunHandle") -> dict[str, Any]:
     """The answers to the requests of the page, by their addresses."""
-    client, own, address = site.client, {"run": run.id}, f"runs/{run.id}"
-    kept: dict[str, Any] = {
+    client, own, address = context.client, {"run": run.id}, f"runs/{run.id}"
+    answers: dict[str, Any] = {
         "run": run.id,
         "at": instant(time.time()),
         "version": __version__,
-        address: queries.run(site, _Asked(own)),
-        f"{address}/graph": queries.graph(site, _Asked(own)),
-        f"{address}/slots": queries.slots(site, _Asked(own)),
-        f"{address}/logs": queries.logs(site, _Asked(own, {"limit": str(_MOST_LINES)})),
+        address: queries.run(context, _Request(own)),
+        f"{address}/graph": queries.graph(context, _Request(own)),
+        f"{address}/slots": queries.slots(context, _Request(own)),
+        f"{address}/logs": queries.logs(context, _Request(own, {"limit": str(_MAX_LINES)})),
     }
-    with site.views.see(run.id) as seen:
-        kept[f"{address}/code"] = sources(client, seen.view)
-        kept[f"{address}/made"] = made(client, seen.view, is_offline=True)
-        every = [(dag, task) for dag in seen.view.dags.values() for task in dag.tasks]
-        chosen = sorted(every, key=lambda pair: _interest(pair[0].summarize(pair[1])))[:_MOST_TASKS]
-        items, mapped = [task_document(*pair) for pair in chosen], sum(bool(task.instances) for _, task in every)
-        kept[f"{address}/tasks"] = listing("tasks", items, total=len(every), mapped=mapped)
-        events = seen.attempts([(dag.name, task.name) for dag, task in chosen])
-        reports = [] if seen.view.state.is_final else client.nodes()
-        finder = TaskFinder(seen.view)
+    with context.views.open(run.id) as cached:
+        answers[f"{address}/code"] = sources(client, cached.view)
+        answers[f"{address}/made"] = list_artifacts(client, cached.view, is_offline=True)
+        all_tasks = [(dag, task) for dag in cached.view.dags.values() for task in dag.tasks]
+        chosen = sorted(all_tasks, key=lambda pair: _relevance(pair[0].summarize(pair[1])))[:_MAX_TASKS]
+        items, mapped = [task_document(*pair) for pair in chosen], sum(bool(task.instances) for _, task in all_tasks)
+        answers[f"{address}/tasks"] = listing("tasks", items, total=len(all_tasks), mapped=mapped)
+        events = cached.attempts([(dag.name, task.name) for dag, task in chosen])
+        reports = [] if cached.view.state.is_final else client.nodes()
+        finder = TaskFinder(cached.view)
         for (dag, task), found in events.items():
-            kept[f"{address}/tasks/{dag}/{task}"] = queries.task_detail(seen, reports, dag, task, found, finder)
-    for name in [f"{dag.name}/{task.name}" for dag, task in chosen if _interest(task) <= 1][:_MOST_FAILURES]:
-        kept[f"{address}/logs?task={name}"] = queries.logs(site, _Asked(own, {"task": name}))
-    return kept
+            answers[f"{address}/tasks/{dag}/{task}"] = queries.task_detail(cached, reports, dag, task, found, finder)
+    for name in [f"{dag.name}/{task.name}" for dag, task in chosen if _relevance(task) <= 1][:_MAX_FAILURES]:
+        answers[f"{address}/logs?task={name}"] = queries.logs(context, _Request(own, {"task": name}))
+    return answers
 
 
-def _interest(task: "TaskView") -> int:
+def _relevance(task: "TaskView") -> int:
     """0 for failed tasks, 1 for those that were repeated, 2 for others that did not complete, and 3 for the rest."""
     if task.state in (State.FAILED, State.LOST, State.ABORTED):
         return 0
@@ -106,9 +106,9 @@ def _plain(run: Document, tasks: Document) -> str:
     return "\n".join(lines).encode(errors="replace").decode()
 
 
-def _page(kept: Mapping[str, object], plain: str) -> str:
+def _page(answers: Mapping[str, object], plain: str) -> str:
     """The page with its parts and its data inside."""
-    data = dumps(kept).replace("<", "\\u003c")  # No text in it can end the element.
+    data = dumps(answers).replace("<", "\\u003c")  # No text in it can end the element.
     page, style, script = ((PAGE / name).read_text("utf-8") for name in ("index.html", "page.css", "page.js"))
     page = re.sub('<img src="icon.svg"[^>]*>', "", page)
     page = re.sub('<link rel="icon"[^>]*>', f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}">', page)

@@ -31,7 +31,7 @@ async def _index(request: object) -> Response:
     return FileResponse(PAGE / "index.html", headers={"Cache-Control": "no-cache"})
 
 
-def _figures(api: Api) -> list[Route]:
+def _monitoring_routes(api: Api) -> list[Route]:
     """The metrics for monitoring."""
 
     async def metrics(request: Request) -> Response:
@@ -53,10 +53,10 @@ def _figures(api: Api) -> list[Route]:
 async def _failure(request: Request, problem: Exception) -> Response:
     """The answer if no route has given one. The server then logs the traceback of an unexpected error."""
     if isinstance(problem, HTTPException):
-        said = f"{problem.detail}: {request.method} {request.scope['path']!r}; see api/v1/openapi.json"
-        return json_response(error_document("usage", 2, said), problem.status_code, problem.headers)
-    said = f"the server of the page has failed with {type(problem).__name__}"
-    return json_response(error_document("failure", 1, said, "its log has the traceback"), 500)
+        message = f"{problem.detail}: {request.method} {request.scope['path']!r}; see api/v1/openapi.json"
+        return json_response(error_document("usage", 2, message), problem.status_code, problem.headers)
+    message = f"the server of the page has failed with {type(problem).__name__}"
+    return json_response(error_document("failure", 1, message, "its log has the traceback"), 500)
 
 
 def application(
@@ -64,12 +64,12 @@ def application(
 ) -> ASGIApp:
     """The page and the API of the client's mesh; see `Api` and `Guard`."""
     api = Api(client, options)
-    routes = [Route("/", _index), *api.routes(), *_figures(api), Mount("/", StaticFiles(directory=PAGE))]
+    routes = [Route("/", _index), *api.routes(), *_monitoring_routes(api), Mount("/", StaticFiles(directory=PAGE))]
 
     @asynccontextmanager
-    async def prepared(_: Starlette) -> AsyncIterator[None]:
+    async def lifespan(_: Starlette) -> AsyncIterator[None]:
         await run_in_threadpool(mimetypes.init)  # The first visitor would wait for this, and for the threads.
         yield
 
     handlers = {HTTPException: _failure, Exception: _failure}
-    return Guard(Starlette(routes=routes, lifespan=prepared, exception_handlers=handlers), hosts, token, url)
+    return Guard(Starlette(routes=routes, lifespan=lifespan, exception_handlers=handlers), hosts, token, url)

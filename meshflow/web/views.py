@@ -1,9 +1,9 @@
 """Runs in the form for the page. Each run is read once completely; later, only new entries of its logs are read.
 
 Invariants:
-1. At most `_MOST` runs are kept, and besides the newest only `_MOST_TASKS` tasks. The run that was not viewed for the
-   longest time is removed first.
-2. A view does not change while a thread looks at it.
+1. At most `_MAX_RUNS` runs are kept, and besides the newest only `_MAX_TASKS` tasks. The run that was not viewed for
+   the longest time is removed first.
+2. A view does not change while a thread reads it.
 """
 
 import threading
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from meshflow.session.connection.mesh import Mesh
     from meshflow.session.runs.handle import RunHandle
 
-_MOST = 32
-_MOST_TASKS = 300_000
-_MANY = 1000
+_MAX_RUNS = 32
+_MAX_TASKS = 300_000
+_LARGE_RUN_TASKS = 1000
 """Runs with more tasks are large."""
 
 
-class Seen:
+class CachedRun:
     """A run with its state and its attempts.
 
     Events take most of the time of reading. So they have their own follower, and of a large run they are read only for
@@ -54,14 +54,14 @@ class Seen:
 
     def catch_up(self) -> None:
         """Read what is new in the logs."""
-        self._news(self._of_view)
+        self._read_updates(self._of_view)
         self.task_count = self.view.task_count
 
     def _all_events(self) -> list[JobEvent]:
-        self._events += [news for news in self._news(self._of_events) if isinstance(news, JobEvent)]
+        self._events += [update for update in self._read_updates(self._of_events) if isinstance(update, JobEvent)]
         return self._events
 
-    def _news(self, follower: Follower) -> list[RunUpdate]:
+    def _read_updates(self, follower: Follower) -> list[RunUpdate]:
         if follower.is_done and not follower.is_gone:
             return []
         with self._mesh_lock:
@@ -75,7 +75,7 @@ class Seen:
     def attempts(self, names: Collection[tuple[str, str]]) -> dict[tuple[str, str], list[Document]]:
         """`{(dag run, task): the start and the end of each attempt, and its notes}`."""
         found: dict[tuple[str, str], list[Document]] = {name: [] for name in names}
-        if self.task_count > _MANY:
+        if self.task_count > _LARGE_RUN_TASKS:
             dags = self.view.dags.values()
             tasks = [(dag.name, task) for dag in dags for task in dag.tasks if (dag.name, task.name) in found]
             if all(task.attempt <= 1 and task.state.is_final for _, task in tasks):
@@ -83,11 +83,13 @@ class Seen:
         for event in self._all_events():
             if (own := found.get((event.dag, event.name))) is not None and event.word != "queued":
                 own.append(
-                    _told(event.attempt, event.word, event.hostname, event.event_time, event.duration, event.reason)
+                    _attempt_event(
+                        event.attempt, event.word, event.hostname, event.event_time, event.duration, event.reason
+                    )
                 )
         return found
 
-    def once(self, name: str, make: Callable[[], Document]) -> Document:
+    def memoize(self, name: str, make: Callable[[], Document]) -> Document:
         """The document that `make` returns. For a run that has ended, it is made only once."""
         if not self._of_view.is_done:
             return make()
@@ -104,18 +106,20 @@ def _word(task: TaskView) -> str:
 def _only_attempt(task: TaskView) -> list[Document]:
     if task.is_reused:
         return []
-    end = _told(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.reason)
-    return [end] if task.started_at is None else [_told(task.attempt, "started", task.node, task.started_at), end]
+    end = _attempt_event(task.attempt, _word(task), task.node, task.ended_at, elapsed(task), task.reason)
+    return (
+        [end] if task.started_at is None else [_attempt_event(task.attempt, "started", task.node, task.started_at), end]
+    )
 
 
-def _told(
+def _attempt_event(
     attempt: int, event: str, node: str, at: float | datetime | None, duration_s: float | None = None, reason: str = ""
 ) -> Document:
     more = {"duration_s": duration_s, "reason": reason or None}
     return {"attempt": attempt, "event": event, "node": node or None, "at": instant(at), **more}
 
 
-class Views:
+class ViewCache:
     """The views of runs. All threads can use them."""
 
     def __init__(self, client: "Client") -> None:
@@ -123,10 +127,10 @@ class Views:
         self._mesh = client.mesh.clone()
         self._mesh_lock = threading.Lock()
         self._lock = threading.Lock()
-        self._kept: OrderedDict[str, Seen] = OrderedDict()
+        self._runs: OrderedDict[str, CachedRun] = OrderedDict()
 
     @contextmanager
-    def see(self, reference: str) -> Iterator[Seen]:
+    def open(self, reference: str) -> Iterator[CachedRun]:
         """The current state of a run, for a `with` block.
 
         Raises:
@@ -135,18 +139,18 @@ class Views:
         """
         run = self._client.run(reference)
         with self._lock:
-            seen = self._kept[run.id] = self._kept.get(run.id) or Seen(run, self._mesh, self._mesh_lock)
-            self._kept.move_to_end(run.id)
-            while len(self._kept) > 1 and self._is_full():
-                self._kept.popitem(last=False)
-        with seen.lock, rarely_collected:
-            seen.catch_up()
-            yield seen
+            cached = self._runs[run.id] = self._runs.get(run.id) or CachedRun(run, self._mesh, self._mesh_lock)
+            self._runs.move_to_end(run.id)
+            while len(self._runs) > 1 and self._is_full():
+                self._runs.popitem(last=False)
+        with cached.lock, rarely_collected:
+            cached.catch_up()
+            yield cached
 
     def close(self) -> None:
         """Release the connection to the mesh."""
         self._mesh.close()
 
     def _is_full(self) -> bool:
-        *older, _ = self._kept.values()
-        return len(older) >= _MOST or sum(each.task_count for each in older) > _MOST_TASKS
+        *older, _ = self._runs.values()
+        return len(older) >= _MAX_RUNS or sum(each.task_count for each in older) > _MAX_TASKS

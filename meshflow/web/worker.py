@@ -1,4 +1,4 @@
-"""Has a request answered by a new process (`cli/commands/page_values.py`), so that the server runs no code of users.
+"""Has a request answered by a new process (`cli/web_worker.py`), so that the server runs no code of users.
 
 The request goes to the process on its stdin, where it may have any size and content, and no other user sees it. The
 process writes the body of the answer into a file without a name, and then the status and the headers to its stdout.
@@ -19,7 +19,7 @@ from starlette.responses import Response, StreamingResponse
 from meshflow.errors import MeshflowError, UsageError
 
 _PIECE_BYTES = 1024 * 1024
-_MOST_TOLD_CHARS = 2000
+_MAX_STDERR_CHARS = 2000
 
 
 async def answer_of_worker(options: Sequence[str], request: Mapping[str, object], timeout_s: float) -> Response:
@@ -32,7 +32,7 @@ async def answer_of_worker(options: Sequence[str], request: Mapping[str, object]
         body = stack.enter_context(tempfile.TemporaryFile(buffering=0))
         with tempfile.TemporaryFile() as errors:
             process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "meshflow.cli.commands.page_values", *options, str(body.fileno())),
+                *(sys.executable, "-P", "-m", "meshflow.cli.web_worker", *options, str(body.fileno())),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=errors,
@@ -49,7 +49,7 @@ async def answer_of_worker(options: Sequence[str], request: Mapping[str, object]
             try:
                 status, headers = json.loads(head.splitlines()[-1])
             except (ValueError, IndexError):
-                errors.seek(max(0, errors.seek(0, os.SEEK_END) - _MOST_TOLD_CHARS))
+                errors.seek(max(0, errors.seek(0, os.SEEK_END) - _MAX_STDERR_CHARS))
                 words = errors.read().decode(errors="replace").strip()
                 ended = f"'meshflow {request['action']}' has ended with code {process.returncode} and no answer"
                 raise MeshflowError(f"{ended}: {words}" if words else ended) from None

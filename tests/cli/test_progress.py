@@ -41,7 +41,7 @@ class Watching:
         self.out, self.err = io.StringIO(), err
         self.view = RunView(RUN, node_name)
         self.nodes = [Node("bob", ("dag", "task"), 1, ("scan",))]
-        self.progress = Progress(self.view, self.out, err, started_at=0.0, why=self._why)
+        self.progress = Progress(self.view, self.out, err, started_at=0.0, explain=self._why)
         self._tell(self.view.describe(RECORD), 0.0)
         self.view.define(WORKFLOW)
 
@@ -56,7 +56,7 @@ class Watching:
 
     def _tell(self, news: Sequence[RunUpdate], now: float) -> None:
         for each in news:
-            self.progress.tell(each, now)
+            self.progress.show(each, now)
 
 
 @pytest.fixture(autouse=True)
@@ -107,14 +107,14 @@ def test_a_failure_says_why_and_whether_it_is_tried_again(watching: Watching) ->
 
 
 def test_what_tasks_print_goes_to_its_own_stream(watching: Watching) -> None:
-    watching.progress.tell(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
+    watching.progress.show(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
     assert watching.out.getvalue() == "put | hello\n"
     assert watching.err.getvalue() == ""
 
 
 def test_with_several_dag_runs_lines_name_theirs(watching: Watching) -> None:
     watching.view.dags["sub:1"] = watching.view.dags["main_dag:1"]
-    watching.progress.tell(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
+    watching.progress.show(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
     assert watching.out.getvalue() == "main_dag:1/put | hello\n"
 
 
@@ -138,7 +138,7 @@ def test_what_a_task_waits_for_is_told_as_it_is(watching: Watching) -> None:
 
 
 def test_a_store_that_does_not_answer_is_told_as_in_other_views(watching: Watching) -> None:
-    watching.progress.trouble("disk full", 1.0)
+    watching.progress.show_problem("disk full", 1.0)
     assert watching.err.getvalue() == "   1.000 s  run of 'simple' pauses: the store does not answer: disk full\n"
 
 
@@ -172,8 +172,8 @@ def test_the_end_is_told_with_its_reason(watching: Watching) -> None:
 
 def test_a_mesh_that_does_not_answer_is_told(watching: Watching) -> None:
     watching.nodes = []
-    watching.progress.trouble("no node answers", 1.0)
-    watching.progress.trouble("", 2.0)
+    watching.progress.show_problem("no node answers", 1.0)
+    watching.progress.show_problem("", 2.0)
     assert watching.err.getvalue() == (
         "   1.000 s  waiting for the mesh: no node answers\n   2.000 s  the mesh answers again\n"
     )

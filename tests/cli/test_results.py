@@ -5,8 +5,8 @@ from collections.abc import Mapping
 import click
 import pytest
 
-from meshflow.cli.commands.result import show
 from meshflow.cli.commands.timeline import bars, trace
+from meshflow.cli.results import print_result
 from meshflow.jsonable import jsonable
 from meshflow.views.timeline import Span
 
@@ -36,7 +36,7 @@ class Table:
     ],
 )
 def test_a_result_is_printed_for_people(value: object, text: str, capsys: pytest.CaptureFixture[str]) -> None:
-    show(value)
+    print_result(value)
     assert capsys.readouterr().out == f"{text}\n"
 
 

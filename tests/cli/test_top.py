@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from textual.widgets import DataTable, Static
 
-from meshflow.cli.commands.top_screen import Seen, TopScreen
+from meshflow.cli.top_screen import MeshStatus, TopScreen
 from meshflow.session.connection.mesh import NoMesh
 
 
@@ -16,11 +16,11 @@ def run(number: int, **more: object) -> dict[str, object]:
     return {"id": f"{number:024x}", "name": "[red]x[/]", "state": "running", "reason": None, "counts": counts} | more
 
 
-def seen(*runs: dict[str, object]) -> Seen:
+def seen(*runs: dict[str, object]) -> MeshStatus:
     node = {"id": "n", "name": "lab1", "state": "alive", "slots": 2, "queues": ["task"], "waiting": {"task": 3}}
     nodes = {"items": [node | {"running": [{"task": "fit"}]}]}
     warnings = [{"text": "a job waits on queue 'gpu'", "fix": "meshflow node --queues gpu"}]
-    return Seen({"id": "lab", "nodes": nodes, "open_runs": 1, "warnings": warnings}, {"items": list(runs)})
+    return MeshStatus({"id": "lab", "nodes": nodes, "open_runs": 1, "warnings": warnings}, {"items": list(runs)})
 
 
 def told(screen: TopScreen, name: str) -> str:
@@ -28,7 +28,7 @@ def told(screen: TopScreen, name: str) -> str:
 
 
 def test_the_cursor_stays_at_its_run_while_others_come_and_users_texts_stay_as_they_are() -> None:
-    def looks() -> Iterator[Seen]:
+    def looks() -> Iterator[MeshStatus]:
         yield seen(run(1, now={"text": "each slot is busy"}), run(2, state="failed", reason="ValueError: [b]no\nmore"))
         while True:
             yield seen(run(3), run(1, now={"text": "each slot is busy"}), run(2, state="failed", reason="[b]no"))
@@ -67,7 +67,7 @@ def test_the_cursor_stays_at_its_run_while_others_come_and_users_texts_stay_as_t
 
 
 def test_a_mesh_that_does_not_answer_is_told_and_asked_again() -> None:
-    def look() -> Seen:
+    def look() -> MeshStatus:
         asked.append(1)
         if len(asked) == 1:
             raise NoMesh("no node answers")

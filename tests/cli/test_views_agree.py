@@ -11,9 +11,9 @@ from dataclasses import replace
 import pytest
 from starlette.testclient import TestClient
 
-from meshflow.cli.commands.top_screen import _run_cells
 from meshflow.cli.progress import Progress
-from meshflow.cli.terminal import folded
+from meshflow.cli.terminal import wrap_line
+from meshflow.cli.top_screen import _run_cells
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.core.run.counts import Counts
@@ -130,7 +130,7 @@ def test_all_views_have_the_same_state_reason_and_counts(
         assert "hunter2" not in json.dumps(content)
     assert reason in run("explain", RUN).stdout
     why = Explainer(view := handle.view(), client.nodes, first_poll_s=0.0).reason
-    assert f"{done}/4 done" in Progress(view, io.StringIO(), io.StringIO(), started_at=0.0, why=why).summary(1.0)
+    assert f"{done}/4 done" in Progress(view, io.StringIO(), io.StringIO(), started_at=0.0, explain=why).summary(1.0)
 
     boxes = api.get(f"runs/{RUN}/graph").json()["items"][0]["boxes"]
     assert (boxes[0]["state"], boxes[0]["count"], sum(detail["dags"][0]["states"].values())) == (of_fit, 3, 4)
@@ -257,8 +257,8 @@ def test_no_line_is_left_for_the_terminal_to_break(
 
 def test_commands_and_links_stay_whole_in_a_terminal() -> None:
     command, link = f"meshflow retry {RUN}", "the page: http://127.0.0.1:8420/?token=" + "ab" * 32
-    assert folded(f"after you have fixed the cause, run the other tasks: {command}", 80).endswith(f"\n    {command}")
-    assert folded(link, 80) == link
+    assert wrap_line(f"after you have fixed the cause, run the other tasks: {command}", 80).endswith(f"\n    {command}")
+    assert wrap_line(link, 80) == link
 
 
 def test_a_timeline_names_dag_runs_and_failed_attempts(run: Run, mesh: FakeMesh) -> None:

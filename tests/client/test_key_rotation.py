@@ -10,7 +10,7 @@ import pytest
 from meshflow.client.key_rotation import KeyChange, KeyChangeRefused
 from meshflow.ids import NodeId
 from meshflow.network.folder import runtime_folder
-from meshflow.network.key_files import keep_keys, read_keys
+from meshflow.network.key_files import create_key_file, read_keys
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey, make_key
 from meshflow.node.key_manager import answer
@@ -48,7 +48,7 @@ class FakeWay:
 
     def ring(self, name: str, *keys: MeshKey) -> KeyRing:
         path = self._folder / f"{name}.key"
-        keep_keys(path, keys)
+        create_key_file(path, keys)
         return KeyRing(runtime_folder("default", {}), self._folder, str(path))
 
     def node(self, name: str, *keys: MeshKey) -> FakeNode:
@@ -157,7 +157,7 @@ def test_nothing_changes_if_one_node_cannot_take_part(
         case "silent":
             node.is_silent = True
         case "read-only":
-            monkeypatch.setattr(node.ring, "why_fixed", lambda: "the key file cannot be replaced: Read-only")
+            monkeypatch.setattr(node.ring, "read_only_reason", lambda: "the key file cannot be replaced: Read-only")
         case _:
             node.ring.replace((make_key(),))
     changing, ring = change(way)

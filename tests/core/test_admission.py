@@ -11,7 +11,7 @@ from meshflow.protocol.client_messages import StoreAnswers, StoreAsk
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import Batch, Claimed, DagStarted, RunEnded, State, Stop
 from meshflow.protocol.requests import Append, CreateRun, LoadRun, ReadLog, Request, SetFields
-from meshflow.store.base import continued
+from meshflow.store.base import perform_with_follow_ups
 from tests.core.builders import ANN, ME, RUN, WF, dag, finished, member, workflow_record
 from tests.core.noding import Noding
 from tests.core.owning import Blueprints
@@ -132,7 +132,7 @@ def commit(noding: Noding) -> None:
     """A store with transactions performs the only Ask, with the requests that follow it."""
     (ask,) = noding.asks
     noding.asks.clear()
-    answers = continued(lambda request: noding.store.perform([request])[0], ask.requests, ask.then)
+    answers = perform_with_follow_ups(lambda request: noding.store.perform([request])[0], ask.requests, ask.then)
     noding.do(noding.node.answered(ask.token, answers, 0.0))
     noding.do(noding.node.flush(0.0))
 

@@ -20,7 +20,7 @@ import msgpack
 from meshflow.config.config import Config
 from meshflow.config.settings import build
 from meshflow.errors import ConfigLoadError, PeerError
-from meshflow.network.key_files import keep_keys, read_keys
+from meshflow.network.key_files import create_key_file, read_keys
 from meshflow.network.mesh_key import BadKey, make_key
 from meshflow.processes.ipc.frames import Frame, FrameReader, RunTask, SignalRequest, StoreCall, TaskEnded, pack
 from meshflow.protocol import records, wire
@@ -102,7 +102,7 @@ def _key_examples() -> list[bytes]:
     files = []
     for count in (1, 2):
         path = Path(mkdtemp(dir=_folder()), "mesh.key")
-        keep_keys(path, tuple(make_key() for _ in range(count)))
+        create_key_file(path, tuple(make_key() for _ in range(count)))
         files.append(path.read_bytes())
     return files
 
@@ -116,7 +116,7 @@ def _configs(data: bytes) -> None:
         config.load_from_file(str(path))
     except ConfigLoadError:
         return
-    config.shown()
+    config.redacted()
     assert build({}) is not None
 
 

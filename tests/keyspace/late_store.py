@@ -9,7 +9,7 @@ from meshflow.keyspace.client import Client
 from meshflow.keyspace.engine import Engine
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, LoadRun, Request
-from meshflow.store.store_thread import Refuse, Reply, Storage
+from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from tests.keyspace.oracle import parsed
 
 
@@ -27,8 +27,8 @@ class LateStore:
         self.asked.append((request.run, reply, refuse))
 
     @property
-    def as_storage(self) -> Storage:
-        return cast(Storage, self)
+    def as_storage(self) -> StoreThread:
+        return cast(StoreThread, self)
 
     def answer(self) -> None:
         """All that was asked so far, and what is asked because of that."""

@@ -73,7 +73,7 @@ def test_what_was_refused_is_noted(users: Both) -> None:
 
 def test_a_password_is_asked_for() -> None:
     engine = Engine(Settings(password=b"pw"))
-    stranger = engine.connect(user=engine.users.newcomer())
+    stranger = engine.connect(user=engine.users.anonymous_user())
     for request in ([b"GET", b"a"], [b"AUTH", b"no"], [b"AUTH", b"pw"], [b"GET", b"a"]):
         engine.run(stranger, [request], 0)
     refused, wrong, right, nothing = map(parsed, stranger.output)

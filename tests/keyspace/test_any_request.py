@@ -28,7 +28,7 @@ def test_no_request_raises(seed: int) -> None:
     for now_ms in range(8_000):
         client, command = rng.choice(clients), rng.choice(commands)
         parts = command.name.encode().upper().split(b"|")
-        wanted = max(rng.randint(1, 8), command.least if rng.random() < 0.6 else 0)
+        wanted = max(rng.randint(1, 8), command.min_words if rng.random() < 0.6 else 0)
         request = parts + [rng.choice(WORDS) for _ in range(wanted - len(parts))]
         engine.run(client, [request], now_ms)
         if client.waiting is not None or client.muted or client.queued is not None:

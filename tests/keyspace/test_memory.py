@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.keyspace.engine import Engine
 from meshflow.keyspace.memory import size_of
-from meshflow.keyspace.upkeep import weigh
+from meshflow.keyspace.upkeep import reset_meter
 from tests.keyspace.oracle import parsed
 
 NOW_MS = 1_700_000_000_000
@@ -159,5 +159,5 @@ def test_a_limit_that_comes_later_counts_what_is_there() -> None:
     limited = Limited()
     limited.fill("key")
     used_bytes = limited.used_bytes
-    weigh(limited.engine)
+    reset_meter(limited.engine)
     assert limited.used_bytes == used_bytes

@@ -15,7 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from meshflow.errors import PeerError
-from meshflow.keyspace.plain_pickles import MAX_BYTES, Thing, read, write
+from meshflow.keyspace.plain_pickles import MAX_BYTES, PickledObject, read, write
 from meshflow.models.signal import Request
 
 PROTOCOLS = range(2, pickle.HIGHEST_PROTOCOL + 1)
@@ -64,9 +64,9 @@ def test_a_request_of_lightflow_becomes_its_name_and_its_attributes(protocol: in
 
     found = read(pickle.dumps(OfLightflow("start_dag", payload), protocol))
 
-    uid = Thing("uuid.UUID", (), {"int": 7})
+    uid = PickledObject("uuid.UUID", (), {"int": 7})
     attributes = {"action": "start_dag", "payload": payload, "uid": uid}
-    assert found == Thing(f"{OfLightflow.__module__}.OfLightflow", (), attributes)
+    assert found == PickledObject(f"{OfLightflow.__module__}.OfLightflow", (), attributes)
 
 
 def test_things_that_are_written_become_objects_again() -> None:

@@ -76,10 +76,10 @@ def test_strangers_may_not_send_much() -> None:
 
 def lone_port() -> RedisPort:
     """One with nobody behind it."""
-    member: Any = SimpleNamespace(endings=SimpleNamespace(left=lambda *_, **__: None))
+    member: Any = SimpleNamespace(deliveries=SimpleNamespace(disconnect=lambda *_, **__: None))
     engine = Engine()
     engine.keeps_log = False
-    return RedisPort(engine, member, asyncio.get_running_loop(), have_turn=lambda: None)
+    return RedisPort(engine, member, asyncio.get_running_loop(), wake=lambda: None)
 
 
 @pytest.mark.parametrize(

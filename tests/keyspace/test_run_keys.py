@@ -42,7 +42,7 @@ class Seen:
         self.store = LateStore(RUN)
         self.engine = Engine()
         self.turns = 0
-        self.engine.host.own_keys = RunKeys(self.engine, self.store.as_storage, self.have_turn).place
+        self.engine.host.route_reserved = RunKeys(self.engine, self.store.as_storage, self.have_turn).route
         self.client = self.engine.connect()
 
     def have_turn(self) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from meshflow.ids import NodeId, RunId
 from meshflow.keyspace.engine import Engine
-from meshflow.keyspace.plain_pickles import Thing, read
+from meshflow.keyspace.plain_pickles import PickledObject, read
 from meshflow.keyspace.plain_pickles import write as write_pickle
 from meshflow.keyspace.run_requests import RunRequests
 from meshflow.protocol.messages import Signal, SignalAnswer
@@ -29,9 +29,9 @@ def record(state: State = State.RUNNING, owner: NodeId | None = OWNER) -> RunRec
 
 def request(action: Any, payload: Any = None, uid: Any = None) -> bytes:
     """As Lightflow's client pickles it."""
-    uid = Thing("uuid.UUID", (), {"int": UID.int}) if uid is None else uid
+    uid = PickledObject("uuid.UUID", (), {"int": UID.int}) if uid is None else uid
     attributes = {"action": action, "payload": {} if payload is None else payload, "uid": uid}
-    return write_pickle(Thing("lightflow.models.signal.Request", (), attributes))
+    return write_pickle(PickledObject("lightflow.models.signal.Request", (), attributes))
 
 
 class Place:
@@ -44,7 +44,7 @@ class Place:
         self.requests = RunRequests(
             self.engine, self.store.as_storage, lambda *sent: self.sent.append(sent), lambda: None
         )
-        self.engine.host.own_keys = self.requests.place
+        self.engine.host.route_reserved = self.requests.route
         self.client = self.engine.connect()
 
     def push(self, data: bytes) -> object:
@@ -53,11 +53,11 @@ class Place:
         (reply,) = say(self.engine, self.client)
         return reply
 
-    def answer(self, uid: object = UID) -> Thing | None:
+    def answer(self, uid: object = UID) -> PickledObject | None:
         """What the client finds."""
         data = self.engine.space.databases[0].string(f"lightflow:{uid}".encode())
         found = None if data is None else read(data)
-        assert found is None or isinstance(found, Thing)
+        assert found is None or isinstance(found, PickledObject)
         return found
 
     @property
@@ -73,7 +73,7 @@ def test_a_request_is_told_to_the_owner_and_its_answer_is_found_at_a_key(monkeyp
     assert (owner, signal.run, signal.action, signal.arguments) == (OWNER, RUN, "start_dag", {"name": "sub"})
     assert (place.answer(), place.pushed, place.requests.is_waiting) == (None, 0, True)
 
-    place.requests.answered(SignalAnswer(signal.key, {"dag_name": "sub:1"}))
+    place.requests.handle_answer(SignalAnswer(signal.key, {"dag_name": "sub:1"}))
 
     module = ModuleType("lightflow.models.signal")
     response = type("Response", (), {"__module__": module.__name__})
@@ -88,7 +88,7 @@ def test_a_request_is_told_to_the_owner_and_its_answer_is_found_at_a_key(monkeyp
 def test_an_answer_does_not_wait_for_ever_for_who_has_asked() -> None:
     place = Place(record())
     place.push(request("stop_workflow"))
-    place.requests.answered(SignalAnswer(place.sent[0][1].key, {}))
+    place.requests.handle_answer(SignalAnswer(place.sent[0][1].key, {}))
     assert say(place.engine, place.client, f"TTL lightflow:{UID}") == [3600]
 
 
@@ -121,7 +121,7 @@ def test_a_run_is_told_again_until_it_answers_and_knows_it_as_the_same() -> None
     (first, signal), (second, again) = place.sent
     assert (first, second, signal) == ("first", "second", again)
     for _ in range(2):
-        place.requests.answered(SignalAnswer(signal.key, {}))
+        place.requests.handle_answer(SignalAnswer(signal.key, {}))
     place.requests.repeat()
     assert not place.store.asked
 
@@ -137,7 +137,7 @@ def test_a_run_is_told_again_until_it_answers_and_knows_it_as_the_same() -> None
 def test_what_a_run_refuses_has_no_success(result: object, error: str, expected: tuple[bool, object]) -> None:
     place = Place(record())
     place.push(request("start_dag", {"name": "x"}))
-    place.requests.answered(SignalAnswer(place.sent[0][1].key, result, error))
+    place.requests.handle_answer(SignalAnswer(place.sent[0][1].key, result, error))
     answer = place.answer()
     assert answer is not None
     assert (answer.attributes["success"], answer.attributes["payload"]) == expected
@@ -169,12 +169,12 @@ def test_what_cannot_be_done_is_refused_at_once(action: Any, payload: Any) -> No
     [
         request(["stop_workflow"]),
         request({}),
-        request("stop_workflow", uid=Thing("uuid.UUID", (), {})),
-        request("stop_workflow", uid=Thing("uuid.UUID", (), {"int": "x"})),
-        request("stop_workflow", uid=Thing("uuid.UUID", (), {"int": -1})),
+        request("stop_workflow", uid=PickledObject("uuid.UUID", (), {})),
+        request("stop_workflow", uid=PickledObject("uuid.UUID", (), {"int": "x"})),
+        request("stop_workflow", uid=PickledObject("uuid.UUID", (), {"int": -1})),
         request("dance", uid=[1]),
         request("dance", uid="\udcff"),
-        request("start_dag", {"name": Thing("os.system", (), {})}),
+        request("start_dag", {"name": PickledObject("os.system", (), {})}),
         request("start_dag", {"name": "\udcff"}),
         request("join_dags", {"names": (1 << 70, ())}),
     ],
@@ -184,7 +184,7 @@ def test_a_client_that_pushes_nonsense_is_answered_and_harms_nobody(data: bytes)
     assert place.push(data) == 1
     for _, signal in place.sent:
         encode_message(signal)  # The owner can be told it.
-        place.requests.answered(SignalAnswer(signal.key, {}))
+        place.requests.handle_answer(SignalAnswer(signal.key, {}))
     assert not place.requests.is_waiting
 
 

@@ -18,7 +18,7 @@ def test_who_is_held_up_by_a_script_is_spoken_for_until_it_ends() -> None:
     has_spoken = threading.Event()
 
     def speak(took_s: float) -> None:
-        assert engine.scripted is client, "only while a script runs"
+        assert engine.script_client is client, "only while a script runs"
         spoken.append(took_s)
         if len(spoken) == 3:
             has_spoken.set()

@@ -8,8 +8,8 @@ from contextlib import ExitStack, closing
 from dataclasses import replace
 
 from meshflow.ids import NodeId
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.limits import TransportSettings
-from meshflow.network.line import Line
 from meshflow.network.mesh_key import MeshKey, make_key
 from meshflow.network.transport import Transport
 from meshflow.protocol.messages import Message, Probe
@@ -73,10 +73,10 @@ class Loopback:
         two.introduce(one.me, one.address)
         return one, two
 
-    def line(self, address: str, key: MeshKey = KEY, settings: TransportSettings = SETTINGS) -> Line:
+    def line(self, address: str, key: MeshKey = KEY, settings: TransportSettings = SETTINGS) -> ClientConnection:
         """A new client's line."""
         self._made_count += 1
-        return self._opened.enter_context(closing(Line(node_id(self._made_count), key, address, settings)))
+        return self._opened.enter_context(closing(ClientConnection(node_id(self._made_count), key, address, settings)))
 
     def end(self, transport: Transport) -> None:
         """Close a transport before the test ends."""

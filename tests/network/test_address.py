@@ -9,12 +9,12 @@ from meshflow.network.address import (
     Address,
     BadAddress,
     NoAddress,
+    advertised_address,
+    current_address,
     is_own,
-    moved_to,
+    needs_ipv6,
     parse_address,
-    reachable,
     resolve,
-    takes_ipv6,
 )
 
 _ALL = Address("0.0.0.0", 7400)
@@ -96,7 +96,7 @@ def test_loopback_is_what_other_hosts_cannot_reach(host: str, expected: bool) ->
 
 
 def test_a_node_bound_to_one_interface_tells_that() -> None:
-    assert reachable(Address("192.0.2.7", 1), [Address("198.51.100.1", 2)]) == Address("192.0.2.7", 1)
+    assert advertised_address(Address("192.0.2.7", 1), [Address("198.51.100.1", 2)]) == Address("192.0.2.7", 1)
 
 
 class _Routing:
@@ -128,13 +128,13 @@ def test_a_node_bound_to_all_interfaces_tells_the_one_that_leads_out(
     monkeypatch: pytest.MonkeyPatch, routes: dict[str, str], interfaces: list[str], expected: str
 ) -> None:
     _Routing(routes, interfaces).install(monkeypatch)
-    assert reachable(_ALL, [Address("10.0.0.1", 1)]) == Address(expected, 7400)
+    assert advertised_address(_ALL, [Address("10.0.0.1", 1)]) == Address(expected, 7400)
 
 
 def test_a_host_with_loopback_only_cannot_tell_an_address(monkeypatch: pytest.MonkeyPatch) -> None:
     _Routing({}, ["127.0.0.1"]).install(monkeypatch)
     with pytest.raises(NoAddress, match=r"bound to 'tcp://0\.0\.0\.0:7400' has no address for others"):
-        reachable(_ALL)
+        advertised_address(_ALL)
 
 
 def test_the_system_can_be_asked_for_routes_and_interfaces() -> None:
@@ -162,7 +162,7 @@ def test_a_name_with_only_an_ipv6_address_is_known_for_one(monkeypatch: pytest.M
             return found or (_ for _ in ()).throw(socket.gaierror("not known"))
 
         monkeypatch.setattr(socket, "getaddrinfo", look_up)
-        assert takes_ipv6(Address("lab", 1)) is expected
+        assert needs_ipv6(Address("lab", 1)) is expected
 
 
 def test_a_node_is_reached_elsewhere_only_when_its_address_is_gone_and_another_leads_out(
@@ -172,15 +172,15 @@ def test_a_node_is_reached_elsewhere_only_when_its_address_is_gone_and_another_l
     monkeypatch.setattr(module, "is_own", lambda host: host in own)
     monkeypatch.setattr(module, "_outgoing_hosts", lambda *_: iter(outgoing))
     first, second = "tcp://192.0.2.1:7400", "tcp://198.51.100.1:7400"
-    assert moved_to(_ALL, [first, first], []) == first
+    assert current_address(_ALL, [first, first], []) == first
     own.discard("192.0.2.1")
     outgoing.clear()
-    assert moved_to(_ALL, [first, first], []) == first, "there is no network, but that of containers"
+    assert current_address(_ALL, [first, first], []) == first, "there is no network, but that of containers"
     own.add("198.51.100.1")
     outgoing.append("198.51.100.1")
-    assert moved_to(_ALL, [first, first], []) == second
+    assert current_address(_ALL, [first, first], []) == second
     own.add("192.0.2.1")
-    assert moved_to(_ALL, [first, second], []) == first, "it is back"
+    assert current_address(_ALL, [first, second], []) == first, "it is back"
 
 
 def test_a_host_knows_its_own_addresses() -> None:

@@ -13,17 +13,17 @@ from meshflow.network.problems import (
     Unreachable,
     WrongKey,
 )
-from meshflow.network.sockets import Sign
+from meshflow.network.sockets import SocketEvent
 
 _ADDRESS = "tcp://192.0.2.1:7400"
 _TIMEOUT_S = 3.0
 
-_CLOSED = (Sign.BROKEN_OFF, errno.EPIPE)
-_MUTE = (Sign.BROKEN_OFF, errno.EAGAIN)
-_GONE = (Sign.DISCONNECTED, 5)
-_AGAIN = (Sign.RETRYING, 50)
-_START = (Sign.CONNECTING, 115)
-_READY = (Sign.READY, 0)
+_CLOSED = (SocketEvent.BROKEN_OFF, errno.EPIPE)
+_MUTE = (SocketEvent.BROKEN_OFF, errno.EAGAIN)
+_GONE = (SocketEvent.DISCONNECTED, 5)
+_AGAIN = (SocketEvent.RETRYING, 50)
+_START = (SocketEvent.CONNECTING, 115)
+_READY = (SocketEvent.READY, 0)
 
 
 @pytest.mark.parametrize(
@@ -33,14 +33,14 @@ _READY = (Sign.READY, 0)
         ([_START, _READY, _GONE, _AGAIN], [ConnectionLost], False),
         ([_START, _READY, _GONE], [ConnectionLost], True),
         ([_START, _READY, _GONE, _AGAIN, _START, _READY, _GONE, _AGAIN], [ConnectionLost, ConnectionLost], False),
-        ([_START, (Sign.CONNECT_FAILED, 5), _AGAIN], [NobodyThere], False),
+        ([_START, (SocketEvent.CONNECT_FAILED, 5), _AGAIN], [NobodyThere], False),
         ([_START, _MUTE, _GONE, _AGAIN], [Silent], False),
         ([_START, _CLOSED, _GONE, _AGAIN], [], False),
         ([_START, _CLOSED, _GONE, _AGAIN, _START, _CLOSED, _GONE, _AGAIN], [WrongKey], False),
         ([_START, _CLOSED, _GONE, _AGAIN, _START, _READY, _GONE, _AGAIN, _START, _CLOSED], [ConnectionLost], True),
-        ([_START, _CLOSED, _GONE, _AGAIN, _START, (Sign.CONNECT_FAILED, 5)], [NobodyThere], False),
-        ([_START, (Sign.REFUSED, 400), _GONE], [WrongKey], True),
-        ([_START, (Sign.NOT_UNDERSTOOD, 1), _GONE], [NotANode], True),
+        ([_START, _CLOSED, _GONE, _AGAIN, _START, (SocketEvent.CONNECT_FAILED, 5)], [NobodyThere], False),
+        ([_START, (SocketEvent.REFUSED, 400), _GONE], [WrongKey], True),
+        ([_START, (SocketEvent.NOT_UNDERSTOOD, 1), _GONE], [NotANode], True),
         ([_START, _GONE], [NotANode], True),
         ([_AGAIN], [NobodyThere], False),
     ],
@@ -62,7 +62,7 @@ _READY = (Sign.READY, 0)
     ],
 )
 def test_the_signs_of_a_connection_mean(
-    signs: list[tuple[Sign, int]], meanings: list[type[Unreachable]], has_given_up: bool
+    signs: list[tuple[SocketEvent, int]], meanings: list[type[Unreachable]], has_given_up: bool
 ) -> None:
     diagnosis = Diagnosis(_ADDRESS, _TIMEOUT_S)
     problems = [problem for sign, value in signs if (problem := diagnosis.feed(sign, value, 1.0))]
@@ -74,9 +74,9 @@ def test_the_signs_of_a_connection_mean(
 def test_a_connection_that_takes_all_its_time_to_fail_is_silence_and_not_a_refusal() -> None:
     diagnosis = Diagnosis(_ADDRESS, _TIMEOUT_S)
     diagnosis.feed(*_START, 10.0)
-    assert type(diagnosis.feed(Sign.CONNECT_FAILED, 5, 10.0 + _TIMEOUT_S)) is Silent
+    assert type(diagnosis.feed(SocketEvent.CONNECT_FAILED, 5, 10.0 + _TIMEOUT_S)) is Silent
     diagnosis.feed(*_START, 20.0)
-    assert type(diagnosis.feed(Sign.CONNECT_FAILED, 5, 20.1)) is NobodyThere
+    assert type(diagnosis.feed(SocketEvent.CONNECT_FAILED, 5, 20.1)) is NobodyThere
 
 
 def test_it_knows_whether_messages_can_pass() -> None:

@@ -14,7 +14,7 @@ import pytest
 from meshflow.ids import NodeId
 from meshflow.network.address import Address
 from meshflow.network.folder import RuntimeFolder, find_key, runtime_folder, share_key, state_folder, state_path
-from meshflow.network.key_files import keep_keys
+from meshflow.network.key_files import create_key_file
 from meshflow.network.mesh_key import BadKey, KeyRequired, UnsafeKeyFile, make_key
 from meshflow.network.private import BadFolder
 from meshflow.protocol.wire import PROTOCOL_VERSION
@@ -233,7 +233,7 @@ def test_a_named_key_file_goes_before_all_and_must_be_sound(
 ) -> None:
     state = state_folder("default", environ)
     share_key(folder, state)
-    key = keep_keys(tmp_path / "other.key", (make_key(),))
+    key = create_key_file(tmp_path / "other.key", (make_key(),))
     found = find_key(folder, state, str(tmp_path / "other.key"))
     assert (found.keys, found.is_shared) == (key, True)
     with pytest.raises(BadKey, match="missing"):
@@ -248,13 +248,13 @@ def test_the_key_file_of_the_first_node_serves_for_all_of_its_host(
 ) -> None:
     state = state_path("default", environ)
     own = find_key(folder, state)  # as a command makes it that comes before the first node
-    (key,) = keep_keys(tmp_path / "copied.key", (make_key(),))
+    (key,) = create_key_file(tmp_path / "copied.key", (make_key(),))
     for _ in range(2):
-        folder.lead_to(tmp_path / "copied.key")
+        folder.link_key_file(tmp_path / "copied.key")
     found = find_key(folder, state)
     assert (found.key, found.is_shared) == (key, True)
     assert found.key != own.key
-    folder.lead_to(folder.key_path)
+    folder.link_key_file(folder.key_path)
     assert find_key(folder, state).key == key
 
     (tmp_path / "copied.key").unlink()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.network.key_files import MAX_KEYS, keep_keys, read_keys, replace_keys, why_fixed
+from meshflow.network.key_files import MAX_KEYS, create_key_file, read_keys, read_only_reason, replace_keys
 from meshflow.network.mesh_key import BadKey, MeshKey, UnsafeKeyFile, make_key
 
 ONE, TWO = make_key(), make_key()
@@ -17,7 +17,7 @@ def test_kept_keys_can_be_read_by_their_owner_only(tmp_path: Path) -> None:
     path = tmp_path / "mesh.key"
     before = os.umask(0)
     try:
-        assert keep_keys(path, (ONE, TWO)) == (ONE, TWO)
+        assert create_key_file(path, (ONE, TWO)) == (ONE, TWO)
     finally:
         os.umask(before)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -26,13 +26,13 @@ def test_kept_keys_can_be_read_by_their_owner_only(tmp_path: Path) -> None:
 
 
 def test_a_key_that_is_there_is_kept(tmp_path: Path) -> None:
-    first = keep_keys(tmp_path / "mesh.key", (ONE,))
-    assert keep_keys(tmp_path / "mesh.key", (TWO,)) == first == (ONE,)
+    first = create_key_file(tmp_path / "mesh.key", (ONE,))
+    assert create_key_file(tmp_path / "mesh.key", (TWO,)) == first == (ONE,)
 
 
 def test_of_many_that_come_at_once_all_get_the_same_key(tmp_path: Path) -> None:
     def start(_: int) -> tuple[MeshKey, ...]:
-        return keep_keys(tmp_path / "mesh.key", (make_key(),))
+        return create_key_file(tmp_path / "mesh.key", (make_key(),))
 
     with ThreadPoolExecutor(16) as pool:
         keys = list(pool.map(start, range(64)))
@@ -43,12 +43,12 @@ def test_of_many_that_come_at_once_all_get_the_same_key(tmp_path: Path) -> None:
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660, 0o777])
 def test_a_key_file_that_is_open_to_others_is_refused_with_the_command_to_mend_it(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "mesh.key"
-    keep_keys(path, (ONE,))
+    create_key_file(path, (ONE,))
     path.chmod(mode)
     with pytest.raises(UnsafeKeyFile, match=f"mode {mode:04o}.*run: chmod 600 '{path}'"):
         read_keys(path)
     with pytest.raises(UnsafeKeyFile):
-        keep_keys(path, (TWO,))
+        create_key_file(path, (TWO,))
 
 
 def by_hand(path: Path, text: str | bytes) -> Path:
@@ -96,8 +96,8 @@ def test_more_keys_than_a_connection_may_try_are_refused(tmp_path: Path) -> None
 
 def test_replaced_keys_are_private_and_leave_nothing_behind(tmp_path: Path) -> None:
     path = tmp_path / "mesh.key"
-    keep_keys(path, (ONE,))
-    assert why_fixed(path) == ""
+    create_key_file(path, (ONE,))
+    assert read_only_reason(path) == ""
     replace_keys(path, (TWO, ONE))
     assert read_keys(path) == (TWO, ONE)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
@@ -107,7 +107,7 @@ def test_replaced_keys_are_private_and_leave_nothing_behind(tmp_path: Path) -> N
 def test_a_link_to_a_key_file_stays_a_link(tmp_path: Path) -> None:
     (tmp_path / "real").mkdir()
     path, target = tmp_path / "mesh.key", tmp_path / "real" / "mesh.key"
-    keep_keys(target, (ONE,))
+    create_key_file(target, (ONE,))
     path.symlink_to(target)
     replace_keys(path, (TWO,))
     assert path.is_symlink()
@@ -117,13 +117,13 @@ def test_a_link_to_a_key_file_stays_a_link(tmp_path: Path) -> None:
 def test_a_file_that_cannot_be_replaced_says_so_and_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As on a read-only file system, which root, too, cannot write."""
     path = tmp_path / "mesh.key"
-    keep_keys(path, (ONE,))
+    create_key_file(path, (ONE,))
 
     def refuse(*_: object, **__: object) -> None:
         raise OSError(30, "Read-only file system")
 
     monkeypatch.setattr("tempfile.mkstemp", refuse)
-    assert why_fixed(path) == f"the key file '{path}' cannot be replaced: Read-only file system"
+    assert read_only_reason(path) == f"the key file '{path}' cannot be replaced: Read-only file system"
     with pytest.raises(OSError, match="Read-only"):
         replace_keys(path, (TWO,))
     assert read_keys(path) == (ONE,)

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from meshflow.network.folder import RuntimeFolder, runtime_folder, share_key, state_folder
-from meshflow.network.key_files import keep_keys, read_keys, replace_keys
+from meshflow.network.key_files import create_key_file, read_keys, replace_keys
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import BadKey, MeshKey, make_key
 from meshflow.node.key_manager import answer
@@ -26,7 +26,7 @@ def runtime(environ: dict[str, str]) -> RuntimeFolder:
 
 @pytest.fixture
 def path(tmp_path: Path) -> Path:
-    keep_keys(tmp_path / "given.key", (ONE,))
+    create_key_file(tmp_path / "given.key", (ONE,))
     return tmp_path / "given.key"
 
 
@@ -45,21 +45,21 @@ def use(ring: KeyRing, held: tuple[MeshKey, ...], keys: tuple[MeshKey, ...]) -> 
 
 def test_a_changed_file_is_seen_once(ring: KeyRing, path: Path) -> None:
     assert list(ring.keys) == [ONE]
-    assert not ring.look()
+    assert not ring.reload()
     replace_keys(path, (ONE, TWO))
-    assert ring.look()
+    assert ring.reload()
     assert list(ring.keys) == [ONE, TWO]
-    assert not ring.look()
+    assert not ring.reload()
 
 
 def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_of_once(ring: KeyRing, path: Path) -> None:
     path.write_text("nonsense")
     with pytest.raises(BadKey):
-        ring.look()
-    assert not ring.look()
+        ring.reload()
+    assert not ring.reload()
     assert ring.keys == (ONE,)
     path.unlink()
-    assert not ring.look()
+    assert not ring.reload()
     assert ring.keys == (ONE,)
 
 
@@ -69,7 +69,7 @@ def test_a_key_made_to_share_while_nodes_run_is_followed_to_its_new_place(
     state = state_folder("default", environ)
     ring = KeyRing(runtime, state)
     share_key(runtime_folder("default", environ), state)
-    assert not ring.look(), "it is the same key"
+    assert not ring.reload(), "it is the same key"
     assert ring.found.path == state / "mesh.key"
     ring.replace((ONE,))
     assert read_keys(state / "mesh.key") == read_keys(runtime.key_path) == (ONE,), "the old key is in neither place"
@@ -79,7 +79,7 @@ def test_a_vanished_file_does_not_bring_back_an_older_key(runtime: RuntimeFolder
     state = state_folder("default", environ)
     ring = KeyRing(runtime, state)
     share_key(runtime_folder("default", environ), state)
-    ring.look()
+    ring.reload()
     runtime.key_path.unlink()
     ring.replace((ONE,))
     runtime.register("1" * 16, "", "tcp://127.0.0.1:1", 0.0)  # type: ignore[arg-type]

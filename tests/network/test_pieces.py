@@ -4,30 +4,30 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshflow.ids import NodeId
-from meshflow.network.transport import Pieces, cut
+from meshflow.network.transport import Reassembler, split_message
 
 ONE, OTHER = NodeId("1"), NodeId("2")
 
 
 @given(st.binary(min_size=1), st.integers(1, 64))
 def test_what_was_cut_is_put_together_again(data: bytes, max_bytes: int) -> None:
-    pieces = Pieces()
-    *others, last = cut(data, 7, max_bytes)
-    assert all(pieces.take(ONE, piece) is None for piece in others)
-    assert pieces.take(ONE, last) == data
+    pieces = Reassembler()
+    *others, last = split_message(data, 7, max_bytes)
+    assert all(pieces.add(ONE, piece) is None for piece in others)
+    assert pieces.add(ONE, last) == data
 
 
 def test_a_message_that_lacks_a_piece_is_forgotten() -> None:
-    pieces, data = Pieces(), b"abcdef"
-    first, _, third, *rest = cut(data, 1, 8)
-    assert [pieces.take(ONE, piece) for piece in (first, third, *rest)] == [None] * 5
-    assert [pieces.take(ONE, piece) for piece in cut(data, 2, 8)][-1] == data
+    pieces, data = Reassembler(), b"abcdef"
+    first, _, third, *rest = split_message(data, 1, 8)
+    assert [pieces.add(ONE, piece) for piece in (first, third, *rest)] == [None] * 5
+    assert [pieces.add(ONE, piece) for piece in split_message(data, 2, 8)][-1] == data
 
 
 def test_those_of_several_peers_do_not_mix() -> None:
-    pieces = Pieces()
+    pieces = Reassembler()
     found = [
-        (pieces.take(ONE, one), pieces.take(OTHER, other))
-        for one, other in zip(cut(b"abc", 1, 8), cut(b"xyz", 1, 8), strict=True)
+        (pieces.add(ONE, one), pieces.add(OTHER, other))
+        for one, other in zip(split_message(b"abc", 1, 8), split_message(b"xyz", 1, 8), strict=True)
     ]
     assert found[-1] == (b"abc", b"xyz")

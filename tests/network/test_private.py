@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from meshflow.network.private import BadFolder, BadMeshName, PrivateFolder, runtime_place, state_place
+from meshflow.network.private import BadFolder, BadMeshName, PrivateFolder, runtime_location, state_location
 from tests.skips import needs_root
 
 
@@ -20,41 +20,41 @@ def place(base: Path, mesh: str = "default") -> PrivateFolder:
 
 def test_the_runtime_folder_is_the_chosen_one_else_that_of_the_system_else_a_temporary_one(tmp_path: Path) -> None:
     environ = {"MESHFLOW_RUNTIME_DIR": "/chosen", "XDG_RUNTIME_DIR": str(tmp_path)}
-    assert runtime_place("default", environ).path == Path("/chosen/default")
+    assert runtime_location("default", environ).path == Path("/chosen/default")
     del environ["MESHFLOW_RUNTIME_DIR"]
-    assert runtime_place("default", environ).path == tmp_path / "meshflow" / "default"
+    assert runtime_location("default", environ).path == tmp_path / "meshflow" / "default"
     temporary = Path(tempfile.gettempdir(), f"meshflow-{os.getuid()}", "default")
-    assert runtime_place("default", {}).path == temporary
-    assert runtime_place("default", {"XDG_RUNTIME_DIR": str(tmp_path / "gone")}).path == temporary
+    assert runtime_location("default", {}).path == temporary
+    assert runtime_location("default", {"XDG_RUNTIME_DIR": str(tmp_path / "gone")}).path == temporary
 
 
 def test_a_runtime_folder_of_another_user_is_left_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After `su`, the variable still names the folder of who logged in."""
     monkeypatch.setattr(os, "getuid", lambda: 12345)
-    place = runtime_place("default", {"XDG_RUNTIME_DIR": str(tmp_path)})
+    place = runtime_location("default", {"XDG_RUNTIME_DIR": str(tmp_path)})
     assert place.path == Path(tempfile.gettempdir(), "meshflow-12345", "default")
 
 
 def test_the_state_folder_is_the_chosen_one_else_that_of_the_system_else_in_the_home() -> None:
     environ = {"MESHFLOW_STATE_DIR": "/chosen", "XDG_STATE_HOME": "/system", "HOME": "/home/ada"}
-    assert state_place("beam", environ).path == Path("/chosen/beam")
+    assert state_location("beam", environ).path == Path("/chosen/beam")
     del environ["MESHFLOW_STATE_DIR"]
-    assert state_place("beam", environ).path == Path("/system/meshflow/beam")
+    assert state_location("beam", environ).path == Path("/system/meshflow/beam")
     del environ["XDG_STATE_HOME"]
-    assert state_place("beam", environ).path == Path("/home/ada/.local/state/meshflow/beam")
+    assert state_location("beam", environ).path == Path("/home/ada/.local/state/meshflow/beam")
     with pytest.raises(BadFolder, match=r"HOME is not set.*MESHFLOW_STATE_DIR"):
-        state_place("beam", {})
+        state_location("beam", {})
 
 
 def test_relative_paths_are_ignored() -> None:
     environ = {"MESHFLOW_STATE_DIR": "chosen", "XDG_STATE_HOME": "system", "HOME": "/home/ada"}
-    assert state_place("default", environ).path == Path("/home/ada/.local/state/meshflow/default")
+    assert state_location("default", environ).path == Path("/home/ada/.local/state/meshflow/default")
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "../up", ".hidden", "-x", "a b", "ä", "x" * 65])
 def test_a_mesh_name_must_be_fit_for_a_folder(name: str) -> None:
     with pytest.raises(BadMeshName, match="cannot name a mesh"):
-        runtime_place(name, {})
+        runtime_location(name, {})
 
 
 # --- private ---

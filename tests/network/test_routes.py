@@ -35,8 +35,8 @@ def test_a_lost_route_is_back_with_the_next_message() -> None:
     routes = Routes(_ME, 10)
     name = routing_id(node_id(2), 1, _ME)
     routes.sender(name)
-    routes.lost(node_id(2))
-    routes.lost(node_id(3))
+    routes.remove(node_id(2))
+    routes.remove(node_id(3))
     assert routes.route(node_id(2)) is None
     routes.sender(name)
     assert routes.route(node_id(2)) == name

@@ -302,11 +302,15 @@ def test_a_client_that_is_gone_leaves_no_way_to_it_and_somebody_is_known_to_have
     line.send(Probe(1))
     loopback.expect(node)
     assert not node.lost_any()
-    assert (node.has_way_to(line.me), node.has_way_to(other.me), node.has_way_to(node_id(99))) == (True, True, False)
+    assert (node.has_route_to(line.me), node.has_route_to(other.me), node.has_route_to(node_id(99))) == (
+        True,
+        True,
+        False,
+    )
     line.close()
     loopback.run(until=node.lost_any)
     loopback.run(until=lambda: not node.send(line.me, Probe(2)))
-    assert not node.has_way_to(line.me)
+    assert not node.has_route_to(line.me)
     assert not node.lost_any()
 
 

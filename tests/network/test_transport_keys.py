@@ -6,7 +6,7 @@ from contextlib import closing
 
 import pytest
 
-from meshflow.network.line import Line
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.mesh_key import MeshKey, make_key
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.network.transport import Transport
@@ -81,7 +81,7 @@ def test_a_connection_that_was_cut_tries_a_key_that_is_learned_afterwards(loopba
     one, two = loopback.pair()
     greet(loopback, one, two, 1)
     two.use_keys(_TURNED)
-    loopback.run(until=lambda: not all(each.ends[0].diagnosis.is_ready for each in one._connections._open.values()))
+    loopback.run(until=lambda: not all(each.dealers[0].diagnosis.is_ready for each in one._connections._open.values()))
     one.use_keys(_TURNED)
     one.send(two.me, Probe(2))  # only once
     loopback.run(until=lambda: Probe(2) in loopback.messages(two))
@@ -114,7 +114,7 @@ def test_a_client_with_two_keys_gets_through_whichever_the_node_has(
     loopback: Loopback, keys: tuple[MeshKey, ...]
 ) -> None:
     node = loopback.node(key=OTHER_KEY)
-    with closing(Line(node_id(50), keys[0], node.address, SETTINGS, others=keys[1:])) as line:
+    with closing(ClientConnection(node_id(50), keys[0], node.address, SETTINGS, others=keys[1:])) as line:
         line.send(AskStatus(1))
         loopback.run(until=lambda: line.receive(0.0) or loopback.messages(node))
         assert loopback.messages(node) == [AskStatus(1)]
@@ -125,7 +125,7 @@ def test_a_client_with_two_keys_gets_through_whichever_the_node_has(
 def test_a_client_whose_keys_are_all_wrong_is_told_so(loopback: Loopback) -> None:
     node = loopback.node()
     with (
-        closing(Line(node_id(50), make_key(), node.address, SETTINGS, others=(OTHER_KEY,))) as line,
+        closing(ClientConnection(node_id(50), make_key(), node.address, SETTINGS, others=(OTHER_KEY,))) as line,
         pytest.raises(WrongKey),
     ):
         loopback.run(until=lambda: line.receive(0.0))

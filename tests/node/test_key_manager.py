@@ -9,7 +9,7 @@ import pytest
 
 from meshflow.ids import NodeId
 from meshflow.network.folder import runtime_folder
-from meshflow.network.key_files import keep_keys, replace_keys
+from meshflow.network.key_files import create_key_file, replace_keys
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.mesh_key import MeshKey, make_key
 from meshflow.network.transport import Transport
@@ -28,7 +28,7 @@ class Stage:
         self.said: list[object] = []
         self.is_out_of_descriptors = False
         self._due: list[Callable[[], None]] = []
-        keep_keys(path, (OLD,))
+        create_key_file(path, (OLD,))
         ring = KeyRing(runtime_folder("default", {}), path.parent, str(path))
         loop = cast(asyncio.AbstractEventLoop, self)
         self.keeper = KeyManager(ring, cast(Transport, self), loop, lambda: self.said.append("wake"))

@@ -21,7 +21,7 @@ from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.loop import NodeLoop
 from meshflow.processes.supervisor.pool import SupervisorSettings
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 from meshflow.values.shelf import Shelf
 from tests.core.builders import ME, member
 
@@ -139,10 +139,10 @@ async def running(node: Stub) -> NodeLoop:
     shell = NodeLoop(
         cast(Node, node),
         cast(Transport, wire),
-        lambda on_state: cast(Storage, wire),
+        lambda on_state: cast(StoreThread, wire),
         SupervisorSettings(),
         asyncio.get_running_loop(),
-        cast(KeyRing, SimpleNamespace(keys=(), look=bool)),
+        cast(KeyRing, SimpleNamespace(keys=(), reload=bool)),
         cast(Shelf, None),
     )
     shell.start([], 0)

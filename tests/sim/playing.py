@@ -1,17 +1,17 @@
 """Playing scenarios in tests."""
 
-from meshflow.testing.sim.scenario import Scenario, Story
+from meshflow.testing.sim.scenario import Scenario, Simulation
 from meshflow.testing.sim.violation import Violation
 
 VARIED = range(40)
 """Seeds that catch broken variants, and pass without."""
 
 
-def play(scenario: Scenario) -> Story:
+def play(scenario: Scenario) -> Simulation:
     """Play and check a scenario; whatever goes wrong, the command that replays it is told."""
-    story = Story(scenario)
+    simulation = Simulation(scenario)
     try:
-        story.run()
+        simulation.run()
     except Exception as problem:
         raise Violation(f"{problem!r}; to see it again: {scenario.command}") from problem
-    return story
+    return simulation

@@ -18,7 +18,7 @@ from meshflow.protocol.records import Batch, Claimed
 from meshflow.protocol.requests import Answer, Append, ReadLog, Request
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
-from meshflow.testing.sim.scenario import Scenario, Story
+from meshflow.testing.sim.scenario import Scenario, Simulation
 from meshflow.testing.sim.violation import Violation
 from tests.sim.playing import VARIED
 
@@ -56,7 +56,7 @@ def caught(store: type[CarelessStore] | None = None, *, claims: bool = False, tr
     for seed in VARIED:
         given: Store | None = store(claims=claims) if store is not None else None
         try:
-            Story(Scenario(seed, trouble=trouble), given).run()
+            Simulation(Scenario(seed, trouble=trouble), given).run()
         except Violation as violation:
             return violation
     raise AssertionError(f"not caught within {len(VARIED)} seeds")

@@ -47,8 +47,8 @@ def test_without_faults_no_append_is_refused() -> None:
 
 def test_the_same_seed_tells_the_same_story_under_any_hash_seed() -> None:
     program = (
-        "from meshflow.testing.sim.scenario import Scenario, Story; story = Story(Scenario(7)); story.run(); "
-        "print(story.cluster.world.digest())"
+        "from meshflow.testing.sim.scenario import Scenario, Story; simulation = Story(Scenario(7)); simulation.run(); "
+        "print(simulation.cluster.world.digest())"
     )
     told = [
         subprocess.run(

@@ -66,10 +66,10 @@ def test_the_full_rate_is_back_within_five_seconds_when_the_store_is() -> None:
     submit(cluster, wide(600, duration_s=0.1))
     cluster.run(2.0)
     before = started_in_the_last_second(cluster)
-    cluster.store_trouble.is_away = True
+    cluster.store_faults.is_down = True
     cluster.run(60.0)
     assert started_in_the_last_second(cluster) == 0
-    cluster.store_trouble.is_away = False
+    cluster.store_faults.is_down = False
     cluster.run(5.0)
     assert started_in_the_last_second(cluster) > 0.9 * before
 

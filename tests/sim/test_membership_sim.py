@@ -34,10 +34,10 @@ from meshflow.testing.sim.membership import (
     Setup,
     change,
     crash,
+    idle,
     join,
     main,
     partition,
-    peace,
     silence,
     sleep,
     slow,
@@ -124,7 +124,7 @@ def test_a_node_that_was_stopped_for_long_buries_nobody_and_is_back_at_once() ->
 
 
 def test_in_peace_nobody_is_suspected_and_the_cost_per_node_does_not_grow_with_the_mesh() -> None:
-    small, large = peace(Setup(40)), peace(Setup(160))
+    small, large = idle(Setup(40)), idle(Setup(160))
     assert small.false_death_count == large.false_death_count == 0
     assert large.messages_per_node_s < 1.1 * small.messages_per_node_s < 9.0
     assert large.bytes_per_node_s < 1.1 * small.bytes_per_node_s < 500.0
@@ -132,12 +132,12 @@ def test_in_peace_nobody_is_suspected_and_the_cost_per_node_does_not_grow_with_t
 
 def test_in_a_small_mesh_who_was_just_heard_is_not_probed() -> None:
     """What a node sends when nothing happens is most of what it costs then."""
-    assert peace(Setup(2)).messages_per_node_s < 2.0
-    assert peace(Setup(3)).messages_per_node_s < 3.0
+    assert idle(Setup(2)).messages_per_node_s < 2.0
+    assert idle(Setup(3)).messages_per_node_s < 3.0
 
 
 def test_loss_alone_kills_nobody() -> None:
-    assert peace(Setup(100, loss=0.05)).false_death_count == 0
+    assert idle(Setup(100, loss=0.05)).false_death_count == 0
 
 
 def test_sizes_are_estimated_well_enough() -> None:

@@ -15,7 +15,7 @@ from meshflow.store.memory import MemoryStore
 from meshflow.testing.sim.checks import check_all
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Program, define, workflow
-from meshflow.testing.sim.scenario import Scenario, Story
+from meshflow.testing.sim.scenario import Scenario, Simulation
 from meshflow.testing.sim.violation import Violation
 from tests.sim.playing import play
 from tests.skips import LONG
@@ -115,7 +115,7 @@ def caught(store: type[MemoryStore] = MemoryStore) -> Violation:
     """
     for seed in range(SEEDS):
         try:
-            Story(Scenario(seed, retry=True, trouble="none"), store()).run()
+            Simulation(Scenario(seed, retry=True, trouble="none"), store()).run()
         except Violation as violation:
             return violation
     raise AssertionError("not caught")

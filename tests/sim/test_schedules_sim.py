@@ -59,7 +59,7 @@ def test_nodes_die_and_stand_still_around_each_time(seed: int) -> None:
     rng = cluster.rng
     if seed % 2:
         # Nobody knows then whether a run was made, and some are made again.
-        cluster.store_trouble.reply_loss, cluster.store_trouble.stragglers = 0.2, 0.05
+        cluster.store_faults.reply_loss, cluster.store_faults.stragglers = 0.2, 0.05
     for _ in range(5):
         cluster.run(PERIOD_S - cluster.now % PERIOD_S - 0.3 + rng.random() * 0.6)
         victim = rng.choice(cluster.alive())
@@ -70,7 +70,7 @@ def test_nodes_die_and_stand_still_around_each_time(seed: int) -> None:
             cluster.nodes[victim].pause()
             cluster.run(rng.random() * 8.0)
             cluster.nodes[victim].resume()
-    cluster.store_trouble.mend()
+    cluster.store_faults.heal()
     cluster.run(MARGIN_S)
     check_each_time_had_its_run(cluster, schedule, 5)
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from meshflow.testing.sim.steady import Load, Outcome, SteadyMesh, Tasks, starts
+from meshflow.testing.sim.steady import Load, Outcome, SteadyMesh, Tasks, ideal_starts
 from tests.skips import LONG
 
 ROUND_TRIP_S = 0.004
@@ -23,7 +23,7 @@ ROUND_TRIP_S = 0.004
 def test_the_omniscient_scheduler_starts_each_job_in_the_slot_that_is_free_first(
     ready_at: list[float], durations_s: list[float], slots: int, started: list[float]
 ) -> None:
-    assert starts(ready_at, durations_s, slots) == started
+    assert ideal_starts(ready_at, durations_s, slots) == started
 
 
 def play(nodes: int, owners: int, seconds: float = 2.0, seed: int = 0, slots: int = 4) -> Outcome:
@@ -52,10 +52,10 @@ def test_short_tasks_beside_long_ones_take_as_long_as_with_an_omniscient_schedul
 ) -> None:
     short = [job for seed in range(2) for job in play(nodes, owners, seconds, seed).short]
     mean_s = statistics.mean(job.response_s for job in short)
-    assert mean_s < 1.5 * statistics.mean(job.omniscient_s for job in short)
+    assert mean_s < 1.5 * statistics.mean(job.ideal_s for job in short)
     late, best = (
         sorted(seconds)[int(0.99 * len(short))]
-        for seconds in ([job.response_s for job in short], [job.omniscient_s for job in short])
+        for seconds in ([job.response_s for job in short], [job.ideal_s for job in short])
     )
     assert late < 1.5 * best
 

@@ -20,7 +20,7 @@ from meshflow.protocol.requests import (
 )
 from meshflow.store.base import Store
 from meshflow.store.document import MAX_KEY_LEVELS
-from meshflow.store.rules import LARGE_BYTES, TOKENS_KEPT
+from meshflow.store.rules import LARGE_BYTES, MAX_TOKENS
 from meshflow.store.values import MAX_VALUE_LEVELS
 from tests.store.contract_base import DAG, OTHER, RUN, ContractPart, StoreFactory, ask, create, end
 
@@ -337,7 +337,7 @@ class DocumentContract(ContractPart):
         assert extend(store, "list", 1) is True
         assert ask(store, ExtendField(OTHER, "data", "list", (1,), "token")) is True
         assert ask(store, GetField(OTHER, "data", "list")) == (True, [1])
-        others = [ExtendField(RUN, "data", "many", (number,), f"{number}") for number in range(TOKENS_KEPT - 1)]
+        others = [ExtendField(RUN, "data", "many", (number,), f"{number}") for number in range(MAX_TOKENS - 1)]
         assert store.perform(others) == [True] * len(others)
         assert extend(store, "list", 1) is True
         assert get(store, "list") == (True, [1])

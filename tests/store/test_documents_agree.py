@@ -23,10 +23,18 @@ from meshflow.protocol.requests import (
 from meshflow.store.base import Store
 from meshflow.store.memory import MemoryStore
 from meshflow.store.mongo import MongoStore
-from meshflow.store.mongo_forms import FILE_MARK, PICKLE_MARK, escaped, references_in, restored, stored, unescaped
+from meshflow.store.mongo_encoding import (
+    FILE_MARK,
+    PICKLE_MARK,
+    decode_tree,
+    encode_tree,
+    escape_field,
+    references_in,
+    unescape_field,
+)
 from meshflow.store.rules import LARGE_BYTES
 from meshflow.store.sqlite import SqliteStore
-from meshflow.store.values import Kept
+from meshflow.store.values import LargeValueRef
 from tests.store.contract_base import create
 
 # Few and nasty, so that paths meet what is there.
@@ -90,8 +98,8 @@ def test_all_stores_answer_alike(stores: dict[str, Store], data: st.DataObject, 
 
 @given(name=st.text() | st.text(st.sampled_from("%$.2E450_F\0")) | st.sampled_from([PICKLE_MARK, FILE_MARK]))
 def test_any_name_survives_escaping_and_can_be_a_field_of_mongodb(name: str) -> None:
-    field = escaped(name)
-    assert unescaped(field) == name
+    field = escape_field(name)
+    assert unescape_field(field) == name
     assert not field.startswith("$")
     assert not {".", "\0"} & set(field)
     assert field not in (PICKLE_MARK, FILE_MARK)
@@ -99,7 +107,7 @@ def test_any_name_survives_escaping_and_can_be_a_field_of_mongodb(name: str) -> 
 
 @given(one=st.text(st.sampled_from("%$.2E450_F\0")), other=st.text(st.sampled_from("%$.2E450_F\0")))
 def test_no_two_names_become_one_field(one: str, other: str) -> None:
-    assert (escaped(one) == escaped(other)) is (one == other)
+    assert (escape_field(one) == escape_field(other)) is (one == other)
 
 
 @given(
@@ -109,18 +117,18 @@ def test_no_two_names_become_one_field(one: str, other: str) -> None:
     )
 )
 def test_any_tree_comes_back_from_its_form(tree: object) -> None:
-    assert restored(stored(tree, lambda data: "file"), lambda value: False) == tree
+    assert decode_tree(encode_tree(tree, lambda data: "file"), lambda value: False) == tree
 
 
 def test_large_values_are_put_into_files_and_referred_to() -> None:
-    files: list[bytes | Kept] = []
+    files: list[bytes | LargeValueRef] = []
 
-    def put(data: bytes | Kept) -> str:
+    def put(data: bytes | LargeValueRef) -> str:
         files.append(data)
         return f"file-{len(files)}"
 
     large = b"x" * (LARGE_BYTES + 1)
-    tree = restored(stored({"a": [large, {"b": Pickled(large)}], "c": large[1:]}, put), lambda value: False)
-    assert tree == {"a": [Kept("file-1", False), {"b": Kept("file-2", True)}], "c": large[1:]}
+    tree = decode_tree(encode_tree({"a": [large, {"b": Pickled(large)}], "c": large[1:]}, put), lambda value: False)
+    assert tree == {"a": [LargeValueRef("file-1", False), {"b": LargeValueRef("file-2", True)}], "c": large[1:]}
     assert references_in(tree) == ["file-1", "file-2"]
     assert files == [large, large]

@@ -19,7 +19,7 @@ from tests.store.contract_base import ask, create, load
 def on_host(monkeypatch: pytest.MonkeyPatch):
     """Makes this process one of that host, with a home on NFS."""
     monkeypatch.setattr(host_file, "network_file_system", lambda _folder: "NFS")
-    return lambda name: monkeypatch.setattr(host_file, "_here", lambda: name)
+    return lambda name: monkeypatch.setattr(host_file, "_hostname", lambda: name)
 
 
 @pytest.mark.slow

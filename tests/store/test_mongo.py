@@ -188,7 +188,7 @@ def test_files_of_changes_that_come_to_nothing_go_again(store: MongoStore, datab
 def test_only_the_latest_tokens_are_remembered(
     store: MongoStore, database: Database[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mongo_document, "TOKENS_KEPT", 3)
+    monkeypatch.setattr(mongo_document, "MAX_TOKENS", 3)
     store.perform([create(), *(ExtendField(RUN, "data", "list", (1,), f"{number}") for number in range(5))])
     assert document(database)["tokens"] == ["2", "3", "4"]
 

@@ -114,7 +114,7 @@ def test_documents_of_lightflow_are_no_orphans(store: MongoStore, database: Data
 def test_a_search_for_orphans_goes_on_where_the_last_one_ended(
     store: MongoStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(mongo_removals, "_LOOKED_AT", 3)
+    monkeypatch.setattr(mongo_removals, "_SCAN_BATCH", 3)
     runs = [RunId(f"{number:024x}") for number in range(7)]
     store.perform([PutBlob(run, "key", b"1") for run in runs])
     for at in (1.0, 2.0):

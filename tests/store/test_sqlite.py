@@ -98,7 +98,7 @@ def test_many_pushes_of_one_batch_write_their_list_once(store: SqliteStore, path
 
 
 def test_only_the_latest_tokens_are_remembered(store: SqliteStore, path: Path) -> None:
-    count = rules.TOKENS_KEPT + 5
+    count = rules.MAX_TOKENS + 5
     store.perform([create(), create(OTHER), ExtendField(OTHER, "data", "list", (1,), "token")])
     store.perform([ExtendField(RUN, "data", "list", (number,), f"{number}") for number in range(count)])
     kept = rows(path, f"SELECT token FROM tokens WHERE run = '{RUN}' ORDER BY number")

@@ -105,7 +105,7 @@ def test_parts_of_runs_are_found_by_an_index(store: SqliteStore, path: Path) -> 
 def test_a_search_for_orphans_goes_on_where_the_last_one_ended(
     store: SqliteStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sqlite_removals, "_LOOKED_AT", 3)
+    monkeypatch.setattr(sqlite_removals, "_SCAN_BATCH", 3)
     runs = [RunId(f"{number:024x}") for number in range(8)]
     store.perform([PutBlob(run, "key", b"1") for run in runs])
     for at in (1.0, 2.0):

@@ -16,7 +16,7 @@ from meshflow.errors import StoreError, StoreUnavailable
 from meshflow.protocol.requests import Answer, GetBlob, LoadRun, PutBlob, ReadLog, Refused, Request, SetFields
 from meshflow.store.sqlite import SqliteStore
 from meshflow.store.store_process import StoreProcess
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 from tests.patience import PATIENCE_S
 from tests.store.contract_base import RUN, ask, create, record
 
@@ -121,7 +121,7 @@ def test_the_loop_gets_answers_in_order_whatever_their_size_and_after_a_death(pa
     large, store = bytes(2**20), StoreProcess(path)
 
     async def play() -> None:
-        storage = Storage(lambda: store, asyncio.get_running_loop(), lambda _: None)
+        storage = StoreThread(lambda: store, asyncio.get_running_loop(), lambda _: None)
         came: asyncio.Queue[list[Answer]] = asyncio.Queue()
 
         async def answers(*requests: Request) -> list[Answer]:

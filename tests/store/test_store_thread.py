@@ -12,14 +12,14 @@ from meshflow.protocol.records import Batch, Claimed
 from meshflow.protocol.requests import Answer, Append, GetBlob, LoadRun, PutBlob, Refused, RegisterNode, Request
 from meshflow.store import store_thread as module
 from meshflow.store.remote import TooLargeForMesh
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 from tests.patience import PATIENCE_S
 
 
 @pytest.fixture(autouse=True)
 def _no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_FIRST_PAUSE_S", 0.001)
-    monkeypatch.setattr(module, "_LONGEST_PAUSE_S", 0.001)
+    monkeypatch.setattr(module, "_MAX_PAUSE_S", 0.001)
 
 
 def load(name: str) -> Request:
@@ -58,7 +58,7 @@ class Asked:
         self.answers: list[tuple[str, object]] = []
         self.states: list[str] = []
         self._news = asyncio.Event()
-        self.storage = Storage(lambda: self.store, asyncio.get_running_loop(), self.states.append)
+        self.storage = StoreThread(lambda: self.store, asyncio.get_running_loop(), self.states.append)
 
     def ask(self, *names: str, refusable: bool = False) -> None:
         """Ask for these in one ask, known by the first name."""
@@ -157,7 +157,7 @@ def test_a_store_that_cannot_be_opened_is_opened_again() -> None:
             return store
 
         answered: asyncio.Future[list[Answer]] = asyncio.get_running_loop().create_future()
-        storage = Storage(open_store, asyncio.get_running_loop(), lambda state: None)
+        storage = StoreThread(open_store, asyncio.get_running_loop(), lambda state: None)
         storage.ask([load("a")], answered.set_result)
         answers = await asyncio.wait_for(answered, PATIENCE_S)
         storage.close(PATIENCE_S)

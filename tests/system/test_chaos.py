@@ -36,7 +36,7 @@ def shell(make_mesh: MakeMesh) -> RealMesh:
 
 
 def play(shell: RealMesh, seed: int, *arguments: str, timeout: float = 3 * PATIENCE_S) -> list[tuple[str, str]]:
-    """The cells of a game in which every promise was kept."""
+    """The cells of an experiment in which every promise was kept."""
     done = shell.cli("chaos", "--seed", str(seed), "-o", "json", *arguments, timeout=timeout)
     assert done.returncode == 0, done.stdout + done.stderr
     said = json.loads(done.stdout)
@@ -49,7 +49,7 @@ def play(shell: RealMesh, seed: int, *arguments: str, timeout: float = 3 * PATIE
 
 def need_sandbox() -> None:
     """Skip where there can be no namespaces."""
-    if reason := sandbox.why_not():
+    if reason := sandbox.unavailable_reason():
         pytest.skip(needs("namespaces", reason))
 
 
@@ -90,23 +90,23 @@ def test_a_game_that_cannot_go_on_says_why_and_judges_what_it_has_seen(shell: Re
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
-    ) as game:
+    ) as experiment:
         eventually(lambda: "start" in _text(folder / "tasks.jsonl"), "tasks run")
         (client,) = _nodes_with(str(folder), b"meshflow.testing.chaos.submitter")
         os.kill(client, signal.SIGKILL)
-        printed, told = game.communicate(timeout=PATIENCE_S)
-    assert game.returncode == 1, told
+        printed, told = experiment.communicate(timeout=PATIENCE_S)
+    assert experiment.returncode == 1, told
     said = json.loads(printed)
     assert said["problems"] == []
     assert sum(row["runs"] for row in said["items"]) > 0
     assert said["broken_off"].startswith(
-        "the game could not play round 1 to its end: the client that submits has ended"
+        "the experiment could not run round 1 to its end: the client that submits has ended"
     )
     assert said["broken_off"] in told
 
 
 def test_a_host_that_is_far_away_can_be_reached_and_is_near_again_when_the_fault_has_gone(tmp_path: Path) -> None:
-    """Both ways, by others as by the game, and frames that the kernel has yet to cut up pass, too."""
+    """Both ways, by others as by the experiment, and frames that the kernel has yet to cut up pass, too."""
     need_sandbox()
 
     def measure() -> int:
@@ -157,19 +157,19 @@ def _send(here: Host, there: Host) -> float:
 def test_an_interrupted_game_leaves_nothing_behind(shell: RealMesh, tmp_path: Path) -> None:
     """Neither processes nor networks; what was found so far is kept."""
     folder = tmp_path / "kept"
-    game = subprocess.Popen(
+    experiment = subprocess.Popen(
         [*shell.command, "chaos", "--fault", "pause", "--victim", "worker", "--keep", str(folder)],
         env=shell.environment,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         start_new_session=True,
     )
-    with game:
+    with experiment:
         eventually(lambda: "joined" in _text(folder / "worker2.log"), "the nodes have started")
         nodes = _nodes_with(str(folder))
         assert nodes
-        game.send_signal(signal.SIGINT)
-        assert game.wait(PATIENCE_S) == 130, game.stderr and game.stderr.read()
+        experiment.send_signal(signal.SIGINT)
+        assert experiment.wait(PATIENCE_S) == 130, experiment.stderr and experiment.stderr.read()
     for pid in nodes:
         eventually(lambda pid=pid: not is_running(pid), f"process {pid} has ended")  # type: ignore[misc]
     assert (folder / "history.jsonl").exists()

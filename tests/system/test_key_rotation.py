@@ -12,10 +12,10 @@ from meshflow.client.exit_codes import ExitCode
 from meshflow.client.key_rotation import KeyChange
 from meshflow.config.config import Config
 from meshflow.ids import new_node_id
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.folder import runtime_folder, state_path
-from meshflow.network.key_files import keep_keys
+from meshflow.network.key_files import create_key_file
 from meshflow.network.key_ring import KeyRing
-from meshflow.network.line import Line
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import ConnectionLost, WrongKey
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
@@ -92,10 +92,10 @@ class Outsider:
         self._thread = threading.Thread(target=self._watch)
         self._thread.start()
 
-    def _open(self) -> Line:
-        return Line(new_node_id(random.SystemRandom()), self._key, self._address)
+    def _open(self) -> ClientConnection:
+        return ClientConnection(new_node_id(random.SystemRandom()), self._key, self._address)
 
-    def _is_answered(self, line: Line) -> bool:
+    def _is_answered(self, line: ClientConnection) -> bool:
         line.send(AskStatus(1))
         return isinstance(line.receive(PATIENCE_S), NodeStatus)
 
@@ -165,7 +165,7 @@ def test_the_key_is_changed_twice_under_load_and_the_old_one_is_out(mesh: RealMe
         ends = [event.name for event in events(run) if event.type == "task" and event.word == "succeeded"]
         assert len(ends) == TASKS
     assert len(mesh.client().nodes()) == len(NODES)
-    keep_keys(mesh.work / "old.key", (second,))
+    create_key_file(mesh.work / "old.key", (second,))
     mesh.environment["MESHFLOW_KEY_FILE"] = str(mesh.work / "old.key")
     denied = mesh.cli("nodes")
     assert denied.returncode == ExitCode.DENIED

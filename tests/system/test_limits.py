@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from meshflow.ids import NodeId, RunId
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.limits import TransportSettings
-from meshflow.network.line import Line
 from meshflow.protocol.client_messages import AskStatus, NodeStatus
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import PutBlob
@@ -94,14 +94,16 @@ def test_a_message_that_is_too_large_is_refused_at_either_end(make_mesh: MakeMes
     with pytest.raises(TooLargeForMesh, match=r"a request of 68157\d+ bytes .*at most 67108864 .*raise max_message"):
         mesh.client().mesh.perform([PutBlob(run, "blob", data)])
     address, key = mesh.client().nodes()[0].member.address, key_of(mesh)
-    line = Line(NodeId("00000000000000fe"), key, address, TransportSettings(max_message_bytes=10 * len(data)))
-    line._ends[0].socket.send(bytes([1]) + data)  # what no client of ours would do
+    line = ClientConnection(
+        NodeId("00000000000000fe"), key, address, TransportSettings(max_message_bytes=10 * len(data))
+    )
+    line._dealers[0].socket.send(bytes([1]) + data)  # what no client of ours would do
     eventually(lambda: is_broken(line), "it loses its connection")
     line.close()
     run_one(mesh)
 
 
-def is_broken(line: Line) -> bool:
+def is_broken(line: ClientConnection) -> bool:
     """Whether the node has hung up."""
     from meshflow.network.problems import Unreachable
 
@@ -123,7 +125,7 @@ def test_a_queue_that_is_full_is_told_of_and_the_rest_goes_on(make_mesh: MakeMes
     with deaf(address, key, NodeId("00000000000000fd"), questions):
         eventually(lambda: "1000 messages wait for this peer, and more are dropped" in mesh.logs(), "the log says so")
     assert mesh.logs().count("more are dropped") == 1
-    line = Line(NodeId("00000000000000fc"), key, address)
+    line = ClientConnection(NodeId("00000000000000fc"), key, address)
     line.send(AskStatus(1))
     assert isinstance(line.receive(PATIENCE_S), NodeStatus)
     line.close()

@@ -10,7 +10,7 @@ from meshflow.core.worker.backlog import Backlog
 from meshflow.ids import RunId
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import PutBlob, Refused, Request
-from meshflow.store.store_thread import Refuse, Reply, Storage
+from meshflow.store.store_thread import Refuse, Reply, StoreThread
 from meshflow.values.large_values import LargeValues
 from meshflow.values.spool import FileSpool
 
@@ -19,7 +19,7 @@ MB = 1_000_000
 MAX_KEPT_BYTES = 20 * MB
 
 
-class SlowStorage(Storage):
+class SlowStorage(StoreThread):
     """Answers when it is told to."""
 
     def __init__(self) -> None:

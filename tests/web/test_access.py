@@ -18,7 +18,7 @@ from meshflow.cli.app import cli
 from meshflow.client.client import Client
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
-from meshflow.web.access import lasting_token
+from meshflow.web.access import persistent_token
 from meshflow.web.server import application
 from tests.client.fake_mesh import FakeMesh
 from tests.system.conftest import calm, shared_meshes
@@ -89,17 +89,17 @@ def test_a_probe_without_name_and_token_learns_only_the_status(client, monkeypat
 
 def test_a_token_file_is_made_once_for_its_owner(tmp_path):
     path = tmp_path / "new" / "token"
-    assert lasting_token(path) == lasting_token(path) == path.read_text().strip()
+    assert persistent_token(path) == persistent_token(path) == path.read_text().strip()
     assert (stat.S_IMODE(path.stat().st_mode), [*path.parent.iterdir()]) == (0o600, [path])
     path.write_text(f"{TOKEN}\r\n", "utf-16")
-    assert lasting_token(path) == TOKEN
+    assert persistent_token(path) == TOKEN
 
 
 @pytest.mark.parametrize("text", ["", "short", f"{TOKEN}; Path=/"])
 def test_a_file_without_a_usable_token_is_refused(tmp_path, text):
     (tmp_path / "token").write_text(text)
     with pytest.raises(UsageError, match="at least 16"):
-        lasting_token(tmp_path / "token")
+        persistent_token(tmp_path / "token")
 
 
 @pytest.mark.parametrize(

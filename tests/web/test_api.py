@@ -74,7 +74,7 @@ def test_a_large_run_is_told_the_same_without_its_events(client: Client, monkeyp
         return [page.get(f"/api/v1/runs/{RUN}{path}").json() for path in ("", "/slots", "/tasks/main_dag:1/put")]
 
     with_events = told()
-    monkeypatch.setattr("meshflow.web.views._MANY", 1)
+    monkeypatch.setattr("meshflow.web.views._LARGE_RUN_TASKS", 1)
     assert told() == with_events
 
 

@@ -4,7 +4,7 @@ from meshflow.client.client import Client
 from meshflow.ids import dag_run_id
 from meshflow.protocol.client_messages import Watched
 from meshflow.protocol.requests import WriteOutput
-from meshflow.web.changes import Changes
+from meshflow.web.changes import ChangeSubscription
 from tests.web.test_api import OPEN, client
 
 __all__ = ["client"]
@@ -12,7 +12,7 @@ __all__ = ["client"]
 
 def test_a_pause_is_told_although_it_is_in_no_log(client: Client) -> None:
     told: list[str] = []
-    changes = Changes(client.mesh, told.append)
+    changes = ChangeSubscription(client.mesh, told.append)
 
     def look(now: float) -> list[str]:
         told.clear()
@@ -29,5 +29,5 @@ def test_a_pause_is_told_although_it_is_in_no_log(client: Client) -> None:
 def test_output_is_told(client: Client) -> None:
     told: list[str] = []
     chunk = WriteOutput(dag_run_id(OPEN.run, "main:1"), "put", 1, "stdout", 0, b"5\n", 1.0)
-    Changes(client.mesh, told.append).receive(Watched(None, (chunk,)), 0.0)
+    ChangeSubscription(client.mesh, told.append).receive(Watched(None, (chunk,)), 0.0)
     assert told == [OPEN.run]

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import numpy as np
 import pytest
 
-from meshflow.web.parts import MOST_BYTES, parts_of, parts_of_file
+from meshflow.web.parts import MAX_BYTES, parts_of, parts_of_file
 
 PNG = b"\x89PNG\r\n\x1a\n..."
 SVG = '<?xml version="1.0"?>\n<svg xmlns="http://www.w3.org/2000/svg"/>'
@@ -24,7 +24,7 @@ def test_a_picture_is_an_address_for_an_image(value: object, kind: str) -> None:
     assert part["url"].startswith(f"data:image/{kind};base64,")
 
 
-@pytest.mark.parametrize("value", ["<b>bold</b>", Drawn, [1, 2], [], {}, PNG + bytes(MOST_BYTES)], ids=lambda _: "")
+@pytest.mark.parametrize("value", ["<b>bold</b>", Drawn, [1, 2], [], {}, PNG + bytes(MAX_BYTES)], ids=lambda _: "")
 def test_all_else_is_a_text(value: object) -> None:
     assert [part["form"] for part in parts_of(value)] == ["text"]
 

@@ -22,7 +22,7 @@ from meshflow.ids import flow_run_id
 from meshflow.session.runs.return_values import final_results, load_result
 from meshflow.strict_json import loads
 from meshflow.views.references import NotFound
-from meshflow.web.artifacts import made
+from meshflow.web.artifacts import list_artifacts
 from tests.patience import PATIENCE_S
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, eventually
 from tests.test_strict_json import VALUES, strictly
@@ -263,7 +263,7 @@ def test_a_flow_of_flows_has_the_results_of_its_flows_on_every_way(mesh: RealMes
     assert run.result("echo") == failed.result("echo") == flow_run_id(failed.id, "echo")
     with pytest.raises(NotFound, match="no task 'other'"):
         load_result(run, "halves/other")
-    shown = made(mesh.client(), run.view())["results"]["items"]
+    shown = list_artifacts(mesh.client(), run.view())["results"]["items"]
     assert {each["task"]: each["parts"][0]["text"] for each in shown} == {
         "halves": "0.75",
         "echo": "['a', inf, [], '']",

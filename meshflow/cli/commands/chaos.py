@@ -56,10 +56,10 @@ def chaos(
     itself failed.
     """
     from meshflow.testing.chaos import sandbox
+    from meshflow.testing.chaos.experiment import HISTORY
     from meshflow.testing.chaos.faults import impossible
-    from meshflow.testing.chaos.game import HISTORY
 
-    reason = "asked for with --here" if here else sandbox.why_not()
+    reason = "asked for with --here" if here else sandbox.unavailable_reason()
     skipped = impossible(in_sandbox=not reason)
     chosen = cells([Fault(each) for each in faults], [Victim(each) for each in victims], list(skipped))
     if reason:
@@ -74,7 +74,7 @@ def chaos(
     folder.mkdir(parents=True, exist_ok=True)
 
     def work() -> int:
-        return _play(folder, seed, chosen, rounds, minutes, output, is_sandbox=not reason)
+        return _run_experiment(folder, seed, chosen, rounds, minutes, output, is_sandbox=not reason)
 
     code = sandbox.run_here(work) if reason else sandbox.run_inside(work)
     if code and not (folder / HISTORY).exists():
@@ -86,7 +86,7 @@ def chaos(
     ctx.exit(code)
 
 
-def _play(
+def _run_experiment(
     folder: Path,
     seed: int,
     chosen: list[tuple[Fault, Victim]],
@@ -97,14 +97,14 @@ def _play(
     is_sandbox: bool,
 ) -> int:
     from meshflow.testing.chaos.checker import check
-    from meshflow.testing.chaos.game import play
+    from meshflow.testing.chaos.experiment import run_experiment
     from meshflow.testing.chaos.history import BrokenOff
     from meshflow.testing.chaos.report import HEADS, cells_of, rows
 
     until = math.inf if minutes is None else time.monotonic() + 60 * minutes
     count = rounds if rounds is not None else len(chosen) if minutes is None else None
-    some = takewhile(lambda _: time.monotonic() <= until, islice(drawn(seed, chosen), count))
-    history = play(folder, some, in_sandbox=is_sandbox, tell=hint)
+    selected = takewhile(lambda _: time.monotonic() <= until, islice(drawn(seed, chosen), count))
+    history = run_experiment(folder, selected, in_sandbox=is_sandbox, report=hint)
     problems = check(history)
     found = rows(history, problems)
     broken_off = "".join(event.reason for event in history if isinstance(event, BrokenOff))
@@ -115,14 +115,14 @@ def _play(
     else:
         table(HEADS, [cells_of(row) for row in found])
     for problem in problems:
-        hint(_sentence(problem))
+        hint(_format_problem(problem))
     if broken_off:
         hint(broken_off)
     return exit_code_of(problems, is_broken_off=bool(broken_off))
 
 
 def exit_code_of(problems: "Sequence[Problem]", *, is_broken_off: bool) -> ExitCode:
-    """The exit code for a game. An error of the game itself must not look like an error of the mesh."""
+    """The exit code for an experiment. An error of the experiment itself must not look like an error of the mesh."""
     from meshflow.testing.chaos.checker import Finding
 
     if any(problem.finding is not Finding.UNPROVED for problem in problems):
@@ -130,6 +130,6 @@ def exit_code_of(problems: "Sequence[Problem]", *, is_broken_off: bool) -> ExitC
     return ExitCode.FAILURE if problems or is_broken_off else ExitCode.OK
 
 
-def _sentence(problem: "Problem") -> str:
+def _format_problem(problem: "Problem") -> str:
     run = f", run {problem.run}" if problem.run else ""
     return f"{problem.finding.value} in round {problem.round}{run}: {problem.text}"

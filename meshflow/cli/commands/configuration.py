@@ -23,15 +23,15 @@ def config() -> None:
 def show(output: str) -> None:
     """Show the current settings, and where each comes from. Secrets are not shown."""
     loaded = load_config()
-    shown = loaded.shown()
+    settings = loaded.redacted()
     if output == "json":
         path = None if loaded.path is None else str(loaded.path)
-        print_json(document("config", path, file=path, settings=shown, origins=loaded.origins))
+        print_json(document("config", path, file=path, settings=settings, origins=loaded.origins))
         return
     rows = []
-    for section, value in shown.items():
-        below = value if isinstance(value, dict) and value else {"": value}
-        for key, leaf in below.items():
+    for section, value in settings.items():
+        entries = value if isinstance(value, dict) and value else {"": value}
+        for key, leaf in entries.items():
             dotted = f"{section}.{key}" if key else section
             rows.append([dotted, json.dumps(leaf, default=str), loaded.origin_of(dotted) or "default"])
     table(["KEY", "VALUE", "FROM"], rows)
@@ -41,7 +41,7 @@ def show(output: str) -> None:
 @mesh_options
 def list_() -> None:
     """Print the settings as plain JSON (Lightflow's format). Secrets are not shown."""
-    click.echo(dumps(load_config().shown(), indent=True, ascii_only=True))
+    click.echo(dumps(load_config().redacted(), indent=True, ascii_only=True))
 
 
 @config.command("default", cls=Command)
@@ -49,7 +49,7 @@ def list_() -> None:
 @click.option("-y", "--yes", is_flag=True, help="Overwrite without asking.")
 def default(dest: Path | None, yes: bool) -> None:
     """Print the default settings, or write them to DEST: a file, or a folder (as meshflow.yml)."""
-    from meshflow.config.config import MESHFLOW_CONFIG_NAME, passed_over
+    from meshflow.config.config import MESHFLOW_CONFIG_NAME, shadowed_file
     from meshflow.config.default_settings import DEFAULT_TEXT
 
     if dest is None:
@@ -59,7 +59,7 @@ def default(dest: Path | None, yes: bool) -> None:
     if not path.parent.is_dir():
         raise click.UsageError(f"{str(path.parent)!r} is not a folder")
     _confirm_overwriting(path, yes=yes)
-    used = passed_over(path)
+    used = shadowed_file(path)
     path.write_text(DEFAULT_TEXT, encoding="utf-8")
     click.echo(f"Configuration written to {path}")
     if used is not None:

@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from meshflow.views.value_diff import Difference
 
 _SECTIONS = ("arguments", "code", "packages", "inputs", "tasks", "results", "outputs")
-_FEW = 12
-_FEW_OF_CODE = 60
-_FEW_TIMES = 5
+_MAX_LINES = 12
+_MAX_CODE_LINES = 60
+_MAX_TIMES = 5
 _LINE_COLORS = {"+": "green", "-": "red", "@": "cyan"}
 
 
@@ -56,8 +56,8 @@ def diff(first: str, second: str | None, shows_all: bool, output: str) -> None:
         if getattr(found, section):
             click.secho(f"\n{section}", bold=True)
             lines = _code_lines(found) if section == "code" else [*map(_line, getattr(found, section))]
-            _echo(lines, None if shows_all else _FEW_OF_CODE if section == "code" else _FEW)
-    _show_times(pair, found, None if shows_all else _FEW_TIMES)
+            _echo(lines, None if shows_all else _MAX_CODE_LINES if section == "code" else _MAX_LINES)
+    _show_times(pair, found, None if shows_all else _MAX_TIMES)
     if same := [section for section in _SECTIONS if not getattr(found, section)]:
         echo(f"\nno difference {'found ' * bool(found.not_compared)}in: {', '.join(same)}")
     if found.not_compared:
@@ -94,10 +94,10 @@ def _item(difference: "Difference") -> Document:
 
 def _line(difference: "Difference") -> str:
     place, first, second, note = difference
-    shown = [_value(without_secrets(each, place)) for each in (first, second)]
-    note = "in a password" if shown[0] == shown[1] and HIDDEN in shown[0] and not note else note
-    said = note if first is second is None else " -> ".join(shown) + (f"  ({note})" if note else "")
-    return f"  {one_line(hide_passwords(place))}: {one_line(said)}"
+    texts = [_value(without_secrets(each, place)) for each in (first, second)]
+    note = "in a password" if texts[0] == texts[1] and HIDDEN in texts[0] and not note else note
+    change = note if first is second is None else " -> ".join(texts) + (f"  ({note})" if note else "")
+    return f"  {one_line(hide_passwords(place))}: {one_line(change)}"
 
 
 def _value(value: object) -> str:

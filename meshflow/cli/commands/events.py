@@ -25,10 +25,10 @@ def events(run: str | None, follow: bool, job_type: str | None, output: str) -> 
     with open_client() as client:
         if run is None:
             hint("events of all runs from now on; Ctrl-C ends this")
-            happened = client.events()
+            stream = client.events()
         else:
-            happened = client.run(run).events(follow=follow)
-        wanted = (event for event in happened if job_type in (None, event.type))
+            stream = client.run(run).events(follow=follow)
+        wanted = (event for event in stream if job_type in (None, event.type))
         show_events(wanted, is_json=output == "json", is_stream=run is None or follow)
 
 

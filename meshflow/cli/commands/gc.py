@@ -80,18 +80,18 @@ def gc(
     now = time.time()
     ended_before = None if older_than is None else now - older_than
     rule = Rule(ended_before, keep, workflow, states, output_only)
-    is_told = dry_run or output == "json"
-    going: list[RunRecord] = []
+    lists_runs = dry_run or output == "json"
+    removed: list[RunRecord] = []
     with connect_store(load_config()) as (perform, node_name):
-        hear = going.extend if is_told else lambda _: None
-        cleaning = clean(perform, [rule], now, hear, is_dry=dry_run, clears_cache=cache)
+        on_removed = removed.extend if lists_runs else lambda _: None
+        cleaning = clean(perform, [rule], now, on_removed, is_dry=dry_run, clears_cache=cache)
     if output == "json":
-        runs = [run_document(record, node_name) for record in going]
+        runs = [run_document(record, node_name) for record in removed]
         counts = {"run_count": cleaning.run_count, "row_count": cleaning.row_count, "size_bytes": cleaning.size_bytes}
         flags = {"is_dry_run": dry_run, "is_output_only": output_only}
         print_json(document("cleaning", None, **flags, **counts, runs=listing("runs", runs)))
         return
-    for record in going:
+    for record in removed:
         echo(f"{record.run}  {record.name}  {record.state.value}")
     what = "the output of " if output_only else ""
     runs_text = f"{what}{cleaning.run_count} run{'' if cleaning.run_count == 1 else 's'}"
@@ -108,16 +108,18 @@ def _remove_results(flow: str | None, older_than: float | None, keep: int | None
     now = time.time()
     with connect_store(load_config()) as (perform, _):
         saved_before = None if older_than is None else now - older_than
-        gone = remove_result_records(perform, flow, saved_before, keep, now, is_dry=is_dry)
+        removed = remove_result_records(perform, flow, saved_before, keep, now, is_dry=is_dry)
         cleaning = clean(perform, [], now, lambda _: None, is_dry=is_dry)
     if output == "json":
-        items = [document("saved_result", each.run, flow=each.name, saved_at=instant(each.ended_at)) for each in gone]
+        items = [
+            document("saved_result", each.run, flow=each.name, saved_at=instant(each.ended_at)) for each in removed
+        ]
         print_json(listing("saved_results", items, is_dry_run=is_dry, size_bytes=cleaning.size_bytes))
         return
     if is_dry:
-        for each in gone:
+        for each in removed:
             echo(f"{each.run}  {each.name}")
-    text = f"{len(gone)} saved result{'' if len(gone) == 1 else 's'}"
+    text = f"{len(removed)} saved result{'' if len(removed) == 1 else 's'}"
     if is_dry:
         hint(f"would remove {text}")
     else:

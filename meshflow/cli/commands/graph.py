@@ -21,13 +21,13 @@ from meshflow.views.run import TaskView
 
 _RUN = re.compile(r"@.*|[0-9a-f]{1,24}")
 """These texts name a run, unless there is a workflow of that name."""
-_CLEAR_ID = 6
+_MIN_ID_CHARS = 6
 """A shorter text that names nothing is taken for a mistyped workflow."""
 
 _FILLS = {"blue": "#d6eaf8", "green": "#d4f0e2", "yellow": "#fdf0cf", "red": "#fbd9cc"}
 
-_WIDTH, _HEIGHT, _RIGHT, _BELOW = 170, 40, 50, 14
-_MOST_CHARS = 25
+_WIDTH, _HEIGHT, _COLUMN_GAP, _ROW_GAP = 170, 40, 50, 14
+_MAX_CHARS = 25
 
 
 @command("graph")
@@ -71,7 +71,7 @@ def _drawings(config: Config, reference: str, pairs: Sequence[str]) -> dict[str,
             with open_client(config) as client:
                 dags = client.run(reference).view().dags.values()
         except (NotFound, NoMesh):
-            if len(reference) < _CLEAR_ID and not reference.startswith("@"):
+            if len(reference) < _MIN_ID_CHARS and not reference.startswith("@"):
                 raise missing from None
             raise
         return {dag.name: draw_folded(dag.spec, dag.tasks) for dag in dags if dag.spec is not None}
@@ -104,9 +104,9 @@ def as_text(drawings: Mapping[str, Drawing]) -> str:
         for place in sorted(range(len(drawing.boxes)), key=lambda each: (drawing.boxes[each].layer, each)):
             box = drawing.boxes[place]
             before = [_label(drawing.boxes[parent]) for parent, child in drawing.arrows if child == place]
-            shown = "  " + re.sub("[a-z]+", lambda word: colored(word[0]), _states(box))
+            states = "  " + re.sub("[a-z]+", lambda word: colored(word[0]), _states(box))
             after = f"  after {', '.join(before)}" if before else ""
-            lines.append(f"  {padded(_label(box), width)}{after}{shown}".rstrip())
+            lines.append(f"  {padded(_label(box), width)}{after}{states}".rstrip())
     return "\n".join(lines)
 
 
@@ -147,7 +147,9 @@ def as_svg(drawings: Mapping[str, Drawing]) -> str:
     parts: list[str] = []
     top, width = 0, 0
     for name, drawing in drawings.items():
-        places = [(8 + box.layer * (_WIDTH + _RIGHT), top + 30 + box.row * (_HEIGHT + _BELOW)) for box in drawing.boxes]
+        places = [
+            (8 + box.layer * (_WIDTH + _COLUMN_GAP), top + 30 + box.row * (_HEIGHT + _ROW_GAP)) for box in drawing.boxes
+        ]
         parts.append(f'<text x="8" y="{top + 18}" font-weight="bold">{escape(name)}</text>')
         for parent, child in drawing.arrows:
             (x1, y1), (x2, y2) = places[parent], places[child]
@@ -161,7 +163,7 @@ def as_svg(drawings: Mapping[str, Drawing]) -> str:
                 f'<text x="{x + 10}" y="{y + (17 if _states(box) else 25)}">{escape(_label(box))}</text>'
             )
             if states := _states(box):
-                squeezed = f' textLength="{_WIDTH - 20}" lengthAdjust="spacingAndGlyphs"' * (len(states) > _MOST_CHARS)
+                squeezed = f' textLength="{_WIDTH - 20}" lengthAdjust="spacingAndGlyphs"' * (len(states) > _MAX_CHARS)
                 parts.append(f'<text x="{x + 10}" y="{y + 32}" font-size="11"{squeezed}>{states}</text>')
         width = max([width, *(x + _WIDTH + 8 for x, _ in places)])
         top = max([top, *(y + _HEIGHT + 8 for _, y in places)])

@@ -34,10 +34,15 @@ def show(secret: bool, output: str) -> None:
     found = find_key(runtime_folder(mesh.name, os.environ), state_path(mesh.name, os.environ), mesh.key_file)
     if output == "json":
         text = found.key.text() if secret else None
-        prints = [each.fingerprint for each in found.keys]
+        fingerprints = [each.fingerprint for each in found.keys]
         print_json(
             document(
-                "key", str(found.path), path=str(found.path), is_shared=found.is_shared, key=text, fingerprints=prints
+                "key",
+                str(found.path),
+                path=str(found.path),
+                is_shared=found.is_shared,
+                key=text,
+                fingerprints=fingerprints,
             )
         )
     elif secret:
@@ -80,7 +85,7 @@ def rotate(keep_old: float) -> None:
     end this time earlier, or if this command was interrupted, use `meshflow key revoke` with the fingerprint of the old
     key.
     """
-    with _changing() as (change, ring):
+    with _key_change() as (change, ring):
         old = ring.keys[0]
         new, members = change.add()
         hint(f"{len(members)} nodes have the new key {new.fingerprint}: {', '.join(each.name for each in members)}")
@@ -101,7 +106,7 @@ def revoke(fingerprint: str) -> None:
     Use the fingerprint of the old key to complete a rotation, or that of the new key to undo it. `meshflow key show`
     prints both. This command prints the fingerprint of the remaining key.
     """
-    with _changing() as (change, ring):
+    with _key_change() as (change, ring):
         _revoke(change, fingerprint)
     click.echo(ring.keys[0].fingerprint)
 
@@ -115,7 +120,7 @@ def _revoke(change: "KeyChange", fingerprint: str) -> None:
 
 
 @contextmanager
-def _changing() -> "Iterator[tuple[KeyChange, KeyRing]]":
+def _key_change() -> "Iterator[tuple[KeyChange, KeyRing]]":
     """The object that changes the keys of the mesh, and those of this host."""
     from meshflow.client.key_rotation import KeyChange
     from meshflow.network.folder import runtime_folder, state_path

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import command, echo, hint, mesh_options, open_client, output_option
-from meshflow.cli.commands.explain import failure_lines
 from meshflow.cli.completion import runs
 from meshflow.cli.follow import progress_of
 from meshflow.cli.output import colored, print_json
 from meshflow.client.documents import event_document, line_document, listing
 from meshflow.client.exit_codes import exit_code_for_state
+from meshflow.core.reasons import failure_lines
 from meshflow.protocol.records import RunRecord, State
 from meshflow.session.runs.explanation import last_output
 from meshflow.session.runs.logs import is_part_of, is_selected, stored_lines
@@ -58,7 +58,7 @@ def logs(
             _show_errors(handle, task, attempt, output)
             return
         nodes = _nodes_of(handle) if timestamps and not follow else {}
-        lines = _followed(handle, task, attempt, output, nodes) if follow else stored_lines(handle, task, attempt)
+        lines = _follow_lines(handle, task, attempt, output, nodes) if follow else stored_lines(handle, task, attempt)
         if output == "json" and not follow:
             items = [line_document(handle.id, line) for line in lines]
             if task is not None and not items:
@@ -71,12 +71,12 @@ def logs(
             if output == "json":
                 print_json(line_document(handle.id, line), is_stream=True)
             else:
-                shown = line.labelled(task)
-                echo(f"{_stamp(line, nodes)}{shown}" if timestamps else shown)
+                display = line.labelled(task)
+                echo(f"{_stamp(line, nodes)}{display}" if timestamps else display)
         if task is not None and not has_printed:
             _check(handle, task)
         if not has_printed and output != "json":
-            hint(_silence(handle.record, task, attempt))
+            hint(_no_output_message(handle.record, task, attempt))
         if follow:
             ctx.exit(exit_code_for_state(handle.state))
 
@@ -133,35 +133,35 @@ def _show_errors(run: "RunHandle", task: str | None, attempt: int | None, output
         hint(f"no task of run {run.id} has failed")
 
 
-def _followed(
+def _follow_lines(
     run: "RunHandle", task: str | None, attempt: int | None, output: str, nodes: dict[tuple[str, str, int], str]
 ) -> Iterator[Line]:
     """The output until the run ends. Meanwhile, progress bars and the reasons why the run waits are shown, and new
     attempts are added to `nodes`."""
-    following = run.follow()
-    shown = progress_of(run, following, sys.stdout, sys.stderr)
+    subscription = run.follow()
+    display = progress_of(run, subscription, sys.stdout, sys.stderr)
     problem = ""
     try:
-        while not following.is_done:
-            for news in following.step(_REDRAW_S):
-                if not isinstance(news, Line):
-                    if news.word == "started":
-                        nodes[news.dag, news.name, news.attempt] = news.hostname
-                elif is_selected(news, task, attempt):
-                    shown.make_room(time.monotonic())
-                    yield news
-            if output == "json" or following.is_done:
+        while not subscription.is_done:
+            for update in subscription.step(_REDRAW_S):
+                if not isinstance(update, Line):
+                    if update.word == "started":
+                        nodes[update.dag, update.name, update.attempt] = update.hostname
+                elif is_selected(update, task, attempt):
+                    display.before_output(time.monotonic())
+                    yield update
+            if output == "json" or subscription.is_done:
                 continue
-            if bool(following.problem) != bool(problem):
-                problem = following.problem
-                shown.trouble(problem, time.monotonic())
-            shown.tick(time.monotonic(), [bar for bar in following.bars() if is_selected(bar, task, attempt)])
+            if bool(subscription.problem) != bool(problem):
+                problem = subscription.problem
+                display.show_problem(problem, time.monotonic())
+            display.tick(time.monotonic(), [bar for bar in subscription.bars() if is_selected(bar, task, attempt)])
     finally:
-        shown.clear()
-    run.record_end(following.view)
+        display.clear()
+    run.record_end(subscription.view)
 
 
-def _silence(record: RunRecord, task: str | None, attempt: int | None) -> str:
+def _no_output_message(record: RunRecord, task: str | None, attempt: int | None) -> str:
     """The message if there is no output to show."""
     so_far = "" if record.state.is_final else " so far"
     by = f"task {task!r} in " if task is not None else ""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from meshflow.cli.base import command, hint, load_config, mesh_options
-from meshflow.cli.web_process import PORT, check_packages, page_of
+from meshflow.cli.web_process import PORT, check_packages, serve_page
 from meshflow.errors import UsageError
 from meshflow.version import __version__
 
@@ -87,9 +87,9 @@ def node(
             elif log_format == "json":
                 _log_start(member)
             elif not given["quiet"]:
-                _greet(member)
+                _print_banner(member)
             if web_port is not None:
-                opened.enter_context(page_of(options, web_port, log_format))
+                opened.enter_context(serve_page(options, web_port, log_format))
 
         options = node_options(
             config,
@@ -112,7 +112,7 @@ def _log_start(member: "Member") -> None:
     logging.getLogger("meshflow.node").info("ready: waiting for work %s version=%s", facts, __version__)
 
 
-def _greet(member: "Member") -> None:
+def _print_banner(member: "Member") -> None:
     with suppress(OSError):  # The reader of the output may have ended, for example `head`. The node works without it.
         hint(f"meshflow {__version__}  node {member.name} (process {member.pid})")
         hint(f"queues   {', '.join(member.queues)}      slots {member.slots}")

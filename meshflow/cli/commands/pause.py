@@ -37,9 +37,11 @@ def resume(references: tuple[str, ...], output: str) -> None:
 def _change(references: tuple[str, ...], verb: str, outcome: str, output: str) -> None:
     with open_client() as client:
         handles = [client.handle(record) for each in references for record in named_runs(client, each)]
-        told = [document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)()) for run in handles]
+        results = [
+            document("pause", run.id, name=run.name, action=verb, accepted=getattr(run, verb)()) for run in handles
+        ]
     if output == "json":
-        print_json(listing("pauses", told))
+        print_json(listing("pauses", results))
         return
-    for each in told:
+    for each in results:
         echo(f"{each['id']}  {each['name']}  {outcome if each['accepted'] else 'has ended already'}")

@@ -1,7 +1,4 @@
-"""`meshflow register`: saves a workflow in the mesh, to submit it later without its files.
-
-`meshflow unregister`: removes a registered workflow.
-"""
+"""`meshflow register` and `meshflow unregister`: save a workflow in the mesh, or remove it."""
 
 import shlex
 
@@ -11,27 +8,6 @@ from meshflow.cli.base import command, hint, load_config, mesh_options, open_cli
 from meshflow.cli.completion import workflows
 from meshflow.cli.output import print_json
 from meshflow.client.documents import listing, registration_document
-
-
-@command("unregister")
-@click.argument("flow", metavar="NAME[@VERSION]")
-@output_option
-@mesh_options
-def unregister(flow: str, output: str) -> None:
-    """Remove a registered workflow from the store of the mesh permanently: one version, or all.
-
-    Its runs and schedules continue. The number of a removed version is not used again.
-    """
-    from meshflow.client.resolver import name_and_version
-    from meshflow.flows.registry import unregister
-
-    with open_client() as client:
-        gone = unregister(*name_and_version(flow), client=client)
-    if output == "json":
-        print_json(listing("registered_flows", map(registration_document, gone)))
-        return
-    for each in gone:
-        click.echo(each)
 
 
 @command("register")
@@ -55,3 +31,24 @@ def register(workflow: str, output: str) -> None:
     else:
         click.echo(found)
         hint(f"submit it: meshflow submit {shlex.quote(str(found))}      see all: meshflow workflows --registered")
+
+
+@command("unregister")
+@click.argument("flow", metavar="NAME[@VERSION]")
+@output_option
+@mesh_options
+def unregister(flow: str, output: str) -> None:
+    """Remove a registered workflow from the store of the mesh permanently: one version, or all.
+
+    Its runs and schedules continue. The number of a removed version is not used again.
+    """
+    from meshflow.client.resolver import name_and_version
+    from meshflow.flows.registry import unregister
+
+    with open_client() as client:
+        removed = unregister(*name_and_version(flow), client=client)
+    if output == "json":
+        print_json(listing("registered_flows", map(registration_document, removed)))
+        return
+    for each in removed:
+        click.echo(each)

@@ -1,7 +1,7 @@
 """`meshflow result`: the result of a run, or of one of its tasks."""
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
@@ -9,19 +9,11 @@ import click
 
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.completion import runs, tasks
-from meshflow.cli.output import print_json, terminal_width
-from meshflow.client.documents import Document, document, size
-from meshflow.errors import UsageError
-from meshflow.jsonable import fields_of, jsonable, labels
+from meshflow.cli.output import print_json
+from meshflow.cli.results import file_option, list_names, print_result, result_document, write_result
+from meshflow.client.documents import document
+from meshflow.jsonable import fields_of, labels
 from meshflow.views.references import LAST, NotFound
-
-file_option = click.option(
-    "-O",
-    "--output-file",
-    type=click.Path(dir_okay=False, readable=False, path_type=Path),
-    metavar="FILE",
-    help="Write the result to a file: .csv, .json, .npy, .npz, .parquet, .png, .pkl, ...",
-)
 
 
 @command("result")
@@ -52,7 +44,7 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
     for key in keys:
         value = _entry(user_data(value), key)
     if output_file is not None:
-        write(value, output_file)
+        write_result(value, output_file)
         if output == "json":
             print_json(document("file", str(output_file), size_bytes=output_file.stat().st_size))
     elif output == "json":
@@ -61,44 +53,8 @@ def result(reference: str, named: str | None, output_file: Path | None, keys: tu
         hint("the task has passed on no data")
     elif isinstance(value, bytes) and not sys.stdout.isatty():
         click.echo(value, nl=False)
-    elif not show(user_data(value)):
+    elif not print_result(user_data(value)):
         hint("this is not all of it; to get it whole, add -O FILE (.csv, .npy, .pkl, ...)")
-
-
-def result_document(run: str, task: str, value: Any) -> Document:
-    """The result of a run, or of its task `[DAG/]NAME`."""
-    from meshflow.session.runs.return_values import split_task, user_data
-
-    shown = f"{run}/{split_task(task)[1]}" if task else run
-    return document("result", shown, type=type(value).__name__, value=jsonable(user_data(value)))
-
-
-def show(value: Any) -> bool:
-    """Print a value for people. Returns whether all of it was shown."""
-    from meshflow.views.result_text import as_text
-
-    text = as_text(value, terminal_width())
-    click.echo(text.text)
-    return text.is_whole
-
-
-def write(value: Any, path: Path) -> None:
-    """Write a result to a file, and say so. Of a step, this is the file that it has made with this name or ending.
-
-    Raises:
-        UsageError: see `exports.save`.
-    """
-    from meshflow.session.runs.exports import save
-    from meshflow.session.runs.return_values import file_for, user_data
-
-    value = file_for(value, path) or user_data(value)
-    try:
-        save(value, path)
-    except UsageError as problem:
-        if isinstance(value, Mapping) and value and "cannot be written as" in str(problem):
-            problem.hint = f"`meshflow result --key KEY` chooses one of its entries: {_some(labels(value))}"
-        raise
-    hint(f"{path}  ({size(path.stat().st_size)})")
 
 
 def _entry(value: Any, key: str) -> Any:
@@ -107,9 +63,5 @@ def _entry(value: Any, key: str) -> Any:
     entries = value if isinstance(value, Mapping) else fields_of(value)
     named = dict(zip(labels(entries), entries.values(), strict=True))
     if key not in named:
-        raise NotFound(f"the {type(value).__name__} has no entry {key!r}; it has {_some(list(named)) or 'none'}")
+        raise NotFound(f"the {type(value).__name__} has no entry {key!r}; it has {list_names(list(named)) or 'none'}")
     return named[key]
-
-
-def _some(names: Sequence[str], most: int = 20) -> str:
-    return ", ".join(names[:most]) + (f", and {len(names) - most} more" if len(names) > most else "")

@@ -49,5 +49,5 @@ def retry(
             return
         run = planned.start()
         record = run.record
-        said = f"retries {record.retry_of}; tasks reused: {record.reused}"
-        show_accepted(client, run, said, output, follow=follow, wait=wait, timeout=timeout)
+        summary = f"retries {record.retry_of}; tasks reused: {record.reused}"
+        show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)

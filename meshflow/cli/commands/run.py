@@ -9,7 +9,7 @@ import click
 
 from meshflow.cli.arguments import workflow_arguments
 from meshflow.cli.base import command, load_config
-from meshflow.cli.commands.result import file_option
+from meshflow.cli.results import file_option
 from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
 
@@ -54,7 +54,9 @@ def run(
         ctx.ensure_object(dict)["config"] = config
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
         loaded = load_config()
-        if profile := _guess(loaded, workflow):  # The node imports the packages at the same time as the script does.
+        if profile := _guess_profile(
+            loaded, workflow
+        ):  # The node imports the packages at the same time as the script does.
             mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile)])
         submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue, may_connect=False)
         from meshflow.client.resolver import queues_of
@@ -67,7 +69,7 @@ def run(
     ctx.exit(code)
 
 
-def _guess(config: "Config", workflow: str) -> bytes:
+def _guess_profile(config: "Config", workflow: str) -> bytes:
     """The profile that the script will probably have; empty: it imports no packages, or is not a script."""
     from meshflow.config.config import workflow_folders
     from meshflow.errors import WorkflowNotFound
@@ -95,23 +97,25 @@ def _follow(
         WaitTimeout: the run has not ended in time.
     """
     from meshflow.cli.follow import follow_run
-    from meshflow.cli.run_result import hand_over
+    from meshflow.cli.run_result import report_result
     from meshflow.client.client import Client
     from meshflow.client.exit_codes import exit_code_for_state
     from meshflow.views.references import WaitTimeout
 
     with Client(config, mesh=mesh.connect()) as client:
-        told = config.settings.notify
-        if told.command or told.webhook or told.email:  # The node of this mesh has no such settings, and no log.
-            length = told.longer_than or None
-            client.on(told.when, command=told.command, webhook=told.webhook, email=told.email, longer_than=length)
+        notify = config.settings.notify
+        if notify.command or notify.webhook or notify.email:  # The node of this mesh has no such settings, and no log.
+            length = notify.longer_than or None
+            client.on(
+                notify.when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length
+            )
         run = client.submit_packed(submission)
         try:
             return exit_code_for_state(
-                follow_run(run, output, timeout_s, on_end=lambda view: hand_over(run, view, path, output))
+                follow_run(run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output))
             )
         except WaitTimeout:
-            hand_over(run, run.view(), path, output)
+            report_result(run, run.view(), path, output)
             raise WaitTimeout(
                 f"{submission.spec.name} did not end within {timeout_s:g} s and was ended, since this mesh lives as "
                 "long as the command; where nodes run by themselves it would go on: meshflow node, meshflow submit"

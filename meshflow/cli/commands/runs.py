@@ -31,7 +31,7 @@ _STATES = (
     "cancelled",
 )
 _CONTENTS = {True: "the same", False: "another", None: ""}
-_FEW_FILES = 3
+_MAX_FILES = 3
 
 
 @command("runs")
@@ -69,35 +69,35 @@ def runs(
             file=file,
             workflow=workflow.rpartition("/")[2].removesuffix(".py") if workflow.endswith(".py") else workflow or None,
             states=states,
-            since=_moment(since) or 0.0,
-            before=_moment(before),
+            since=_parse_time(since) or 0.0,
+            before=_parse_time(before),
         )
         found = search.first(limit + 1 if limit else None)
-        shown = found[: limit or None]
-        records = client.with_current_counts([each.record for each in shown])
+        listed = found[: limit or None]
+        records = client.with_current_counts([each.record for each in listed])
         is_any_open = any(not record.state.is_final for record in records)
         summaries = Summaries(client).of_records(records, client.nodes() if is_any_open else ())
         if output == "json":
             items = [run_document(record, client.mesh.node_name, summaries[record.run]) for record in records]
             if file is not None:
-                items = [{**item, "files": [*map(_file, each.files)]} for item, each in zip(items, shown, strict=True)]
-            print_json(listing("runs", items, has_more=len(found) > len(shown), undecided=search.undecided))
-        elif shown:
-            from meshflow.cli.commands.status import run_table
+                items = [{**item, "files": [*map(_file, each.files)]} for item, each in zip(items, listed, strict=True)]
+            print_json(listing("runs", items, has_more=len(found) > len(listed), undecided=search.undecided))
+        elif listed:
+            from meshflow.cli.listings import run_table
 
             run_table(records, client.mesh.node_name, config.settings.cli.time_format, summaries)
             if file is not None:
-                _show_files(shown)
+                _show_files(listed)
     if not found:
-        hint(_why_none(search, arguments))
-    if len(found) > len(shown):
+        hint(_no_match_message(search, arguments))
+    if len(found) > len(listed):
         hint(f"these are the newest {limit}; for all: --limit 0")
     if search.undecided:
         count, newest = len(search.undecided), search.undecided[0]
         hint(f"note: in {count} more runs, such as {newest}, the argument is large and was not kept; they may fit")
 
 
-def _moment(text: str | None) -> float | None:
+def _parse_time(text: str | None) -> float | None:
     from meshflow.config.durations import seconds_of
     from meshflow.session.runs.start_times import parse_time
 
@@ -119,14 +119,14 @@ def _show_files(found: "list[Match]") -> None:
     rows = []
     for record, files in found:
         rows += [
-            [record.run, use.action, _CONTENTS[use.is_same], hide_passwords(use.path)] for use in files[:_FEW_FILES]
+            [record.run, use.action, _CONTENTS[use.is_same], hide_passwords(use.path)] for use in files[:_MAX_FILES]
         ]
-        rows += [[record.run, "", "", f"and {len(files) - _FEW_FILES:,} more"]] if len(files) > _FEW_FILES else []
+        rows += [[record.run, "", "", f"and {len(files) - _MAX_FILES:,} more"]] if len(files) > _MAX_FILES else []
     click.echo()
     table(["RUN", "USE", "CONTENT", "FILE"], rows)
 
 
-def _why_none(search: "RunSearch", arguments: dict[str, str]) -> str:
+def _no_match_message(search: "RunSearch", arguments: dict[str, str]) -> str:
     unknown = next((name for name in arguments if name not in search.names), None)
     if unknown is None or not search.names:
         return "no run fits"

@@ -7,7 +7,7 @@ import click
 
 from meshflow.cli.arguments import workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
-from meshflow.cli.commands.explain import show_reason
+from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json, table
 from meshflow.cli.submission import load_submission
 from meshflow.client.documents import (
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from meshflow.client.schedules import Plan
 
 
-_SHOWN = "%Y-%m-%d %H:%M:%S %Z"
+_TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 
 
-def _in_quotes(ctx: click.Context, parameter: click.Parameter, value: str) -> str:
+def _check_quoted(ctx: click.Context, parameter: click.Parameter, value: str) -> str:
     if len(value.split()) < 2:
         how = "its five fields go together in quotes, such as '0 6 * * mon-fri'"
         raise click.BadParameter(f"{value!r} is no cron expression; {how}", ctx, parameter)
@@ -36,7 +36,7 @@ def schedule() -> None:
 
 
 @schedule.command("add", cls=Command)
-@click.argument("cron", callback=_in_quotes)
+@click.argument("cron", callback=_check_quoted)
 @workflow_arguments
 @click.option("-z", "--timezone", metavar="NAME", help="Time zone of CRON: Europe/Berlin. Default: that of this host.")
 @click.option(
@@ -145,4 +145,4 @@ def resume(reference: str) -> None:
 
 
 def _next(plan: "Plan") -> str:
-    return "paused" if plan.next_at is None else plan.next_at.strftime(_SHOWN)
+    return "paused" if plan.next_at is None else plan.next_at.strftime(_TIME_FORMAT)

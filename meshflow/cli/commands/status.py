@@ -9,12 +9,10 @@ from typing import TYPE_CHECKING
 import click
 
 from meshflow.cli.base import command, echo, load_config, mesh_options, open_client, output_option
-from meshflow.cli.commands.explain import show_reason
-from meshflow.cli.commands.nodes import node_table
 from meshflow.cli.completion import runs
+from meshflow.cli.listings import node_table, run_table, show_reason
 from meshflow.cli.output import colored, local_time, print_json, print_view, seconds, table, terminal_width
 from meshflow.client.documents import (
-    arguments_label,
     calls_document,
     document,
     listing,
@@ -25,11 +23,10 @@ from meshflow.client.documents import (
 )
 from meshflow.core.reasons import of_store
 from meshflow.errors import StoreUnavailable
-from meshflow.ids import NodeId
-from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.records import State
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.explanation import explain_run, store_error_of, wait_reasons
-from meshflow.session.runs.summary import RunSummary, Summaries, summary_of_record
+from meshflow.session.runs.summary import RunSummary, Summaries
 from meshflow.views.forecast import time_left
 from meshflow.views.nodes import call_counts
 from meshflow.views.run import DagView, RunView, TaskView
@@ -39,12 +36,12 @@ if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
     from meshflow.views.nodes import NodeReport
 
-_MOST_SHOWN = 50
+
+_MAX_TASKS = 50
 """The number of tasks that a terminal shows without `--all`."""
 
-_ARGUMENTS_CHARS = 60
 
-_FIRST_SHOWN = (State.FAILED, State.ABORTED, State.LOST, State.RUNNING, State.QUEUED, State.WAITING)
+_STATE_PRIORITY = (State.FAILED, State.ABORTED, State.LOST, State.RUNNING, State.QUEUED, State.WAITING)
 
 
 @command("status")
@@ -84,7 +81,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
             ended = client.runs(is_open=False, limit=limit)
     except (StoreUnavailable, NoMesh) as problem:
         store_error = store_error_of(reports, problem)
-    troubles = find_problems(reports, open_jobs, store_error)
+    problems = find_problems(reports, open_jobs, store_error)
     records, calls, node_name = open_runs + ended, call_counts(reports), client.mesh.node_name
     summaries = Summaries(client).of_records(records, reports)
     if output == "json":
@@ -97,7 +94,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
                 runs=listing("runs", [run_document(each, node_name, summaries[each.run]) for each in records]),
                 calls=listing("calls", map(calls_document, calls)),
                 waiting=waiting_by_queue(reports, open_jobs),
-                warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in troubles],
+                warnings=[{"code": each.code, "text": each.text, "fix": each.fix or None} for each in problems],
             )
         )
         return
@@ -116,55 +113,8 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
     if records:
         click.echo()
         run_table(records, node_name, time_format, summaries)
-    for each in troubles:
+    for each in problems:
         echo(click.style("! ", fg="yellow") + each.text + (f"      {each.fix}" if each.fix else ""))
-
-
-def run_table(
-    records: Sequence[RunRecord],
-    node_name: Callable[[NodeId], str],
-    time_format: str,
-    summaries: Mapping[str, RunSummary] | None = None,
-) -> None:
-    """Print workflow runs. `summaries` are those of `Summaries.of_records`; None: only the records are known."""
-    rows, now = [], time.time()
-    for record in records:
-        summary = summaries[record.run] if summaries else summary_of_record(record)
-        text, origin = summary.text, _origin(record, time_format)
-        if summary.code in ("paused_run", "scheduled_later") and origin:
-            text = origin if record.scheduled_by is None or summary.code == "paused_run" else f"{text}, {origin}"
-        elif not record.state.is_final or not text:
-            text = "; ".join(filter(None, (time_left(summary.likely_end_at, now), text, origin)))
-        rows.append(
-            [
-                record.run,
-                record.name,
-                summary.state,
-                local_time(record.started_at or record.created_at, time_format),
-                seconds(record.ended_at - record.started_at) if record.ended_at and record.started_at else "",
-                f"{summary.counts.done}/{summary.counts.total}",
-                node_name(record.owner) if record.owner else "",
-                arguments_label(record.arguments, _ARGUMENTS_CHARS),
-                text,
-            ]
-        )
-    headers = ["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "ARGUMENTS", "REASON"]
-    if not any(record.arguments for record in records):
-        headers, rows = [*headers[:-2], headers[-1]], [[*row[:-2], row[-1]] for row in rows]
-    table(headers, rows, has_notes=len(headers) - headers.index("OWNER") - 1)
-
-
-def _origin(record: RunRecord, time_format: str) -> str:
-    """The reason why a run exists or has not started yet; empty if a user has submitted it to start at once."""
-    if record.paused_at is not None and not record.state.is_final:
-        return f"paused since {local_time(record.paused_at, time_format)}"
-    if record.scheduled_by is not None:
-        return f"by schedule {record.scheduled_by}"
-    if record.start_at is not None and record.state is State.QUEUED:
-        return f"starts {local_time(record.start_at, time_format)}"
-    if record.part_of is not None:
-        return f"part of {record.part_of}"
-    return f"a retry of {record.retry_of}" if record.retry_of else ""
 
 
 def show_run(
@@ -188,7 +138,7 @@ def show_run(
     if not view.state.is_final:
         show_reason(explain_run(run, reports, view=view), now, with_details=False)
         waits = wait_reasons(view, reports)
-    is_cut = not shows_all and terminal_width() < math.inf and view.task_count > _MOST_SHOWN
+    is_cut = not shows_all and terminal_width() < math.inf and view.task_count > _MAX_TASKS
     chosen = _most_urgent([task for dag in view.dags.values() for task in dag.tasks]) if is_cut else None
     rows = []
     for dag in view.dags.values():
@@ -199,7 +149,7 @@ def show_run(
         click.echo()
         _task_table(rows)
     if is_cut:
-        echo(f"and {view.task_count - _MOST_SHOWN} more tasks: meshflow status --all {view.run}")
+        echo(f"and {view.task_count - _MAX_TASKS} more tasks: meshflow status --all {view.run}")
 
 
 def _task_table(rows: Sequence[tuple[str, ...]]) -> None:
@@ -237,10 +187,10 @@ def _show_head(view: RunView, summary: RunSummary, now: float, time_format: str)
 
 def _most_urgent(tasks: Sequence[TaskView]) -> set[int]:
     """The identities of the tasks that a user looks for first."""
-    ranks = {state.value: rank for rank, state in enumerate(_FIRST_SHOWN)}
+    ranks = {state.value: rank for rank, state in enumerate(_STATE_PRIORITY)}
     single = [task for task in tasks if not task.instances]
-    first = heapq.nsmallest(_MOST_SHOWN, single, key=lambda task: ranks.get(task.state._value_, len(ranks)))
-    return set(map(id, [*first, *[task for task in tasks if task.instances][:_MOST_SHOWN]]))
+    first = heapq.nsmallest(_MAX_TASKS, single, key=lambda task: ranks.get(task.state._value_, len(ranks)))
+    return set(map(id, [*first, *[task for task in tasks if task.instances][:_MAX_TASKS]]))
 
 
 def _rows(

@@ -50,12 +50,12 @@ def timeline(run: str, form: str, limit: int, output_file: IO[str]) -> None:
     if not spans:
         hint("no task of the run has started")
         return
-    shown = sorted(sorted(spans, key=lambda span: span.start - span.end)[:limit], key=lambda span: span.start)
-    columns = int(min(_WIDTH + max(cells(span.label) for span in shown), terminal_width()))
-    for line in bars(shown, spans[0].start, columns, with_dags=with_dags):
+    longest = sorted(sorted(spans, key=lambda span: span.start - span.end)[:limit], key=lambda span: span.start)
+    columns = int(min(_WIDTH + max(cells(span.label) for span in longest), terminal_width()))
+    for line in bars(longest, spans[0].start, columns, with_dags=with_dags):
         click.echo(line, file=output_file)
-    if len(shown) < len(spans):
-        hint(f"{len(spans) - len(shown)} shorter attempts are not shown; --limit {len(spans)} shows all")
+    if len(longest) < len(spans):
+        hint(f"{len(spans) - len(longest)} shorter attempts are not shown; --limit {len(spans)} shows all")
 
 
 def bars(spans: Sequence[Span], start: float, columns: int, *, with_dags: bool = False) -> list[str]:
@@ -63,34 +63,34 @@ def bars(spans: Sequence[Span], start: float, columns: int, *, with_dags: bool =
     states = ["" if span.state == "succeeded" else f"  {span.state}" for span in spans]
     columns -= max(map(len, states))
     took = [seconds(span.end - span.start) for span in spans]
-    beside = max(cells(span.node) for span in spans) + max(map(len, took)) + _MIN_BAR + len("  ") * 3 + 1
-    names = [_name(span, columns - beside, with_dags) for span in spans]
+    reserved = max(cells(span.node) for span in spans) + max(map(len, took)) + _MIN_BAR + len("  ") * 3 + 1
+    names = [_name(span, columns - reserved, with_dags) for span in spans]
     widths = [max(map(cells, column)) for column in (names, [span.node for span in spans], took)]
-    room = max(_MIN_BAR, columns - sum(widths) - len("  ") * 3 - 1)
+    available = max(_MIN_BAR, columns - sum(widths) - len("  ") * 3 - 1)
     whole_s = max(max(span.end for span in spans) - start, 1e-9)
     lines = []
     for span, name, duration, state in zip(spans, names, took, states, strict=True):
-        first = min(room - 1, int(room * (span.start - start) / whole_s))
-        last = max(first + 1, math.ceil(room * (span.end - start) / whole_s))
+        first = min(available - 1, int(available * (span.start - start) / whole_s))
+        last = max(first + 1, math.ceil(available * (span.end - start) / whole_s))
         sign = _RUNNING if span.state == "running" else _BAR
-        bar = " " * first + click.style(sign * (last - first), fg=_color(span)) + " " * (room - last)
+        bar = " " * first + click.style(sign * (last - first), fg=_color(span)) + " " * (available - last)
         place = f"{padded(name, widths[0])}  {padded(span.node, widths[1])}"
         lines.append(f"{place}  {bar}  {duration:>{widths[2]}}{state}")
     return lines
 
 
-def _name(span: Span, room: int, with_dag: bool) -> str:
+def _name(span: Span, available: int, with_dag: bool) -> str:
     """The task with its attempt, and with as many words of its label as there is room for."""
     attempt, words = f" (attempt {span.attempt})" if span.attempt > 1 else "", span.label.split()
     parts, most = [span.dag, span.task] if with_dag else [span.task], _MAX_NAME
-    while cells((name := "/".join(_shortened(part, most) for part in parts)) + attempt) > room and most > _MIN_NAME:
+    while cells((name := "/".join(_shorten(part, most) for part in parts)) + attempt) > available and most > _MIN_NAME:
         most -= 1
-    while words and cells(" ".join([name, *words]) + attempt) > room:
+    while words and cells(" ".join([name, *words]) + attempt) > available:
         words.pop()
     return one_line(" ".join([name, *words]) + attempt)
 
 
-def _shortened(name: str, most: int) -> str:
+def _shorten(name: str, most: int) -> str:
     """The number of a dag run or an instance is kept, because it tells them apart."""
     if len(name) <= most:
         return name

@@ -18,14 +18,14 @@ def top(delay: float) -> None:
     """Show the runs and nodes of the mesh on a full screen, as they change, and explain the selected run."""
     if find_spec("textual") is None:
         raise UsageError("the screen needs another package; install MeshFlow with the extra 'top'")
-    from meshflow.cli.commands.top_screen import Seen, TopScreen
+    from meshflow.cli.top_screen import MeshStatus, TopScreen
     from meshflow.web import queries
 
     with open_client() as client:
-        site = queries.Site(client)
+        site = queries.QueryContext(client)
         everything = SimpleNamespace(path_params={}, query_params={})
 
-        def look() -> Seen:
-            return Seen(queries.mesh(site, everything), queries.runs(site, everything))
+        def query() -> MeshStatus:
+            return MeshStatus(queries.mesh(site, everything), queries.runs(site, everything))
 
-        TopScreen(look, delay).run()
+        TopScreen(query, delay).run()

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from meshflow.config.settings import WebSettings
 
 _FILE = click.Path(exists=True, dir_okay=False)
-_EVERYWHERE = ("0.0.0.0", "::")
+_WILDCARD_HOSTS = ("0.0.0.0", "::")
 
 
 @command("web")
@@ -48,7 +48,7 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
 
     from meshflow.logger import install
     from meshflow.protocol.structs import replace
-    from meshflow.web.access import is_local, lasting_token
+    from meshflow.web.access import is_local, persistent_token
     from meshflow.web.server import application
 
     if log_format == "json":
@@ -57,12 +57,12 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
     site = replace(config.settings.web, **{name: value for name, value in given.items() if value})
     site = replace(site, bind=(site.bind or next(iter(site.hosts), "127.0.0.1")).strip("[]"))
     _check(site, port)
-    token = lasting_token(Path(site.token_file).expanduser()) if site.token_file else ""
+    token = persistent_token(Path(site.token_file).expanduser()) if site.token_file else ""
     if not token and (site.url or not all(map(is_local, (site.bind, *site.hosts)))):
         token = secrets.token_urlsafe()
     known = _options()
     options = [text for name in ("connect", "config") if name in known for text in (f"--{name}", known[name])]
-    with open_client(config) as client, _listening(site.bind, port) as listener:
+    with open_client(config) as client, _listen(site.bind, port) as listener:
         port = listener.getsockname()[1]
         site = replace(site, url=site.url.replace("{port}", str(port)))
         address = _announce(site, port, token, config.settings.mesh.name, "" if until_eof else "      (Ctrl-C ends it)")
@@ -72,7 +72,7 @@ def web(port: int, opens: bool, log_format: str, until_eof: bool, **given: Any) 
             exit_with_stdin()
         if opens:
             webbrowser.open(address)
-        names = site.hosts or (() if site.bind in _EVERYWHERE else (site.bind,))
+        names = site.hosts or (() if site.bind in _WILDCARD_HOSTS else (site.bind,))
         settings = uvicorn.Config(
             application(client, options, names, token, site.url),
             log_level="warning",
@@ -101,7 +101,7 @@ def _check(site: "WebSettings", port: int) -> None:
     for host in site.hosts:
         if "/" in host or "*" in host or origin_of(f"//{bracketed(host)}")[2] is not None:
             raise UsageError(f"--host is one name without a port, not {host!r}; see --port, and --url for a proxy")
-    names = site.hosts or (() if site.bind in _EVERYWHERE else (site.bind,))
+    names = site.hosts or (() if site.bind in _WILDCARD_HOSTS else (site.bind,))
     public = next((host for host in names if not is_local(host)), None)
     if public is not None and not site.certificate and not site.url:
         raise UsageError(
@@ -127,7 +127,7 @@ def _announce(site: "WebSettings", port: int, token: str, mesh: str, how_to_end:
     """Print the address of the page. Returns it with the token."""
     from meshflow.web.access import TOKEN_NAME, bracketed, is_local
 
-    host = next(iter(site.hosts), "localhost" if site.bind in _EVERYWHERE else site.bind)
+    host = next(iter(site.hosts), "localhost" if site.bind in _WILDCARD_HOSTS else site.bind)
     address = f"{'https' if site.certificate else 'http'}://{bracketed(host)}:{port}/"
     address = f"{site.url.rstrip('/')}/" if site.url else address
     whole = f"{address}?{TOKEN_NAME if site.url else 'token'}={token}" if token else address
@@ -142,7 +142,7 @@ def _announce(site: "WebSettings", port: int, token: str, mesh: str, how_to_end:
     return whole
 
 
-def _listening(host: str, port: int) -> socket.socket:
+def _listen(host: str, port: int) -> socket.socket:
     try:
         return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except (OSError, UnicodeError) as problem:

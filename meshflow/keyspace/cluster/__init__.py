@@ -1,20 +1,17 @@
 """The keyspace on several processes and hosts: the leader, the copies, and requests that other keepers forward.
 
-    slots.py        the hash slots of keys
+    member.py       one keeper, made of the parts below
+    coordinator.py  takes part in decisions about layouts
     layouts.py      the next layout after the current one
-    ballots.py      the answers of a voter, and its memory
     election.py     a proposal for the next layout
+    ballots.py      the answers of a voter, and its memory
+    replica.py      the keys of this keeper, as leader or follower
     shard.py        all keys, and their position in the log
     leader.py       the leader: it informs its followers, and waits for them
-    follower.py     the followers
-    sessions.py     requests of clients that are connected to other keepers
-    front.py        forwards requests of our clients to the leader
-    endings.py      tells the leader which clients are gone
-    council.py      takes part in decisions about layouts
-    holdings.py     the keys of this keeper
+    forwarder.py    forwards requests of this keeper's clients to the leader
+    sessions.py     requests of clients that are connected to other keepers, their *gateways*
     outbox.py       the messages of one turn
-    parts.py        the saved parts of the keys
-    member.py       all of this together
+    slots.py        the hash slots of keys
 
 This package is pure: its input is messages, the time and requests, its output messages and answers.
 `meshflow/keyspace/keeper.py` is the shell.

@@ -19,7 +19,7 @@ Answer = Vote | Accepted | Decided | None
 def vote(memory: VoterMemory, voter: str, ask: AskVote | AskAccept) -> tuple[VoterMemory, Answer]:
     """The new memory of a voter, and its answer; None if it does not know an earlier layout yet."""
     if isinstance(ask, AskVote):
-        memory = learned(memory, ask.base)
+        memory = learn(memory, ask.base)
         if memory.layout.number > ask.base.number:
             return memory, Decided(memory.layout)
         promised = max(memory.promised, ask.ballot)
@@ -35,7 +35,7 @@ def vote(memory: VoterMemory, voter: str, ask: AskVote | AskAccept) -> tuple[Vot
     return VoterMemory(memory.layout, ask.ballot, ask.ballot, ask.layout), Accepted(voter, number, ask.ballot)
 
 
-def learned(memory: VoterMemory, layout: Layout) -> VoterMemory:
+def learn(memory: VoterMemory, layout: Layout) -> VoterMemory:
     """The memory of a voter after it has learned that `layout` is decided."""
     return VoterMemory(layout) if layout.number > memory.layout.number else memory
 

@@ -29,25 +29,25 @@ class Election:
         self._ballot = Ballot()
         self._votes: dict[str, Vote] = {}
         self._accepted: set[str] = set()
-        self._again_at = 0.0
+        self._retry_at = 0.0
 
-    def propose(self, base: Layout, wish: Layout, now: float) -> AskVote | None:
-        """Propose `wish` as the successor of `base`. Must be called until there is a successor. Returns the messages
-        for all keepers."""
-        if self.is_open and self._base.number == base.number and now < self._again_at:
+    def propose(self, base: Layout, proposal: Layout, now: float) -> AskVote | None:
+        """Propose `proposal` as the successor of `base`. Must be called until there is a successor. Returns the
+        messages for all keepers."""
+        if self.is_open and self._base.number == base.number and now < self._retry_at:
             return None
         self.is_open = True
-        self._base, self._proposal = base, wish
+        self._base, self._proposal = base, proposal
         self._round += 1
         self._ballot = Ballot(self._round, self._me)
         self._votes.clear()
         self._accepted.clear()
-        self._again_at = now + _ROUND_S * (1 + self._rng.random())
+        self._retry_at = now + _ROUND_S * (1 + self._rng.random())
         return AskVote(base, self._ballot)
 
     def deadline(self) -> float:
         """The time at which `propose` must be called again."""
-        return self._again_at
+        return self._retry_at
 
     def close(self) -> None:
         """End the election, because a newer layout is known, or its time is over."""

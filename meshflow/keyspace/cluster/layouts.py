@@ -3,9 +3,9 @@
 One keeper leads all keys, because most programs use several of them together, in transactions or in Lua. It remains the
 leader as long as it lives. Copies are on other hosts if possible.
 
-Older builds distribute the keys over 256 shards while no client uses several keys at once. Current keepers do not take
-part in this. If the holders of the shards are asked, they move them to one leader (`council.py`). If all of them are
-gone, the saved keys remain.
+Keepers of commit 0cdfa20 distribute the keys over 256 shards while no client uses several keys at once. Current keepers
+do not take part in this. If the holders of the shards are asked, they move them to one leader (`coordinator.py`). If
+all of them are gone, the saved keys remain.
 """
 
 from collections.abc import Collection, Sequence
@@ -21,14 +21,14 @@ def first(keeper: Keeper) -> Layout:
     return Layout(1, (keeper,), (ShardHolders(1, (keeper.node,)),))
 
 
-def is_spread(layout: Layout) -> bool:
-    """Whether the layout comes from an earlier build, and has several leaders."""
+def is_sharded(layout: Layout) -> bool:
+    """Whether the layout has several leaders, as keepers of commit 0cdfa20 arrange it."""
     return len(layout.shards) > 1
 
 
 def holders(layout: Layout) -> tuple[NodeId, ...]:
     """The leader, and the keepers with a complete copy; empty if the keys are divided."""
-    return () if is_spread(layout) or not layout.shards else layout.shards[0].nodes
+    return () if is_sharded(layout) or not layout.shards else layout.shards[0].nodes
 
 
 def wanted(layout: Layout, copies: int, leaving: Collection[NodeId] = ()) -> tuple[NodeId, ...]:

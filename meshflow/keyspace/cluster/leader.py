@@ -18,7 +18,7 @@ _RESEND_S = 0.3
 """If a follower does not confirm entries for this time, they are sent again. The time doubles with each attempt,
 because large amounts of data take long. Data is only lost when a connection breaks."""
 
-_NEAR = 1000
+_MAX_LAG = 1000
 """When a learner lacks at most this number of entries, it becomes a holder, and answers wait for it."""
 
 _UNKNOWN = -1
@@ -34,13 +34,13 @@ class _Follower:
     """
 
     def __init__(self, base: int) -> None:
-        self.base = self.was_sent = base
-        self.has = _UNKNOWN
+        self.base = self.sent = base
+        self.acked = _UNKNOWN
         self.joined_at = 0
         """The position that the follower must reach before it counts as a holder. Earlier changes were answered without
         waiting for it."""
-        self.heard_at = 0.0
-        self.patience_s = _RESEND_S
+        self.acked_at = 0.0
+        self.resend_s = _RESEND_S
 
 
 class Leader:
@@ -82,7 +82,7 @@ class Leader:
         else:
             action()
 
-    def give_up(self) -> None:
+    def step_down(self) -> None:
         """Stop leading, because another keeper leads now."""
         for _, _, otherwise in self._waiting:
             if otherwise is not None:
@@ -92,7 +92,7 @@ class Leader:
     @property
     def is_safe(self) -> bool:
         """Whether all holders have everything."""
-        return all(each.has == self.position for each in self._holders.values())
+        return all(each.acked == self.position for each in self._holders.values())
 
     @property
     def is_quiet(self) -> bool:
@@ -101,7 +101,7 @@ class Leader:
 
     # --- followers ---
 
-    def teach(self, node: NodeId) -> None:
+    def add_learner(self, node: NodeId) -> None:
         """Add `node` as a learner. It is being sent the complete data."""
         self.shard.engine.keeps_log = True
         self._holders.pop(node, None)
@@ -111,7 +111,7 @@ class Leader:
         """Whether this keeper is a holder or a learner."""
         return node in self._holders or node in self._learners
 
-    def keep(self, nodes: Collection[NodeId]) -> None:
+    def retain_followers(self, nodes: Collection[NodeId]) -> None:
         """Remove all followers except these."""
         for followers in (self._holders, self._learners):
             for node in [node for node in followers if node not in nodes]:
@@ -121,52 +121,54 @@ class Leader:
 
     def is_held_by(self, nodes: Collection[NodeId]) -> bool:
         """Whether each of these keepers has all answered changes, and will have all later ones."""
-        return all(node in self._holders and self._holders[node].has >= self._holders[node].joined_at for node in nodes)
+        return all(
+            node in self._holders and self._holders[node].acked >= self._holders[node].joined_at for node in nodes
+        )
 
     def has_all(self, nodes: Collection[NodeId]) -> bool:
         """Whether each of these keepers has all entries."""
-        return all(node in self._holders and self._holders[node].has == self.position for node in nodes)
+        return all(node in self._holders and self._holders[node].acked == self.position for node in nodes)
 
-    def heard(self, node: NodeId, mark: Mark, now: float) -> None:
+    def acknowledge(self, node: NodeId, mark: Mark, now: float) -> None:
         """`node` has confirmed the entries up to `mark`."""
         follower = self._holders.get(node) or self._learners.get(node)
         if follower is None or mark.term != self.shard.mark.term:
             return
-        follower.heard_at = now
-        if mark.position > follower.has:
-            follower.has = mark.position
-            follower.patience_s = _RESEND_S
-            follower.was_sent = max(follower.was_sent, follower.has)
-            if node in self._learners and follower.has >= self.position - _NEAR:
+        follower.acked_at = now
+        if mark.position > follower.acked:
+            follower.acked = mark.position
+            follower.resend_s = _RESEND_S
+            follower.sent = max(follower.sent, follower.acked)
+            if node in self._learners and follower.acked >= self.position - _MAX_LAG:
                 self._holders[node] = self._learners.pop(node)
                 follower.joined_at = self.position
             self._settle()
 
-    def news(self, now: float) -> Iterator[tuple[NodeId, ShardEntries]]:
+    def pending_entries(self, now: float) -> Iterator[tuple[NodeId, ShardEntries]]:
         """The messages to the followers."""
         for followers in (self._holders, self._learners):
             for node, follower in followers.items():
-                is_silent = follower.has < follower.was_sent and now - follower.heard_at > follower.patience_s
+                is_silent = follower.acked < follower.sent and now - follower.acked_at > follower.resend_s
                 if is_silent:
-                    follower.patience_s *= 2
-                    follower.was_sent = max(follower.has, follower.base)
-                if is_silent or follower.was_sent < self.position:
-                    start = max(follower.was_sent, 0)
+                    follower.resend_s *= 2
+                    follower.sent = max(follower.acked, follower.base)
+                if is_silent or follower.sent < self.position:
+                    start = max(follower.sent, 0)
                     entries = tuple(self._entries)[start - self._dropped_count :]
                     term = self.shard.mark.term
                     yield node, ShardEntries(0, Mark(term, start), entries, self._before)
-                    follower.was_sent, follower.heard_at = self.position, now
+                    follower.sent, follower.acked_at = self.position, now
 
     def _settle(self) -> None:
         self._drop()
-        safe = min((each.has for each in self._holders.values()), default=self.position)
+        safe = min((each.acked for each in self._holders.values()), default=self.position)
         while self._waiting and self._waiting[0][0] <= safe:
             _, action, _ = self._waiting.popleft()
             action()
 
     def _drop(self) -> None:
         followers = (*self._holders.values(), *self._learners.values())
-        known = min((each.has for each in followers), default=self.position)
+        known = min((each.acked for each in followers), default=self.position)
         while self._dropped_count < known:
             self._entries.popleft()
             self._dropped_count += 1

@@ -3,8 +3,6 @@ otherwise it may have a copy.
 
 The shell passes messages and the time to it, tells it which members are alive, and calls `flush` after each batch of
 input and at `deadline`. Messages to send are returned as effects. Messages to itself do not leave this module.
-
-Tells the leader which answers its clients have received and which clients are gone, so that no element is lost.
 """
 
 import random
@@ -12,15 +10,15 @@ from collections.abc import Callable, Collection, Iterable
 
 from meshflow.ids import NodeId
 from meshflow.keyspace.client import Client
-from meshflow.keyspace.cluster.council import STRANGER_S, Council, Voter
-from meshflow.keyspace.cluster.front import Front
-from meshflow.keyspace.cluster.holdings import Holdings
-from meshflow.keyspace.cluster.layouts import holders, is_spread
+from meshflow.keyspace.cluster.coordinator import STARTUP_S, Coordinator, Voter
+from meshflow.keyspace.cluster.forwarder import Forwarder
+from meshflow.keyspace.cluster.layouts import holders, is_sharded
 from meshflow.keyspace.cluster.outbox import Outbox
+from meshflow.keyspace.cluster.replica import Replica
 from meshflow.keyspace.cluster.sessions import Sessions
 from meshflow.keyspace.cluster.slots import Span, spans_of
 from meshflow.keyspace.engine import Engine
-from meshflow.keyspace.upkeep import sweep, weigh
+from meshflow.keyspace.upkeep import reset_meter, sweep
 from meshflow.protocol.effects import Effect
 from meshflow.protocol.keyspace_messages import (
     Answers,
@@ -44,61 +42,11 @@ _REMEMBERED_S = 30.0
 """For this time, new leaders are told of a client that has left. It is longer than the detection of a dead keeper
 takes."""
 
-
-class Endings:
-    """Reports to the leader which answers have reached the clients of the keeper `me`."""
-
-    def __init__(self, me: NodeId, holdings: Holdings, fronting: Front, outgoing: Outbox) -> None:
-        self._me = me
-        self._holdings = holdings
-        self._fronting = fronting
-        self._outgoing = outgoing
-        self._gone: dict[DeliveryState, int] = {}
-        """The clients that have left recently, with the Unix time in milliseconds."""
-
-    def got_all(self, client: Client, now_ms: int) -> None:
-        """A client has received its answers."""
-        led = self._holdings.led
-        if led is not None and (self._me, client.number) not in led.leader.shard.handed:
-            client.engine.handed.pop(client, None)  # No other keeper knows of these values.
-        else:
-            self._tell(client, now_ms, has_got_all=True, is_gone=False)
-
-    def arrived(self, client: Client, now_ms: int) -> None:
-        """The answers to a client have reached its host."""
-        self._tell(client, now_ms, has_got_all=False, is_gone=False)
-
-    def left(self, client: Client, now_ms: int, *, has_got_all: bool) -> None:
-        """A client has disconnected."""
-        self._tell(client, now_ms, has_got_all=has_got_all, is_gone=True)
-        self._fronting.forget(client)
-
-    def install(self, layout: Layout, now_ms: int) -> None:
-        """Report the recent endings to the new leader, because the old one may have died before it received them."""
-        self._gone = {ending: at_ms for ending, at_ms in self._gone.items() if now_ms - at_ms < _REMEMBERED_S * 1000}
-        for ending in self._gone:
-            self._end(layout, ending)
-
-    def _tell(self, client: Client, now_ms: int, *, has_got_all: bool, is_gone: bool) -> None:
-        led, ending = self._holdings.led, DeliveryState(client.number, 0, has_got_all, is_gone)
-        if led is not None:
-            led.hand(self._me, client.number, client)
-            led.end(self._me, ending, now_ms)
-        elif self._fronting.knows(client):
-            if is_gone:
-                self._gone[ending] = now_ms
-            self._end(self._fronting.layout, ending)
-
-    def _end(self, layout: Layout, ending: DeliveryState) -> None:
-        for leader in holders(layout)[:1]:
-            self._outgoing.end(leader, ending)
-
-
-_AGAIN_S = 0.1
+_CHECK_S = 0.1
 """The pause between two checks whether followers have been silent for too long, and whether the keys have arrived where
 they should be."""
 
-_ARRANGE_S = 0.005
+_REBALANCE_S = 0.005
 """The same pause while keys are being copied to other keepers."""
 
 _SCRIPT_S = 0.5
@@ -115,134 +63,130 @@ searches take at most a twentieth of the time."""
 _MINORITY = "CLUSTERDOWN most hosts that store keys cannot be reached from here; the other side may continue alone"
 
 
-def _asks(early: tuple[NodeId, Ask | Delivered], front: NodeId, session: int) -> bool:
-    """Whether this is a request that the client has sent while no requests could be run."""
-    sender, message = early
-    return sender == front and isinstance(message, Ask) and [each.session for each in message.asked] == [session]
-
-
 class ClusterMember:
     """One keeper.
 
     Args:
         me: this keeper, as the others know it.
-        front: the engine of the clients of this keeper.
+        engine: the engine of the clients of this keeper.
         voter: the voter of this host.
-        found: called to decide the first layout if there is none; the result arrives as `Decided`.
+        bootstrap: called to decide the first layout if there is none; the result arrives as `Decided`.
         copies: the number of copies, without that of the leader.
     """
 
     def __init__(
         self,
         me: Keeper,
-        front: Engine,
+        engine: Engine,
         voter: Voter,
-        found: Callable[[Layout], None],
+        bootstrap: Callable[[Layout], None],
         rng: random.Random,
         copies: int = 1,
     ) -> None:
-        self._outgoing = Outbox(me.node)
-        self._tell = self._outgoing.tell
-        self.council = Council(me, voter, self._tell, found, rng, copies)
-        self.holdings = Holdings(me.node, front, self._outgoing.answer)
+        self._outbox = Outbox(me.node)
+        self._send = self._outbox.send
+        self.coordinator = Coordinator(me, voter, self._send, bootstrap, rng, copies)
+        self.replica = Replica(me.node, engine, self._outbox.answer)
         self._me = me.node
         self._voter = me.voter
-        self._front = front
-        self._fronting = Front(front, self._ask)
-        self.endings = Endings(me.node, self.holdings, self._fronting, self._outgoing)
+        self._engine = engine
+        self._forwarder = Forwarder(engine, self._forward)
+        self.deliveries = DeliveryReporter(me.node, self.replica, self._forwarder, self._outbox)
         self._layout = Layout()
         """The layout to which this keeper has adapted."""
-        self._seated_in: dict[NodeId, int] = {}
+        self._member_since: dict[NodeId, int] = {}
         """For each keeper of the layout, the number of the layout since which it has been part of all known ones."""
-        self._is_arranged = True
+        self._is_balanced = True
         """Whether the keys, if this keeper leads, are on the right keepers."""
         self._is_busy = False
         """Whether followers have not confirmed all entries yet."""
-        self._early: list[tuple[NodeId, Ask | Delivered]] = []
+        self._deferred: list[tuple[NodeId, Ask | Delivered]] = []
         """The requests that wait for the next layout, or for the saved keys."""
         self.restore: Callable[[], None] | None = None
         """Called when all copies of the keys are lost. `restored` must then be called with the saved keys. None: keys
         are never saved."""
-        self._again_at = self._repeat_at = self._now = 0.0
+        self._check_at = self._repeat_at = self._now = 0.0
         self._now_ms = 0
         self._is_starting = True
         """Whether this keeper may not know all other keepers yet. Clients wait in the meantime."""
         self._starts_until = float("inf")
         self._sweep_at = 0.0
-        self.place = self._fronting.place
-        """The function for `EngineHost.place` in the host of `front`."""
-        front.is_direct = False
+        self.route = self._forwarder.route
+        """The function for `EngineHost.route` in the host of `engine`."""
+        engine.is_direct = False
 
     def spans(self, client: Client) -> list[Span]:
-        """The holders of the hash slots, in the form for this client of `front`."""
+        """The holders of the hash slots, in the form for this client of `engine`."""
         return spans_of(self._layout, client.local_address, self._voter)
 
     # --- who is there ---
 
-    def see(self, alive: Collection[NodeId]) -> None:
+    def update_alive(self, alive: Collection[NodeId]) -> None:
         """Update the present keepers from the membership. This keeper is always included."""
-        self.council.see(alive)
-        self._bury_fronts()
+        self.coordinator.update_alive(alive)
+        self._drop_dead_gateways()
         self._check_majority()
 
-    def _bury_fronts(self) -> None:
+    def _drop_dead_gateways(self) -> None:
         """Put back the values that were removed for clients of dead keepers."""
-        led = self.holdings.led
-        for front in list(led.fronts()) if led is not None else ():
-            if led is not None and front not in self.council.alive:
-                led.front_died(front, self._now_ms)
+        sessions = self.replica.sessions
+        for gateway in list(sessions.gateways()) if sessions is not None else ():
+            if sessions is not None and gateway not in self.coordinator.alive:
+                sessions.drop_gateway(gateway, self._now_ms)
 
     def leave(self) -> None:
         """Let other keepers take over the keys; `is_free` is true when they have done so."""
-        self.council.leave()
+        self.coordinator.leave()
 
     @property
     def is_free(self) -> bool:
         """Whether this keeper, which leaves, may end. If it still leads, it must call `freeze` and save the keys."""
-        council, held_by = self.council, holders(self._layout)
-        staying = set(council.alive) - council.leaving
-        if self.holdings.led is None and held_by and held_by[0] not in staying:
+        coordinator, held_by = self.coordinator, holders(self._layout)
+        staying = set(coordinator.alive) - coordinator.leaving
+        if self.replica.sessions is None and held_by and held_by[0] not in staying:
             # The keys may be on their way to this keeper, and the leader needs a majority to save them.
-            is_heir = self.holdings.copy.shard is not None and council.has_majority
-            if held_by[0] in council.alive or is_heir:
+            is_successor = self.replica.copy.shard is not None and coordinator.has_majority
+            if held_by[0] in coordinator.alive or is_successor:
                 return False
         return not staying or self._me not in held_by
 
     def freeze(self) -> None:
         """Run no more requests here, so that the last save has every answered write."""
-        self.holdings.freeze()
-        self._direct()
+        self.replica.freeze()
+        self._update_direct()
 
     @property
     def is_stranded(self) -> bool:
-        """Whether keepers of an earlier build have given this one a part of the keys, which it cannot use. This process
+        """Whether keepers of commit 0cdfa20 have given this one a part of the keys, which it cannot use. This process
         must be replaced by a new one. The other keepers keep the keys in the meantime."""
-        return self.council.is_member and is_spread(self._layout)
+        return self.coordinator.is_member and is_sharded(self._layout)
 
     def _check_majority(self) -> None:
-        has_majority = self.council.has_majority or self._is_starting
-        if has_majority == bool(self._fronting.refusal):
-            if self.holdings.led is not None and not has_majority:
-                self._give_up(self.holdings.led)
-            self._fronting.refuse("" if has_majority else _MINORITY)
-        self._direct()
+        has_majority = self.coordinator.has_majority or self._is_starting
+        if has_majority == bool(self._forwarder.refusal):
+            if self.replica.sessions is not None and not has_majority:
+                self._drop_unsafe_replies(self.replica.sessions)
+            self._forwarder.refuse("" if has_majority else _MINORITY)
+        self._update_direct()
 
-    def _give_up(self, led: Sessions) -> None:
+    def _drop_unsafe_replies(self, sessions: Sessions) -> None:
         """Drop the answers about changes that other keepers may never receive."""
-        led.leader.give_up()
-        for client in [client for client in self._front.clients.values() if client.output and not led.has(client)]:
+        sessions.leader.step_down()
+        for client in [
+            client for client in self._engine.clients.values() if client.output and not sessions.has(client)
+        ]:
             client.output.clear()
-            client.leave()
+            client.close()
 
     # --- clients that are connected here ---
 
     def when_safe(self, action: Callable[[], None], otherwise: Callable[[], None]) -> None:
         """Call `action` when all changes made here so far are safe, or `otherwise` if this will never be known. Must be
         called after `flush`."""
-        if self.holdings.led is None or self._fronting.refusal:
+        if self.replica.sessions is None or self._forwarder.refusal:
             action()
         else:
-            self.holdings.led.leader.when_safe(action, otherwise)
+            self.replica.sessions.leader.when_safe(action, otherwise)
 
     # --- messages ---
 
@@ -251,31 +195,31 @@ class ClusterMember:
         self._now, self._now_ms = now, now_ms
         match message:
             case Ask():
-                self._asked(sender, message)
+                self._handle_requests(sender, message)
             case Answers(answered=answered):
                 for each in answered:
-                    self._fronting.answered(each)
+                    self._forwarder.handle_reply(each)
             case Delivered():
-                self._delivered(sender, message)
+                self._handle_delivered(sender, message)
             case Follow(parts=parts):
                 if self._is_led_by(sender):
                     for part in parts:
-                        self._tell(sender, self.holdings.copy.follow(part))
+                        self._send(sender, self.replica.copy.follow(part))
             case ShardData():
-                if self._is_led_by(sender) and (followed := self.holdings.copy.take(message)) is not None:
-                    self._tell(sender, followed)
-            case Followed(marks=marks, missing=lacking):
-                led = self.holdings.led
-                if led is not None:
+                if self._is_led_by(sender) and (followed := self.replica.copy.receive(message)) is not None:
+                    self._send(sender, followed)
+            case Followed(marks=marks, missing=missing):
+                sessions = self.replica.sessions
+                if sessions is not None:
                     for _, mark in marks:
-                        led.leader.heard(sender, mark, now)
-                    if lacking:
-                        self.holdings.teach(led, sender, self._tell)
+                        sessions.leader.acknowledge(sender, mark, now)
+                    if missing:
+                        self.replica.send_full_copy(sessions, sender, self._send)
             case Published(messages=messages):
                 for channel, text, is_shard in messages:
-                    (self._front.channels.tell_shard if is_shard else self._front.channels.tell)(channel, text)
+                    (self._engine.channels.deliver_shard if is_shard else self._engine.channels.deliver)(channel, text)
             case _:
-                self.council.handle(sender, message)
+                self.coordinator.handle(sender, message)
                 self._install()
 
     def _is_led_by(self, sender: NodeId) -> bool:
@@ -283,165 +227,222 @@ class ClusterMember:
         exchange their layouts."""
         if holders(self._layout)[:1] == (sender,):
             return True
-        self._tell(sender, AskLayout(self._layout.number))
-        self._tell(sender, Decided(self._layout))
+        self._send(sender, AskLayout(self._layout.number))
+        self._send(sender, Decided(self._layout))
         return False
 
-    def _delivered(self, front: NodeId, message: Delivered) -> None:
+    def _handle_delivered(self, gateway: NodeId, message: Delivered) -> None:
         if message.number > self._layout.number:
-            self._early.append((front, message))
+            self._deferred.append((gateway, message))
             return
-        for ending in message.endings:
-            if ending.is_gone:
-                self._early = [each for each in self._early if not _asks(each, front, ending.session)]
-            if self.holdings.led is not None:
-                self.holdings.led.end(front, ending, self._now_ms)
+        for state in message.endings:
+            if state.is_gone:
+                self._deferred = [each for each in self._deferred if not _is_request_of(each, gateway, state.session)]
+            if self.replica.sessions is not None:
+                self.replica.sessions.handle_delivery(gateway, state, self._now_ms)
 
-    def _asked(self, front: NodeId, message: Ask) -> None:
+    def _handle_requests(self, gateway: NodeId, message: Ask) -> None:
         if message.number > self._layout.number:
-            self._early.append((front, message))
-            self._tell(front, AskLayout(self._layout.number))
+            self._deferred.append((gateway, message))
+            self._send(gateway, AskLayout(self._layout.number))
             return
         if message.number < self._layout.number:
-            self._tell(front, Decided(self._layout))
-        if front not in self._seated_in or message.number < self._seated_in[front]:
-            return  # It was sent before a split, and must not replace newer data. A front repeats what it still needs.
-        led = self.holdings.led
-        for asked in message.asked if led is not None else ():
-            if led is not None and not led.leader.is_paused:
-                led.ask(front, asked, self._now_ms)
+            self._send(gateway, Decided(self._layout))
+        if gateway not in self._member_since or message.number < self._member_since[gateway]:
+            return  # It was sent before a split, and must not replace newer data. A gateway repeats what it needs.
+        sessions = self.replica.sessions
+        for request in message.asked if sessions is not None else ():
+            if sessions is not None and not sessions.leader.is_paused:
+                sessions.ask(gateway, request, self._now_ms)
             else:
-                self._early.append((front, Ask(message.number, (asked,))))
+                self._deferred.append((gateway, Ask(message.number, (request,))))
 
     # --- the layout ---
 
     def _install(self) -> None:
         """Arrange everything for a layout that has just become known."""
-        if self.council.layout.number == self._layout.number:
+        if self.coordinator.layout.number == self._layout.number:
             return
-        had_led, self._layout = self.holdings.led, self.council.layout
+        old_sessions, self._layout = self.replica.sessions, self.coordinator.layout
         number = self._layout.number
-        self._seated_in = {each.node: self._seated_in.get(each.node, number) for each in self._layout.keepers}
-        is_lost = self.holdings.install(self._layout, self.council.wanted, may_restore=self.restore is not None)
+        self._member_since = {each.node: self._member_since.get(each.node, number) for each in self._layout.keepers}
+        is_lost = self.replica.install(self._layout, self.coordinator.wanted, may_restore=self.restore is not None)
         if is_lost and self.restore is not None:
             self.restore()
-        self._is_arranged = False
-        if had_led is not None and self.holdings.led is not had_led:
-            for client in list(self._front.clients.values()):
+        self._is_balanced = False
+        if old_sessions is not None and self.replica.sessions is not old_sessions:
+            for client in list(self._engine.clients.values()):
                 client.watch.lost |= bool(client.watch)
                 if client.waiting is not None:
-                    self._front.release(client)
+                    self._engine.release(client)
         self._check_majority()
-        self._fronting.install(self._layout, has_seat=self.council.is_member)
-        weigh(self._front)
-        self._front.copy_count = max(len(holders(self._layout)) - 1, 0)
-        self.endings.install(self._layout, self._now_ms)
-        self._bury_fronts()
-        self._take_up()
+        self._forwarder.install(self._layout, is_member=self.coordinator.is_member)
+        reset_meter(self._engine)
+        self._engine.copy_count = max(len(holders(self._layout)) - 1, 0)
+        self.deliveries.install(self._layout, self._now_ms)
+        self._drop_dead_gateways()
+        self._handle_deferred()
 
-    def _take_up(self) -> None:
+    def _handle_deferred(self) -> None:
         """Process the messages that had to wait."""
-        early, self._early = self._early, []
-        for front, message in early:
-            self.handle(front, message, self._now, self._now_ms)
+        deferred, self._deferred = self._deferred, []
+        for gateway, message in deferred:
+            self.handle(gateway, message, self._now, self._now_ms)
 
     def restored(self, saved: Iterable[bytes]) -> None:
         """Load the saved parts; none if nothing was saved."""
-        self.holdings.load(saved)
-        self._is_arranged = False
-        weigh(self._front)
-        self._direct()
-        self._take_up()
+        self.replica.load(saved)
+        self._is_balanced = False
+        reset_meter(self._engine)
+        self._update_direct()
+        self._handle_deferred()
 
-    def _direct(self) -> None:
+    def _update_direct(self) -> None:
         """Let the engine run requests itself if it has all keys."""
-        led = self.holdings.led
-        is_direct = led is not None and not led.leader.is_paused and not self._fronting.refusal
-        was_direct, self._front.is_direct = self._front.is_direct, is_direct
+        sessions = self.replica.sessions
+        is_direct = sessions is not None and not sessions.leader.is_paused and not self._forwarder.refusal
+        was_direct, self._engine.is_direct = self._engine.is_direct, is_direct
         if is_direct and not was_direct:
-            self._fronting.go_on()
+            self._forwarder.retry_unsent()
 
-    def _arrange(self) -> None:
+    def _rebalance(self) -> None:
         """Check whether the keys of this leader must be moved or copied, and how far this is."""
-        self._is_arranged, is_settled = self.holdings.arrange(self._layout, self.council.wanted, self._tell)
-        self._direct()
+        self._is_balanced, is_settled = self.replica.rebalance(self._layout, self.coordinator.wanted, self._send)
+        self._update_direct()
         if is_settled:
-            self._tell(self.council.first, Settled(self._layout.number, (0,)))
+            self._send(self.coordinator.first, Settled(self._layout.number, (0,)))
 
     # --- turns ---
 
     def note_script(self, took_s: float, now: float) -> list[Effect]:
         """A script is running, and nothing else may change. Returns the messages that must be sent at once."""
-        led, client = self.holdings.led, self._front.scripted
-        if took_s < _SCRIPT_S or led is None or client is None or not led.note_long(client):
+        sessions, client = self.replica.sessions, self._engine.script_client
+        if took_s < _SCRIPT_S or sessions is None or client is None or not sessions.note_long(client):
             return []
         self._now = now
-        self._send_news()
-        return self._outgoing.take()
+        self._replicate()
+        return self._outbox.drain()
 
     def flush(self, now: float, now_ms: int) -> list[Effect]:
         """Perform everything that is due, and return the messages to send. Must be called after each batch of input,
         and at `deadline`."""
         self._now, self._now_ms = now, now_ms
         if self._is_starting:
-            self._starts_until = min(self._starts_until, now + STRANGER_S)
-            if self.council.is_member or now >= self._starts_until:
+            self._starts_until = min(self._starts_until, now + STARTUP_S)
+            if self.coordinator.is_member or now >= self._starts_until:
                 self._is_starting = False
                 self._check_majority()
-        self.council.flush(now)
+        self.coordinator.flush(now)
         if now >= self._sweep_at:
-            count = sweep(self._front, now_ms) if self.holdings.led is not None else 0
+            count = sweep(self._engine, now_ms) if self.replica.sessions is not None else 0
             self._sweep_at = now + max(_SWEEP_S, count * _SWEEP_KEY_S)
         if now >= self._repeat_at:
             self._repeat_at = now + _REPEAT_S
-            self._fronting.ask_again()
-        if now >= self._again_at:
-            self._again_at = now + (_AGAIN_S if self._is_arranged else _ARRANGE_S)
-            if not self._is_arranged:
-                self._arrange()
+            self._forwarder.resend()
+        if now >= self._check_at:
+            self._check_at = now + (_CHECK_S if self._is_balanced else _REBALANCE_S)
+            if not self._is_balanced:
+                self._rebalance()
         self._settle()
-        if self._front.channels.published:
-            told = Published(tuple(self._front.channels.published))
-            self._front.channels.published.clear()
-            for node in self.council.alive:
+        if self._engine.channels.published:
+            message = Published(tuple(self._engine.channels.published))
+            self._engine.channels.published.clear()
+            for node in self.coordinator.alive:
                 if node != self._me:
-                    self._tell(node, told)
-        return self._outgoing.take()
+                    self._send(node, message)
+        return self._outbox.drain()
 
     def deadline(self) -> float:
         """The time at which `flush` must be called if nothing is received."""
-        due = [self.council.deadline(), self._sweep_at]
-        if not self._is_arranged or self._is_busy:
-            due.append(self._again_at)
+        due = [self.coordinator.deadline(), self._sweep_at]
+        if not self._is_balanced or self._is_busy:
+            due.append(self._check_at)
         if self._is_starting:
             due.append(self._starts_until)
-        if self._fronting.is_waiting:
+        if self._forwarder.is_waiting:
             due.append(self._repeat_at)
         return min(due)
 
     def _settle(self) -> None:
         """Send the collected messages, and process those to this keeper itself, until none is left."""
         while True:
-            self._fronting.end_turn()
-            led = self.holdings.led
-            if led is not None:
-                for client in [client for client in self._front.handed if not led.has(client)]:
-                    led.hand(self._me, client.number, client)
-                led.end_turn()
-                self._send_news()
-            self._outgoing.pack(self._layout.number)
-            if not self._outgoing.inside:
+            self._forwarder.end_turn()
+            sessions = self.replica.sessions
+            if sessions is not None:
+                for client in [client for client in self._engine.undelivered if not sessions.has(client)]:
+                    sessions.track_delivery(self._me, client.number, client)
+                sessions.end_turn()
+                self._replicate()
+            self._outbox.pack(self._layout.number)
+            if not self._outbox.local:
                 return
-            while self._outgoing.inside:
-                self.handle(self._me, self._outgoing.inside.popleft(), self._now, self._now_ms)
+            while self._outbox.local:
+                self.handle(self._me, self._outbox.local.popleft(), self._now, self._now_ms)
 
-    def _send_news(self) -> None:
+    def _replicate(self) -> None:
         """Send new entries to the followers. `_is_busy` is true until they have confirmed them."""
-        led = self.holdings.led
-        self._is_busy = led is not None and not led.leader.is_quiet
-        for node, part in led.leader.news(self._now) if led is not None else ():
-            self._tell(node, Follow((part,)))
+        sessions = self.replica.sessions
+        self._is_busy = sessions is not None and not sessions.leader.is_quiet
+        for node, part in sessions.leader.pending_entries(self._now) if sessions is not None else ():
+            self._send(node, Follow((part,)))
 
-    def _ask(self, asked: ClientRequest) -> None:
+    def _forward(self, request: ClientRequest) -> None:
         """Send a request to the leader."""
-        self._outgoing.ask(holders(self._layout)[0], asked)
+        self._outbox.ask(holders(self._layout)[0], request)
+
+
+class DeliveryReporter:
+    """Reports to the leader which answers have reached the clients of the keeper `me`, and which clients are gone,
+    so that no element is lost."""
+
+    def __init__(self, me: NodeId, replica: Replica, forwarder: Forwarder, outbox: Outbox) -> None:
+        self._me = me
+        self._replica = replica
+        self._forwarder = forwarder
+        self._outbox = outbox
+        self._gone: dict[DeliveryState, int] = {}
+        """The clients that have left recently, with the Unix time in milliseconds."""
+
+    def confirm(self, client: Client, now_ms: int) -> None:
+        """A client has received its answers."""
+        sessions = self._replica.sessions
+        if sessions is not None and (self._me, client.number) not in sessions.leader.shard.deliveries:
+            client.engine.undelivered.pop(client, None)  # No other keeper knows of these values.
+        else:
+            self._report(client, now_ms, has_got_all=True, is_gone=False)
+
+    def note_arrival(self, client: Client, now_ms: int) -> None:
+        """The answers to a client have reached its host."""
+        self._report(client, now_ms, has_got_all=False, is_gone=False)
+
+    def disconnect(self, client: Client, now_ms: int, *, has_got_all: bool) -> None:
+        """A client has disconnected."""
+        self._report(client, now_ms, has_got_all=has_got_all, is_gone=True)
+        self._forwarder.forget(client)
+
+    def install(self, layout: Layout, now_ms: int) -> None:
+        """Report the clients that have left recently to the new leader, because the old one may have died before it
+        received them."""
+        self._gone = {state: at_ms for state, at_ms in self._gone.items() if now_ms - at_ms < _REMEMBERED_S * 1000}
+        for state in self._gone:
+            self._send_state(layout, state)
+
+    def _report(self, client: Client, now_ms: int, *, has_got_all: bool, is_gone: bool) -> None:
+        sessions, state = self._replica.sessions, DeliveryState(client.number, 0, has_got_all, is_gone)
+        if sessions is not None:
+            sessions.track_delivery(self._me, client.number, client)
+            sessions.handle_delivery(self._me, state, now_ms)
+        elif self._forwarder.knows(client):
+            if is_gone:
+                self._gone[state] = now_ms
+            self._send_state(self._forwarder.layout, state)
+
+    def _send_state(self, layout: Layout, state: DeliveryState) -> None:
+        for leader in holders(layout)[:1]:
+            self._outbox.report_delivery(leader, state)
+
+
+def _is_request_of(deferred: tuple[NodeId, Ask | Delivered], gateway: NodeId, session: int) -> bool:
+    """Whether this is a request that the client has sent while no requests could be run."""
+    sender, message = deferred
+    return sender == gateway and isinstance(message, Ask) and [each.session for each in message.asked] == [session]

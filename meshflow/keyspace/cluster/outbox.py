@@ -19,50 +19,46 @@ class Outbox:
     """Messages to others, and to this keeper itself."""
 
     def __init__(self, me: NodeId) -> None:
-        self.inside: deque[KeyspaceMessage] = deque()
+        self.local: deque[KeyspaceMessage] = deque()
         """The messages of this keeper to itself. The code that processes them empties this list."""
         self._me = me
         self._out: list[Effect] = []
         self._asks: defaultdict[NodeId, list[ClientRequest]] = defaultdict(list)
         self._answers: defaultdict[NodeId, list[ClientReply]] = defaultdict(list)
-        self._endings: defaultdict[NodeId, list[DeliveryState]] = defaultdict(list)
+        self._states: defaultdict[NodeId, list[DeliveryState]] = defaultdict(list)
 
-    def tell(self, node: NodeId, message: KeyspaceMessage) -> None:
+    def send(self, node: NodeId, message: KeyspaceMessage) -> None:
         """Send a message."""
         if node == self._me:
-            self.inside.append(message)
+            self.local.append(message)
         else:
             self._out.append(Send(node, message))
 
-    def ask(self, node: NodeId, asked: ClientRequest) -> None:
+    def ask(self, node: NodeId, request: ClientRequest) -> None:
         """Send a request to a leader."""
-        self._asks[node].append(asked)
+        self._asks[node].append(request)
 
-    def answer(self, node: NodeId, answered: ClientReply) -> None:
+    def answer(self, node: NodeId, reply: ClientReply) -> None:
         """Send an answer to the keeper of the client."""
-        self._answers[node].append(answered)
+        self._answers[node].append(reply)
 
-    def end(self, node: NodeId, ending: DeliveryState) -> None:
+    def report_delivery(self, node: NodeId, state: DeliveryState) -> None:
         """Report to a leader that a client has received its answers, or has left. The leader gets this before the
         requests of the same turn."""
-        self._endings[node].append(ending)
+        self._states[node].append(state)
 
     def pack(self, number: int) -> None:
         """Create messages from the collected data; `number` is that of the layout."""
-        for node, answered in self._answers.items():
-            self.tell(node, Answers(tuple(answered)))
-        for node, endings in self._endings.items():
-            self.tell(node, Delivered(number, tuple(endings)))
-        for node, asked in self._asks.items():
-            self.tell(node, Ask(number, tuple(asked)))
-        for gathered in (self._answers, self._endings, self._asks):
+        for node, reply in self._answers.items():
+            self.send(node, Answers(tuple(reply)))
+        for node, states in self._states.items():
+            self.send(node, Delivered(number, tuple(states)))
+        for node, request in self._asks.items():
+            self.send(node, Ask(number, tuple(request)))
+        for gathered in (self._answers, self._states, self._asks):
             gathered.clear()
 
-    def take(self) -> list[Effect]:
+    def drain(self) -> list[Effect]:
         """Remove and return all messages to others."""
         out, self._out = self._out, []
         return out
-
-
-Outgoing = Outbox
-"""Its name in the first release."""

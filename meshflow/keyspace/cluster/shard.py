@@ -19,9 +19,9 @@ class Shard:
     def __init__(self, engine: Engine, mark: Mark | None = None) -> None:
         self.engine = engine
         self.mark = mark or Mark()
-        self.given: dict[Session, CachedReply] = {}
+        self.replies: dict[Session, CachedReply] = {}
         """The last answer to each client that belongs to a change."""
-        self.handed: dict[Session, PendingDelivery] = {}
+        self.deliveries: dict[Session, PendingDelivery] = {}
         """The values that were removed for clients, and that they may not have received."""
 
     def follow(self, entry: Entry) -> None:
@@ -34,22 +34,22 @@ class Shard:
         """Store the information about clients from an entry, and advance the position."""
         for given in entry.given:
             if given.number:
-                self.given[given.front, given.session] = given
+                self.replies[given.gateway, given.session] = given
             else:
-                self.given.pop((given.front, given.session), None)
+                self.replies.pop((given.gateway, given.session), None)
         for handed in entry.handed:
-            self.hand(handed)
+            self.track_delivery(handed)
         self.mark = Mark(self.mark.term, self.mark.position + 1)
 
-    def hand(self, handed: PendingDelivery) -> None:
+    def track_delivery(self, handed: PendingDelivery) -> None:
         """Note the values that a client was given, or that it has received them."""
         if handed.requests:
-            self.handed[handed.front, handed.session] = handed
+            self.deliveries[handed.gateway, handed.session] = handed
         else:
-            self.handed.pop((handed.front, handed.session), None)
+            self.deliveries.pop((handed.gateway, handed.session), None)
 
 
-def take_keys(source: Keyspace, target: Keyspace) -> None:
+def move_keys(source: Keyspace, target: Keyspace) -> None:
     """Move all keys and functions to a keyspace without any. Clients that wait for a key are not informed."""
     target.libraries, source.libraries = source.libraries, {}
     for old, new in zip(source.databases, target.databases, strict=True):
@@ -60,20 +60,20 @@ def take_keys(source: Keyspace, target: Keyspace) -> None:
 def as_messages(shard: Shard) -> Iterable[ShardData]:
     """The complete data, for a keeper that has none."""
     parts = list(dump(shard.engine.space))
-    given, handed = tuple(shard.given.values()), tuple(shard.handed.values())
+    given, handed = tuple(shard.replies.values()), tuple(shard.deliveries.values())
     for index, part in enumerate(parts):
         is_last = index == len(parts) - 1
         yield ShardData(0, shard.mark, index, is_last, part, *((given, handed) if is_last else ()))
 
 
-class Incoming:
+class ShardReceiver:
     """The complete data, while it arrives in parts."""
 
     def __init__(self, mark: Mark) -> None:
         self._shard = Shard(Engine(), mark)
         self._part_count = 0
 
-    def take(self, message: ShardData) -> Shard | None:
+    def receive(self, message: ShardData) -> Shard | None:
         """Add a part. Returns the shard once it is complete; None before, and if a part is missing."""
         if message.mark != self._shard.mark or message.part != self._part_count:
             return None
@@ -81,6 +81,6 @@ class Incoming:
         load(self._shard.engine.space, message.data)
         if not message.is_last:
             return None
-        self._shard.given = {(given.front, given.session): given for given in message.given}
-        self._shard.handed = {(handed.front, handed.session): handed for handed in message.handed}
+        self._shard.replies = {(given.gateway, given.session): given for given in message.given}
+        self._shard.deliveries = {(handed.gateway, handed.session): handed for handed in message.handed}
         return self._shard

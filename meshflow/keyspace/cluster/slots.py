@@ -30,16 +30,18 @@ class Span(NamedTuple):
     """The name, host and port of each keeper. The leader comes first, followed by the keepers with copies."""
 
 
-def _is_near(keeper: Keeper, voter: str) -> bool:
+def _is_reachable(keeper: Keeper, voter: str) -> bool:
     """Whether clients on the host `voter` can reach a port of this keeper."""
     is_loopback = keeper.address.startswith(("127.", "[::1]"))
     return bool(keeper.address) and (not is_loopback or keeper.voter == voter)
 
 
-def spans_of(layout: Layout, here: str, voter: str) -> list[Span]:
-    """The keepers of the slots, for a client on the host `voter` that is connected to `here` (`host:port`). Keepers
-    that the client cannot reach are replaced by this address, because every keeper answers for all."""
-    addresses = {keeper.node: keeper.address if _is_near(keeper, voter) else here for keeper in layout.keepers}
+def spans_of(layout: Layout, local_address: str, voter: str) -> list[Span]:
+    """The keepers of the slots, for a client on the host `voter` that is connected to `local_address` (`host:port`).
+    Keepers that the client cannot reach are replaced by this address, because every keeper answers for all."""
+    addresses = {
+        keeper.node: keeper.address if _is_reachable(keeper, voter) else local_address for keeper in layout.keepers
+    }
     holders = layout.shards[0].nodes if layout.shards else ()
     places = ((node.encode(), *addresses[node].rpartition(":")[::2]) for node in holders if node in addresses)
     keepers = tuple((node, host.encode(), int(port or 0)) for node, host, port in places)

@@ -9,7 +9,7 @@ from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.replies import OK, CommandError, Reply
 from meshflow.keyspace.table import NO_KEYS, Command, command, find_command
 
-_MOST_BITS = 4096
+_MAX_BITS = 4096
 
 
 def _text(word: bytes) -> str:
@@ -32,7 +32,7 @@ def acl_users(client: Client) -> Reply:
 
 @command("ACL LIST", "noscript", NO_KEYS)
 def acl_list(client: Client) -> Reply:
-    return [_bytes(f"user {user.described()}") for _, user in sorted(client.engine.users.by_name.items())]
+    return [_bytes(f"user {user.describe()}") for _, user in sorted(client.engine.users.by_name.items())]
 
 
 @command("ACL GETUSER", "noscript", NO_KEYS)
@@ -44,12 +44,12 @@ def acl_getuser(client: Client, name: bytes) -> Reply:
     return {
         b"flags": list(map(_bytes, flags)),
         b"passwords": list(map(_bytes, user.passwords)),
-        **_described(user.rights),
-        b"selectors": [_described(rights) for rights in user.selectors],
+        **_describe(user.rights),
+        b"selectors": [_describe(rights) for rights in user.selectors],
     }
 
 
-def _described(rights: Rights) -> dict[bytes, Reply]:
+def _describe(rights: Rights) -> dict[bytes, Reply]:
     parts = {b"commands": rights.rules, b"keys": rights.keys, b"channels": rights.channels}
     return {name: _bytes(" ".join(words)) for name, words in parts.items()}
 
@@ -61,7 +61,7 @@ def acl_setuser(client: Client, name: bytes, *rules: bytes) -> Reply:
     engine, text = client.engine, _text(name)
     old = engine.users.by_name.get(text)
     try:
-        new = (old or User(text)).changed(map(_text, rules))
+        new = (old or User(text)).with_rules(map(_text, rules))
     except RuleError as error:
         raise CommandError(f"ERR {error}") from None
     engine.users.by_name[text] = new
@@ -80,7 +80,7 @@ def acl_deluser(client: Client, name: bytes, *names: bytes) -> Reply:
     found = {each for each in map(_text, (name, *names)) if users.pop(each, None) is not None}
     for each in list(client.engine.clients.values()):
         if each.user is not None and each.user.name in found:
-            each.leave()
+            each.close()
     return len(found)
 
 
@@ -98,10 +98,10 @@ def acl_cat(client: Client, category: bytes | None = None) -> Reply:
 def acl_genpass(client: Client, bits: bytes = b"256") -> Reply:
     refusal = (
         "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to "
-        f"{_MOST_BITS}"
+        f"{_MAX_BITS}"
     )
     count = integer(bits, refusal)
-    if not 1 <= count <= _MOST_BITS:
+    if not 1 <= count <= _MAX_BITS:
         raise CommandError(refusal)
     digits = -(-count // 4)
     return secrets.token_hex(digits)[:digits].encode()
@@ -116,7 +116,7 @@ def acl_dryrun(client: Client, name: bytes, word: bytes, *arguments: bytes) -> R
     found = find_command(request)
     if not isinstance(found, Command):
         raise CommandError(f"ERR Command '{_text(word)}' not found")
-    if not found.least <= len(request) <= found.most:
+    if not found.min_words <= len(request) <= found.max_words:
         raise CommandError(f"ERR wrong number of arguments for '{found.name}' command")
     refusal = user.refusal(found, request)
     if refusal is None:

@@ -205,20 +205,20 @@ def bitfield_ro(db: Database, key: bytes, *operations: bytes) -> Reply:
 
 
 def _bitfield(db: Database, key: bytes, operations: Sequence[bytes], *, only_read: bool = False) -> Reply:
-    given, overflow = Options(operations), "WRAP"
+    parser, overflow = Options(operations), "WRAP"
     planned: list[tuple[str, Field, int, str]] = []
-    while given:
-        if given.flag("OVERFLOW"):
-            word = next((each for each in ("WRAP", "SAT", "FAIL") if given.flag(each)), None)
+    while parser:
+        if parser.flag("OVERFLOW"):
+            word = next((each for each in ("WRAP", "SAT", "FAIL") if parser.flag(each)), None)
             if word is None:
                 raise CommandError("ERR Invalid OVERFLOW type specified")
             overflow = word
             continue
-        name = next((each for each in ("GET", "SET", "INCRBY") if given.flag(each)), None)
+        name = next((each for each in ("GET", "SET", "INCRBY") if parser.flag(each)), None)
         if name is None:
             raise syntax_error()
-        bits = Field.parse(given.value(), given.value())
-        planned.append((name, bits, 0 if name == "GET" else integer(given.value()), overflow))
+        bits = Field.parse(parser.value(), parser.value())
+        planned.append((name, bits, 0 if name == "GET" else integer(parser.value()), overflow))
     writes = any(name != "GET" for name, *_ in planned)
     if writes and only_read:
         raise CommandError("ERR BITFIELD_RO only supports the GET subcommand")

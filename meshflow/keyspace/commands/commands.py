@@ -11,13 +11,13 @@ from meshflow.keyspace.replies import CommandError, Reply, syntax_error
 from meshflow.keyspace.table import COMMANDS, NO_KEYS, Command, Keys, command, family, find_command
 
 
-def _described(each: Command) -> Reply:
+def _describe(each: Command) -> Reply:
     """The description of one command in the answer to COMMAND."""
     keys = each.keys if isinstance(each.keys, Keys) else Keys(0, 0, 0)
     flags = [*each.flags, *(() if isinstance(each.keys, Keys) else ("movablekeys",))]
-    arity = each.least if each.least == each.most else -each.least
+    arity = each.min_words if each.min_words == each.max_words else -each.min_words
     categories: list[Reply] = [f"@{name}" for name in sorted(categories_of(each))]
-    subcommands = [_described(other) for other in _distinct() if other.name.startswith(f"{each.name}|")]
+    subcommands = [_describe(other) for other in _distinct() if other.name.startswith(f"{each.name}|")]
     place = keys.first, keys.last, keys.step
     return [each.name.encode(), arity, sorted(flags), *place, categories, [], [], subcommands]
 
@@ -37,7 +37,7 @@ def _all() -> list[Command]:
 
 @command("COMMAND ", "", NO_KEYS)
 def command_(client: Client) -> Reply:
-    return [_described(each) for each in _all()]
+    return [_describe(each) for each in _all()]
 
 
 @command("COMMAND COUNT", "", NO_KEYS)
@@ -49,25 +49,25 @@ def command_count(client: Client) -> Reply:
 def command_info(client: Client, *names: bytes) -> Reply:
     known = {each.name.encode(): each for each in _distinct()}
     found = [known.get(name.lower()) for name in names]
-    return [None if each is None else _described(each) for each in found] if names else command_(client)
+    return [None if each is None else _describe(each) for each in found] if names else command_(client)
 
 
 @command("COMMAND LIST", "", NO_KEYS)
 def command_list(client: Client, *options: bytes) -> Reply:
     names = [each.name for each in _distinct()]
-    given = Options(options)
-    if given.flag("FILTERBY"):
-        if given.flag("ACLCAT"):
+    parser = Options(options)
+    if parser.flag("FILTERBY"):
+        if parser.flag("ACLCAT"):
             try:
-                names = sorted(commands_of(given.value().decode(errors="replace").lower()))
+                names = sorted(commands_of(parser.value().decode(errors="replace").lower()))
             except KeyError:
                 names = []
-        elif given.flag("PATTERN"):
-            names = fnmatch.filter(names, given.value().decode(errors="replace").lower())
-        elif given.flag("MODULE"):
-            given.value()
+        elif parser.flag("PATTERN"):
+            names = fnmatch.filter(names, parser.value().decode(errors="replace").lower())
+        elif parser.flag("MODULE"):
+            parser.value()
             names = []
-    if given:
+    if parser:
         raise syntax_error()
     return [name.encode() for name in names]
 
@@ -93,7 +93,7 @@ def _keys(request: list[bytes]) -> tuple[Command, list[bytes]]:
     found = find_command(request)
     if isinstance(found, CommandError):
         raise CommandError("ERR Invalid command specified")
-    if not found.least <= len(request) <= found.most:
+    if not found.min_words <= len(request) <= found.max_words:
         raise CommandError("ERR Invalid number of arguments specified for command")
     try:
         keys = found.keys(request)

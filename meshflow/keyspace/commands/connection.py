@@ -34,18 +34,18 @@ def select(client: Client, index: bytes) -> Reply:
 
 @command("QUIT", "fast noscript", NO_KEYS)
 def quit_(client: Client, *ignored: bytes) -> Reply:
-    client.leaving = True
+    client.is_closing = True
     return OK
 
 
 @command("RESET", "fast noscript", NO_KEYS)
 def reset(client: Client) -> Reply:
-    client.engine.channels.leave(client)
+    client.engine.channels.unsubscribe_all(client)
     end_transaction(client)
     client.database = client.database.space.databases[0]
     client.name, client.protocol, client.muted = b"", 2, ""
     if client.user is not TRUSTED:
-        client.user = client.engine.users.newcomer()
+        client.user = client.engine.users.anonymous_user()
     client.guard()
     return "RESET"
 
@@ -63,7 +63,7 @@ def auth(client: Client, first: bytes, second: bytes | None = None) -> Reply:
         client.user = users.sign_in(name, password)
     except CommandError:
         refusal, text = Refusal("auth", "AUTH"), name.decode(errors="surrogateescape")
-        users.note(Refused(text, refusal, "toplevel", client.described(), client.engine.space.now_ms))
+        users.note(Refused(text, refusal, "toplevel", client.describe(), client.engine.space.now_ms))
         raise
     client.guard()
     return OK
@@ -76,14 +76,14 @@ def hello(client: Client, version: bytes | None = None, *options: bytes) -> Repl
         protocol = integer(version, "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
             raise CommandError("NOPROTO unsupported protocol version")
-    given, name = Options(options), client.name
-    while given:
-        if given.flag("AUTH"):
-            auth(client, given.value(), given.value())
-        elif given.flag("SETNAME"):
-            name = _checked_name(given.value())
+    parser, name = Options(options), client.name
+    while parser:
+        if parser.flag("AUTH"):
+            auth(client, parser.value(), parser.value())
+        elif parser.flag("SETNAME"):
+            name = _checked_name(parser.value())
         else:
-            raise CommandError(f"ERR Syntax error in HELLO option '{given.value().decode(errors='surrogateescape')}'")
+            raise CommandError(f"ERR Syntax error in HELLO option '{parser.value().decode(errors='surrogateescape')}'")
     if client.user is None:
         raise CommandError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
@@ -136,22 +136,22 @@ def client_setinfo(client: Client, attribute: bytes, value: bytes) -> Reply:
 
 @command("CLIENT INFO", "noscript", NO_KEYS)
 def client_info(client: Client) -> Reply:
-    return Text(f"{client.described()}\n".encode())
+    return Text(f"{client.describe()}\n".encode())
 
 
 @command("CLIENT LIST", "noscript", NO_KEYS)
 def client_list(client: Client, *options: bytes) -> Reply:
-    given = Options(options)
+    parser = Options(options)
     chosen = [each for each in client.engine.clients.values() if each.address or each is client]
-    if given.flag("ID"):
-        numbers = {integer(each, "ERR Invalid client ID") for each in given.rest()}
+    if parser.flag("ID"):
+        numbers = {integer(each, "ERR Invalid client ID") for each in parser.rest()}
         chosen = [each for each in chosen if each.number in numbers]
-    elif given.flag("TYPE"):
-        kind = _known_kind(given.value())
+    elif parser.flag("TYPE"):
+        kind = _known_kind(parser.value())
         chosen = [each for each in chosen if each.kind == kind]
-    if given:
+    if parser:
         raise syntax_error()
-    return Text("".join(f"{each.described()}\n" for each in chosen).encode())
+    return Text("".join(f"{each.describe()}\n" for each in chosen).encode())
 
 
 def _known_kind(word: bytes) -> str:
@@ -168,34 +168,34 @@ def client_kill(client: Client, *filters: bytes) -> Reply:
         found = [each for each in others if each.address == filters[0].decode(errors="replace")]
         if not found:
             raise CommandError("ERR No such client")
-        found[0].leave()
+        found[0].close()
         return OK
-    given, spared = Options(filters), True
-    while given:
-        if given.flag("ID"):
-            number = integer(given.value(), "ERR client-id should be greater than 0")
+    parser, skips_self = Options(filters), True
+    while parser:
+        if parser.flag("ID"):
+            number = integer(parser.value(), "ERR client-id should be greater than 0")
             others = [each for each in others if each.number == number]
-        elif given.flag("ADDR"):
-            address = given.value().decode(errors="replace")
+        elif parser.flag("ADDR"):
+            address = parser.value().decode(errors="replace")
             others = [each for each in others if each.address == address]
-        elif given.flag("LADDR"):
-            address = given.value().decode(errors="replace")
+        elif parser.flag("LADDR"):
+            address = parser.value().decode(errors="replace")
             others = [each for each in others if each.local_address == address]
-        elif given.flag("TYPE"):
-            kind = _known_kind(given.value())
+        elif parser.flag("TYPE"):
+            kind = _known_kind(parser.value())
             others = [each for each in others if each.kind == kind]
-        elif given.flag("USER"):
-            name = given.value().decode(errors="surrogateescape")
+        elif parser.flag("USER"):
+            name = parser.value().decode(errors="surrogateescape")
             if name not in client.engine.users.by_name:
                 raise CommandError(f"ERR No such user '{name}'")
             others = [each for each in others if each.user is not None and each.user.name == name]
-        elif given.flag("SKIPME"):
-            spared = _yes_or_no(given.value())
+        elif parser.flag("SKIPME"):
+            skips_self = _yes_or_no(parser.value())
         else:
             raise syntax_error()
-    found = [each for each in others if each is not client or not spared]
+    found = [each for each in others if each is not client or not skips_self]
     for each in found:
-        each.leave()
+        each.close()
     return len(found)
 
 

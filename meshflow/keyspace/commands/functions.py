@@ -47,14 +47,14 @@ def _find(space: Keyspace, name: bytes) -> Function | None:
     return next((functions[name] for functions in libraries if name in functions), None)
 
 
-def _keep(space: Keyspace, text: bytes, *, replaces: bool) -> bytes:
+def _load_library(space: Keyspace, text: bytes, *, replaces: bool) -> bytes:
     name = _name_of(text)
     if name in space.libraries and not replaces:
         raise CommandError(f"ERR Library '{name.decode()}' already exists")
     functions = _scripts(space).functions_in(name, text)
     for other, known in space.libraries.items():
-        taken = set(functions) & set(_scripts(space).functions_in(other, known)) if other != name else ()
-        for each in taken:
+        duplicates = set(functions) & set(_scripts(space).functions_in(other, known)) if other != name else ()
+        for each in duplicates:
             raise CommandError(f"ERR Function {each.decode(errors='replace')} already exists")
     space.libraries[name] = text
     space.changes += 1
@@ -66,7 +66,7 @@ def function_load(db: Database, *parts: bytes) -> Reply:
     replaces = len(parts) == 2 and parts[0].upper() == b"REPLACE"
     if len(parts) != 1 + replaces:
         raise CommandError("ERR Unknown option given" if parts else "ERR Function code is missing")
-    return _keep(db.space, parts[-1], replaces=replaces)
+    return _load_library(db.space, parts[-1], replaces=replaces)
 
 
 @command("FUNCTION DELETE", "write noscript", NO_KEYS)
@@ -133,7 +133,7 @@ def function_restore(db: Database, data: bytes, policy: bytes = b"APPEND") -> Re
         db.space.libraries.clear()
     try:
         for text in texts:
-            _keep(db.space, text, replaces=policy.upper() == b"REPLACE")
+            _load_library(db.space, text, replaces=policy.upper() == b"REPLACE")
     except CommandError:
         db.space.libraries = before
         raise

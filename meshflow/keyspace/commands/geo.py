@@ -28,7 +28,7 @@ def _place(longitude: bytes, latitude: bytes) -> Place:
     return place
 
 
-def _shown(value: float) -> bytes:
+def _format(value: float) -> bytes:
     """A coordinate as text."""
     return (f"{value:.17f}".rstrip("0").rstrip(".")).encode()
 
@@ -39,10 +39,10 @@ def _distance(metres: float, unit: float) -> bytes:
 
 @command("GEOADD", "write denyoom")
 def geoadd(db: Database, key: bytes, *arguments: bytes) -> Reply:
-    given, flags = Options(arguments), []
-    while word := next((each for each in ("NX", "XX", "CH") if given.flag(each)), None):
+    parser, flags = Options(arguments), []
+    while word := next((each for each in ("NX", "XX", "CH") if parser.flag(each)), None):
         flags.append(word.encode())
-    rest = given.rest()
+    rest = parser.rest()
     if not rest or len(rest) % 3:
         raise syntax_error()
     scored = []
@@ -59,7 +59,7 @@ def _places(db: Database, key: bytes) -> dict[bytes, float]:
 @command("GEOPOS", "readonly")
 def geopos(db: Database, key: bytes, *members: bytes) -> Reply:
     cells = _places(db, key)
-    return [[*map(_shown, decode(int(cells[each])))] if each in cells else NULL_ARRAY for each in members]
+    return [[*map(_format, decode(int(cells[each])))] if each in cells else NULL_ARRAY for each in members]
 
 
 @command("GEOHASH", "readonly")
@@ -102,22 +102,22 @@ class Search(Struct, frozen=False):
     destination: bytes | None = None
     stores_distance: bool = False
 
-    def option(self, given: Options) -> bool:
+    def option(self, parser: Options) -> bool:
         """Read one of the options that all these commands have. Returns whether there was one.
 
         Raises:
             CommandError: the option is invalid.
         """
         word = next(
-            (each for each in ("WITHDIST", "WITHHASH", "WITHCOORD", "ASC", "DESC", "COUNT") if given.flag(each)), ""
+            (each for each in ("WITHDIST", "WITHHASH", "WITHCOORD", "ASC", "DESC", "COUNT") if parser.flag(each)), ""
         )
         if word in ("ASC", "DESC"):
             self.order = word
         elif word == "COUNT":
-            self.count = integer(given.value())
+            self.count = integer(parser.value())
             if self.count <= 0:
                 raise CommandError("ERR COUNT must be > 0")
-            self.any = given.flag("ANY")
+            self.any = parser.flag("ANY")
         elif word:
             self.shows.append(word)
         return bool(word)
@@ -129,7 +129,7 @@ class Search(Struct, frozen=False):
             scores = {each.member: each.distance_m / self.unit if self.stores_distance else each.cell for each in found}
             db.replace(self.destination, SortedSet({member: float(score) for member, score in scores.items()}))
             return len(found)
-        return [self._shown(each) for each in found] if self.shows else [each.member for each in found]
+        return [self._format(each) for each in found] if self.shows else [each.member for each in found]
 
     def _find(self, db: Database, key: bytes) -> list[Found]:
         members = db.get(key, SortedSet)
@@ -147,33 +147,33 @@ class Search(Struct, frozen=False):
             found.sort(key=lambda each: each.distance_m, reverse=self.order == "DESC")
         return found[: self.count or None]
 
-    def _shown(self, each: Found) -> Reply:
+    def _format(self, each: Found) -> Reply:
         parts: dict[str, Callable[[], Reply]] = {
             "WITHDIST": lambda: _distance(each.distance_m, self.unit),
             "WITHHASH": lambda: each.cell,
-            "WITHCOORD": lambda: [*map(_shown, decode(each.cell))],
+            "WITHCOORD": lambda: [*map(_format, decode(each.cell))],
         }
         return [each.member, *(show() for name, show in parts.items() if name in self.shows)]
 
 
 def _search(db: Database, key: bytes, options: Sequence[bytes], destination: bytes | None = None) -> Reply:
-    given, wanted = Options(options), Search(destination=destination)
+    parser, wanted = Options(options), Search(destination=destination)
     sizes: tuple[float, float, bool] | None = None
-    while given:
-        if wanted.middle is None and given.flag("FROMMEMBER"):
-            wanted.middle = _member_place(db, key, given.value())
-        elif wanted.middle is None and given.flag("FROMLONLAT"):
-            wanted.middle = _place(given.value(), given.value())
-        elif sizes is None and given.flag("BYRADIUS"):
-            radius, wanted.unit = _length(given.value(), "radius"), _unit(given.value())
+    while parser:
+        if wanted.middle is None and parser.flag("FROMMEMBER"):
+            wanted.middle = _member_place(db, key, parser.value())
+        elif wanted.middle is None and parser.flag("FROMLONLAT"):
+            wanted.middle = _place(parser.value(), parser.value())
+        elif sizes is None and parser.flag("BYRADIUS"):
+            radius, wanted.unit = _length(parser.value(), "radius"), _unit(parser.value())
             sizes = 2 * radius * wanted.unit, 2 * radius * wanted.unit, True
-        elif sizes is None and given.flag("BYBOX"):
-            width, height = _length(given.value(), "width"), _length(given.value(), "height")
-            wanted.unit = _unit(given.value())
+        elif sizes is None and parser.flag("BYBOX"):
+            width, height = _length(parser.value(), "width"), _length(parser.value(), "height")
+            wanted.unit = _unit(parser.value())
             sizes = width * wanted.unit, height * wanted.unit, False
-        elif destination is not None and given.flag("STOREDIST"):
+        elif destination is not None and parser.flag("STOREDIST"):
             wanted.stores_distance = True
-        elif not wanted.option(given):
+        elif not wanted.option(parser):
             raise syntax_error()
     name = "GEOSEARCH" if destination is None else "GEOSEARCHSTORE"
     if wanted.middle is None:
@@ -215,14 +215,14 @@ def geosearchstore(db: Database, destination: bytes, source: bytes, *options: by
 
 def _within(db: Database, key: bytes, middle: Place, rest: Sequence[bytes], *, stores: bool) -> Reply:
     """The results of GEORADIUS and similar commands. `rest` begins with a radius and its unit."""
-    given = Options(rest)
-    radius, unit = _length(given.value(), "radius"), _unit(given.value())
+    parser = Options(rest)
+    radius, unit = _length(parser.value(), "radius"), _unit(parser.value())
     wanted = Search(middle, Area(middle, 2 * radius * unit, 2 * radius * unit, True), unit)
-    while given:
-        word = next((each for each in ("STORE", "STOREDIST") if stores and given.flag(each)), None)
+    while parser:
+        word = next((each for each in ("STORE", "STOREDIST") if stores and parser.flag(each)), None)
         if word:
-            wanted.destination, wanted.stores_distance = given.value(), word == "STOREDIST"
-        elif not wanted.option(given):
+            wanted.destination, wanted.stores_distance = parser.value(), word == "STOREDIST"
+        elif not wanted.option(parser):
             raise syntax_error()
     if wanted.destination is not None and wanted.shows:
         raise CommandError(

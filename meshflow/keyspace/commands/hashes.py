@@ -20,13 +20,13 @@ def hmset(db: Database, key: bytes, field: bytes, value: bytes, *more: bytes) ->
     return OK
 
 
-def _set(db: Database, key: bytes, given: tuple[bytes, ...], name: str) -> int:
+def _set(db: Database, key: bytes, parser: tuple[bytes, ...], name: str) -> int:
     """Set fields of a hash. Returns the number of new fields."""
-    if len(given) % 2:
+    if len(parser) % 2:
         raise CommandError(f"ERR wrong number of arguments for '{name}' command")
     fields = db.make(key, dict)
     before = len(fields)
-    fields.update(zip(given[::2], given[1::2], strict=True))
+    fields.update(zip(parser[::2], parser[1::2], strict=True))
     db.changed(key)
     return len(fields) - before
 
@@ -115,9 +115,9 @@ def hincrbyfloat(db: Database, key: bytes, field: bytes, amount: bytes) -> Reply
 def hrandfield(db: Database, key: bytes, count: bytes | None = None, *options: bytes) -> Reply:
     if count is None:
         return next(iter(db.space.draw(list(_fields(db, key)), 1)), None)
-    wanted, given = integer(count), Options(options)
-    with_values = given.flag("WITHVALUES")
-    if given:
+    wanted, parser = integer(count), Options(options)
+    with_values = parser.flag("WITHVALUES")
+    if parser:
         raise syntax_error()
     fields = _fields(db, key)
     names = db.space.draw(list(fields), wanted)

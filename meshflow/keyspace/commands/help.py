@@ -13,7 +13,7 @@ def _add_help(name: str) -> None:
         first, _, word = spelled.decode().partition(" ")
         if first == name and word:
             _, *parameters = inspect.signature(each.run).parameters.values()
-            shown = (
+            label = (
                 f"[<{one.name}> ...]"
                 if one.kind is one.VAR_POSITIONAL
                 else f"<{one.name}>"
@@ -21,7 +21,7 @@ def _add_help(name: str) -> None:
                 else f"[<{one.name}>]"
                 for one in parameters
             )
-            lines.append(" ".join([word, *shown]))
+            lines.append(" ".join([word, *label]))
 
     @command(f"{name} HELP", "", NO_KEYS)
     def help_(client: Client) -> Reply:

@@ -96,12 +96,12 @@ def other_database(db: Database, number: bytes) -> Database:
 
 @command("COPY", "write denyoom", FIRST_TWO)
 def copy_(db: Database, source: bytes, destination: bytes, *options: bytes) -> Reply:
-    given, target, replace = Options(options), db, False
-    while given:
-        if given.flag("REPLACE"):
+    parser, target, replace = Options(options), db, False
+    while parser:
+        if parser.flag("REPLACE"):
             replace = True
-        elif given.flag("DB"):
-            target = other_database(db, given.value())
+        elif parser.flag("DB"):
+            target = other_database(db, parser.value())
         else:
             raise syntax_error()
     if (db, source) == (target, destination):
@@ -225,8 +225,8 @@ def keys(db: Database, pattern: bytes) -> Reply:
 def scan(db: Database, cursor: bytes, *options: bytes) -> Reply:
     wanted = ScanOptions(cursor, options, types=True)
     after, found = wanted.step(db, None, db.values)
-    there = (key for key in found if db.find(key) is not None)
-    return [after, [key for key in there if wanted.type in (None, type_name(db.values[key]))]]
+    existing = (key for key in found if db.find(key) is not None)
+    return [after, [key for key in existing if wanted.type in (None, type_name(db.values[key]))]]
 
 
 @command("RANDOMKEY", "readonly", NO_KEYS)

@@ -60,19 +60,19 @@ def _pop(db: Database, key: bytes, side: bytes, count: bytes | None) -> Reply:
     if values is None:
         return None if count is None else NULL_ARRAY
     if count is not None:
-        return take(db, key, values, side, wanted)
+        return pop_elements(db, key, values, side, wanted)
     element = values.popleft() if side == LEFT else values.pop()
     db.shrunk(key, values)
     return element
 
 
-def take(db: Database, key: bytes, values: List, side: bytes, count: int = 1) -> list[bytes]:
+def pop_elements(db: Database, key: bytes, values: List, side: bytes, count: int = 1) -> list[bytes]:
     """Remove up to `count` elements from one end of the list at `key`, and return them."""
     pop = values.popleft if side == LEFT else values.pop
-    taken = [pop() for _ in range(min(count, len(values)))]
-    if taken:
+    popped = [pop() for _ in range(min(count, len(values)))]
+    if popped:
         db.shrunk(key, values)
-    return taken
+    return popped
 
 
 @command("LLEN", "readonly fast")
@@ -173,20 +173,20 @@ def ltrim(db: Database, key: bytes, start: bytes, stop: bytes) -> Reply:
 
 @command("LPOS", "readonly")
 def lpos(db: Database, key: bytes, element: bytes, *options: bytes) -> Reply:
-    given = Options(options)
+    parser = Options(options)
     rank, count, longest = 1, None, 0
-    while given:
-        if given.flag("RANK"):
-            rank = integer(given.value())
+    while parser:
+        if parser.flag("RANK"):
+            rank = integer(parser.value())
             if not rank:
                 raise CommandError(
                     "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative"
                     " to start from the end of the list"
                 )
-        elif given.flag("COUNT"):
-            count = _positive(given.value(), "COUNT")
-        elif given.flag("MAXLEN"):
-            longest = _positive(given.value(), "MAXLEN")
+        elif parser.flag("COUNT"):
+            count = _positive(parser.value(), "COUNT")
+        elif parser.flag("MAXLEN"):
+            longest = _positive(parser.value(), "MAXLEN")
         else:
             raise syntax_error()
     values = db.get(key, deque) or deque()
@@ -223,7 +223,7 @@ def move(db: Database, source: bytes, destination: bytes, wherefrom: bytes, wher
     if values is None:
         return None
     db.get(destination, deque)
-    [element] = take(db, source, values, wherefrom)
+    [element] = pop_elements(db, source, values, wherefrom)
     _push(db, db.make(destination, deque), destination, whereto, [element])
     return element
 
@@ -245,7 +245,7 @@ def _pop_first(db: Database, keys: Iterable[bytes], side: bytes, count: int) -> 
     for key in keys:
         values = db.get(key, deque)
         if values is not None:
-            return [key, take(db, key, values, side, count)]
+            return [key, pop_elements(db, key, values, side, count)]
     return NULL_ARRAY
 
 
@@ -280,7 +280,7 @@ def _pop_or_wait(db: Database, arguments: Sequence[bytes], side: bytes) -> Reply
     for key in keys:
         values = db.get(key, deque)
         if values is not None:
-            return [key, *take(db, key, values, side)]
+            return [key, *pop_elements(db, key, values, side)]
     return Wait(keys, seconds, NULL_ARRAY)
 
 

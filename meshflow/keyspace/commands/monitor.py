@@ -8,7 +8,7 @@ from meshflow.keyspace.table import NO_KEYS, command
 
 @command("MONITOR", "noscript", NO_KEYS)
 def monitor(client: Client) -> Reply:
-    client.engine.observers[client] = None
+    client.engine.monitors[client] = None
     return OK
 
 

@@ -30,26 +30,26 @@ def _kind(client: Client, word: bytes) -> Kind:
 
 def _subscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Reply:
     kind = _kind(client, word)
-    told = []
+    replies = []
     for channel in channels:
         add(kind.listeners, kind.mine, channel, client)
         if client.engine.channels.on_listening is not None:
             client.engine.channels.on_listening(channel)
-        told.append(Push([word, channel, _count(client, word)]))
+        replies.append(Push([word, channel, _count(client, word)]))
     client.guard()
-    return Several(told)
+    return Several(replies)
 
 
 def _unsubscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Reply:
     """End the subscriptions to `channels`, or to all if there are none in the request."""
     kind = _kind(client, word)
     answer = word.replace(b"sub", b"unsub")
-    told = []
+    replies = []
     for channel in channels or list(kind.mine):
         remove(kind.listeners, kind.mine, channel, client)
-        told.append(Push([answer, channel, _count(client, word)]))
+        replies.append(Push([answer, channel, _count(client, word)]))
     client.guard()
-    return Several(told or [Push([answer, None, _count(client, word)])])
+    return Several(replies or [Push([answer, None, _count(client, word)])])
 
 
 def _count(client: Client, word: bytes) -> int:

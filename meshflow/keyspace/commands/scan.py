@@ -27,16 +27,16 @@ class ScanOptions:
         self.count = 10
         self.type: str | None = None
         self.matches = matcher(b"*")
-        given = Options(options)
-        while given:
-            if given.flag("COUNT"):
-                self.count = integer(given.value())
+        parser = Options(options)
+        while parser:
+            if parser.flag("COUNT"):
+                self.count = integer(parser.value())
                 if self.count < 1:
                     raise syntax_error()
-            elif given.flag("MATCH"):
-                self.matches = matcher(given.value())
-            elif types and given.flag("TYPE"):
-                self.type = given.value().decode(errors="replace").lower()
+            elif parser.flag("MATCH"):
+                self.matches = matcher(parser.value())
+            elif types and parser.flag("TYPE"):
+                self.type = parser.value().decode(errors="replace").lower()
             else:
                 raise syntax_error()
 

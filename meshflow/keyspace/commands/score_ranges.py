@@ -64,12 +64,12 @@ class Range(Struct):
         Raises:
             CommandError: the request is invalid.
         """
-        given = Options(options)
+        parser = Options(options)
         limit, with_scores = (0, -1), False
-        while given:
-            word = next((each for each in allowed if given.flag(each)), None)
+        while parser:
+            word = next((each for each in allowed if parser.flag(each)), None)
             if word == "LIMIT":
-                limit = integer(given.value()), integer(given.value())
+                limit = integer(parser.value()), integer(parser.value())
             elif word == "WITHSCORES" and not stores:
                 with_scores = True
             elif word == "REV":

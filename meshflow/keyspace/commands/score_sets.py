@@ -76,18 +76,18 @@ def _combined(
     db: Database, name: str, combine: Combination, count: bytes, rest: Sequence[bytes], *, stores: bool
 ) -> tuple[SortedSet, bool]:
     """The result of the request, and whether scores are requested."""
-    keys, given = _keys(name, count, rest)
+    keys, parser = _keys(name, count, rest)
     number, sets = len(keys), [_scores(db, key) for key in keys]
     weights, aggregate, with_scores = [1.0] * number, AGGREGATES["SUM"], False
-    while given:
-        if combine is not difference and given.flag("WEIGHTS"):
-            weights = [real(given.value(), "ERR weight value is not a float") for _ in range(number)]
-        elif combine is not difference and given.flag("AGGREGATE"):
-            word = next((each for each in AGGREGATES if given.flag(each)), None)
+    while parser:
+        if combine is not difference and parser.flag("WEIGHTS"):
+            weights = [real(parser.value(), "ERR weight value is not a float") for _ in range(number)]
+        elif combine is not difference and parser.flag("AGGREGATE"):
+            word = next((each for each in AGGREGATES if parser.flag(each)), None)
             if word is None:
                 raise syntax_error()
             aggregate = AGGREGATES[word]
-        elif not stores and given.flag("WITHSCORES"):
+        elif not stores and parser.flag("WITHSCORES"):
             with_scores = True
         else:
             raise syntax_error()
@@ -103,7 +103,7 @@ def _weighted(scores: Scores, weight: float) -> Scores:
 def _register(name: str, combine: Combination) -> None:
     """Register the command `name`, and the one that stores its result."""
 
-    def give(db: Database, count: bytes, key: bytes, *rest: bytes) -> Reply:
+    def read(db: Database, count: bytes, key: bytes, *rest: bytes) -> Reply:
         found, with_scores = _combined(db, name, combine, count, (key, *rest), stores=False)
         return Pairs((member, found.scores[member]) for member in found) if with_scores else list(found)
 
@@ -112,7 +112,7 @@ def _register(name: str, combine: Combination) -> None:
         db.replace(destination, found)
         return len(found)
 
-    command(name, "readonly", Counted(1))(give)
+    command(name, "readonly", Counted(1))(read)
     command(f"{name}STORE", "write denyoom", Counted(2, also=1))(store)
 
 

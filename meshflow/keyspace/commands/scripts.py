@@ -24,22 +24,24 @@ def run_for(client: Client, run: Run, count: bytes, rest: Sequence[bytes], *, on
         raise CommandError("ERR Number of keys can't be negative")
     engine, database = client.engine, client.database
     engine.script_count += 1
-    engine.scripted, client.only_reads = client, only_reads
+    engine.script_client, client.only_reads = client, only_reads
     try:
         return run(list(rest[:number]), list(rest[number:]))
     finally:
         with engine.guard:
-            engine.scripted, client.only_reads, client.database = None, False, database
+            engine.script_client, client.only_reads, client.database = None, False, database
 
 
 def _run(client: Client, digest: bytes, count: bytes, rest: Sequence[bytes], *, only_reads: bool = False) -> Reply:
     scripts = client.engine.get_scripts()
     if digest not in scripts:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
-    says_so = scripts.only_reads(digest)
-    if only_reads and says_so is False:
+    is_declared_read_only = scripts.only_reads(digest)
+    if only_reads and is_declared_read_only is False:
         raise CommandError("ERR Can not execute a script with write flag using *_ro command.")
-    return run_for(client, partial(scripts.run, digest), count, rest, only_reads=only_reads or bool(says_so))
+    return run_for(
+        client, partial(scripts.run, digest), count, rest, only_reads=only_reads or bool(is_declared_read_only)
+    )
 
 
 @command("EVAL", "noscript movablekeys", Counted(2))

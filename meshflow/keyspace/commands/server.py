@@ -8,7 +8,7 @@ from meshflow.keyspace.information import SECTIONS, information
 from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.replies import OK, CommandError, Reply, Text, syntax_error
 from meshflow.keyspace.table import NO_KEYS, command
-from meshflow.keyspace.upkeep import weigh
+from meshflow.keyspace.upkeep import reset_meter
 from meshflow.keyspace.version import REDIS_VERSION
 
 
@@ -42,8 +42,8 @@ def config_set(client: Client, name: bytes, value: bytes, *more: bytes) -> Reply
     )
     if changed.password != client.engine.settings.password:
         client.engine.users.set_password(changed.password)
-    client.engine.settings.become(changed)
-    weigh(client.engine)
+    client.engine.settings.copy_from(changed)
+    reset_meter(client.engine)
     return OK
 
 

@@ -80,14 +80,14 @@ def spop(db: Database, key: bytes, count: bytes | None = None) -> Reply:
     if wanted < 0:
         raise CommandError("ERR value is out of range, must be positive")
     members = _members(db, key)
-    taken = db.space.draw(members.items, wanted)
-    for member in taken:
+    popped = db.space.draw(members.items, wanted)
+    for member in popped:
         members.discard(member)
-    if taken:
+    if popped:
         db.shrunk(key, members)
     if count is None:
-        return taken[0] if taken else None
-    return Members(taken)
+        return popped[0] if popped else None
+    return Members(popped)
 
 
 @command("SRANDMEMBER", "readonly")
@@ -128,7 +128,7 @@ def difference(sets: Sequence[MemberSet]) -> Iterable[bytes]:
 def _register(name: str, combine: Combination) -> None:
     """Register the command `name`, and the one that stores its result."""
 
-    def give(db: Database, key: bytes, *keys: bytes) -> Reply:
+    def read(db: Database, key: bytes, *keys: bytes) -> Reply:
         return Members(combine([_members(db, each) for each in (key, *keys)]))
 
     def store(db: Database, destination: bytes, key: bytes, *keys: bytes) -> Reply:
@@ -136,7 +136,7 @@ def _register(name: str, combine: Combination) -> None:
         db.replace(destination, members)
         return len(members)
 
-    command(name, "readonly", ALL)(give)
+    command(name, "readonly", ALL)(read)
     command(f"{name}STORE", "write denyoom", ALL)(store)
 
 

@@ -31,22 +31,22 @@ class Sorting(Struct, frozen=False):
         Raises:
             CommandError: an option is invalid.
         """
-        given, wanted = Options(options), Sorting()
-        while given:
-            if given.flag("ASC"):
+        parser, wanted = Options(options), Sorting()
+        while parser:
+            if parser.flag("ASC"):
                 wanted.reverse = False
-            elif given.flag("DESC"):
+            elif parser.flag("DESC"):
                 wanted.reverse = True
-            elif given.flag("ALPHA"):
+            elif parser.flag("ALPHA"):
                 wanted.as_text = True
-            elif given.flag("LIMIT"):
-                wanted.start, wanted.count = integer(given.value()), integer(given.value())
-            elif given.flag("BY"):
-                wanted.by = given.value()
-            elif given.flag("GET"):
-                wanted.patterns.append(given.value())
-            elif stores and given.flag("STORE"):
-                wanted.destination = given.value()
+            elif parser.flag("LIMIT"):
+                wanted.start, wanted.count = integer(parser.value()), integer(parser.value())
+            elif parser.flag("BY"):
+                wanted.by = parser.value()
+            elif parser.flag("GET"):
+                wanted.patterns.append(parser.value())
+            elif stores and parser.flag("STORE"):
+                wanted.destination = parser.value()
             else:
                 raise syntax_error()
         return wanted

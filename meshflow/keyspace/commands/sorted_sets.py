@@ -7,7 +7,7 @@ from meshflow.keyspace.commands.lists import timeout_s
 from meshflow.keyspace.commands.scan import scan_members
 from meshflow.keyspace.commands.score_ranges import Range, lex_edge, score_edge
 from meshflow.keyspace.database import Database
-from meshflow.keyspace.numbers import integer, real, shown
+from meshflow.keyspace.numbers import format_float, integer, real
 from meshflow.keyspace.options import Options, pop_count, split_keys
 from meshflow.keyspace.replies import NULL_ARRAY, CommandError, Pairs, Reply, Wait, syntax_error
 from meshflow.keyspace.sorted_set import SortedSet
@@ -16,11 +16,11 @@ from meshflow.keyspace.table import ALL_BUT_LAST, FIRST_TWO, Counted, command
 
 @command("ZADD", "write denyoom fast")
 def zadd(db: Database, key: bytes, first: bytes, second: bytes, *rest: bytes) -> Reply:
-    given = Options((first, second, *rest))
+    parser = Options((first, second, *rest))
     flags = set[str]()
-    while word := next((each for each in ("NX", "XX", "GT", "LT", "CH", "INCR") if given.flag(each)), None):
+    while word := next((each for each in ("NX", "XX", "GT", "LT", "CH", "INCR") if parser.flag(each)), None):
         flags.add(word)
-    pairs = given.rest()
+    pairs = parser.rest()
     if not pairs or len(pairs) % 2:
         raise syntax_error()
     if {"NX", "XX"} <= flags:
@@ -51,11 +51,11 @@ def zadd(db: Database, key: bytes, first: bytes, second: bytes, *rest: bytes) ->
     return changed if "CH" in flags else added
 
 
-def _new_score(old: float | None, given: float, flags: set[str]) -> float | None:
+def _new_score(old: float | None, parser: float, flags: set[str]) -> float | None:
     """The new score of a member; None if its score does not change."""
     if ("NX" in flags and old is not None) or ("XX" in flags and old is None):
         return None
-    score = given + (old or 0.0) if "INCR" in flags else given
+    score = parser + (old or 0.0) if "INCR" in flags else parser
     if math.isnan(score):
         raise CommandError("ERR resulting score is not a number (NaN)")
     if old is not None and (("GT" in flags and score <= old) or ("LT" in flags and score >= old)):
@@ -194,7 +194,9 @@ def _remove_range(db: Database, key: bytes, wanted: Range) -> int:
 # --- taking out ---
 
 
-def take(db: Database, key: bytes, members: SortedSet, count: int, *, highest: bool) -> list[tuple[bytes, float]]:
+def pop_members(
+    db: Database, key: bytes, members: SortedSet, count: int, *, highest: bool
+) -> list[tuple[bytes, float]]:
     """Remove up to `count` members from one end, and return them with their scores."""
     chosen = list(members.order[-count:][::-1] if highest else members.order[:count]) if count else []
     _remove(db, key, members, [member for _, member in chosen])
@@ -215,8 +217,8 @@ def _pop(db: Database, key: bytes, count: bytes | None, *, highest: bool) -> Rep
     wanted = 1 if count is None else integer(count, "ERR value is out of range, must be positive")
     if wanted < 0:
         raise CommandError("ERR value is out of range, must be positive")
-    taken = take(db, key, _members(db, key), wanted, highest=highest)
-    return [each for pair in taken for each in pair] if count is None else Pairs(taken)
+    popped = pop_members(db, key, _members(db, key), wanted, highest=highest)
+    return [each for pair in popped for each in pair] if count is None else Pairs(popped)
 
 
 @command("BZPOPMIN", "write noscript blocking fast", ALL_BUT_LAST)
@@ -235,7 +237,7 @@ def _pop_or_wait(db: Database, arguments: Sequence[bytes], *, highest: bool) -> 
     for key in keys:
         members = db.get(key, SortedSet)
         if members is not None:
-            [(member, score)] = take(db, key, members, 1, highest=highest)
+            [(member, score)] = pop_members(db, key, members, 1, highest=highest)
             return [key, member, score]
     return Wait(keys, seconds, NULL_ARRAY)
 
@@ -266,7 +268,7 @@ def _pop_first(db: Database, keys: Sequence[bytes], *, highest: bool, count: int
     for key in keys:
         members = db.get(key, SortedSet)
         if members is not None:
-            return [key, [[member, score] for member, score in take(db, key, members, count, highest=highest)]]
+            return [key, [[member, score] for member, score in pop_members(db, key, members, count, highest=highest)]]
     return NULL_ARRAY
 
 
@@ -277,9 +279,9 @@ def _pop_first(db: Database, keys: Sequence[bytes], *, highest: bool, count: int
 def zrandmember(db: Database, key: bytes, count: bytes | None = None, *options: bytes) -> Reply:
     if count is None:
         return next(iter(db.space.draw(list(_members(db, key)), 1)), None)
-    wanted, given = integer(count), Options(options)
-    with_scores = given.flag("WITHSCORES")
-    if given:
+    wanted, parser = integer(count), Options(options)
+    with_scores = parser.flag("WITHSCORES")
+    if parser:
         raise syntax_error()
     members = _members(db, key)
     drawn = db.space.draw(list(members), wanted)
@@ -289,4 +291,4 @@ def zrandmember(db: Database, key: bytes, count: bytes | None = None, *options: 
 @command("ZSCAN", "readonly")
 def zscan(db: Database, key: bytes, cursor: bytes, *options: bytes) -> Reply:
     after, names, members = scan_members(db, key, SortedSet, cursor, options)
-    return [after, [each for name in names for each in (name, shown(members.scores[name]))]]
+    return [after, [each for name in names for each in (name, format_float(members.scores[name]))]]

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from itertools import islice
 
-from meshflow.keyspace.commands.stream_reads import StreamRequest, shown_entries
+from meshflow.keyspace.commands.stream_reads import StreamRequest, format_entries
 from meshflow.keyspace.commands.streams import range_edge
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.numbers import integer
@@ -20,8 +20,8 @@ def _group(db: Database, key: bytes, name: bytes, error: str = "") -> tuple[Stre
     stream = db.get(key, Stream)
     group = None if stream is None else stream.groups.get(name)
     if stream is None or group is None:
-        shown_key, shown_name = (each.decode(errors="surrogateescape") for each in (key, name))
-        raise CommandError(error or f"NOGROUP No such key '{shown_key}' or consumer group '{shown_name}'")
+        key_text, name_text = (each.decode(errors="surrogateescape") for each in (key, name))
+        raise CommandError(error or f"NOGROUP No such key '{key_text}' or consumer group '{name_text}'")
     return stream, group
 
 
@@ -41,19 +41,19 @@ def _stream(db: Database, key: bytes) -> Stream:
 def _existing(db: Database, key: bytes, name: bytes) -> Group:
     stream = _stream(db, key)
     if name not in stream.groups:
-        shown_key, shown_name = (each.decode(errors="surrogateescape") for each in (key, name))
-        raise CommandError(f"NOGROUP No such consumer group '{shown_name}' for key name '{shown_key}'")
+        key_text, name_text = (each.decode(errors="surrogateescape") for each in (key, name))
+        raise CommandError(f"NOGROUP No such consumer group '{name_text}' for key name '{key_text}'")
     return stream.groups[name]
 
 
 @command("XGROUP CREATE", "write denyoom", _SECOND)
 def xgroup_create(db: Database, key: bytes, name: bytes, start: bytes, *options: bytes) -> Reply:
-    given, create, read = Options(options), False, None
-    while given:
-        if given.flag("MKSTREAM"):
+    parser, create, read = Options(options), False, None
+    while parser:
+        if parser.flag("MKSTREAM"):
             create = True
-        elif given.flag("ENTRIESREAD"):
-            read = _entries_read(given.value())
+        elif parser.flag("ENTRIESREAD"):
+            read = _entries_read(parser.value())
         else:
             raise unknown_subcommand("CREATE", "XGROUP")
     stream = db.make(key, Stream) if create and db.get(key, Stream) is None else _stream(db, key)
@@ -74,11 +74,11 @@ def _entries_read(text: bytes) -> int | None:
 
 @command("XGROUP SETID", "write", _SECOND)
 def xgroup_setid(db: Database, key: bytes, name: bytes, start: bytes, *options: bytes) -> Reply:
-    given, read = Options(options), None
-    while given:
-        if not given.flag("ENTRIESREAD"):
+    parser, read = Options(options), None
+    while parser:
+        if not parser.flag("ENTRIESREAD"):
             raise unknown_subcommand("SETID", "XGROUP")
-        read = _entries_read(given.value())
+        read = _entries_read(parser.value())
     group = _existing(db, key, name)
     group.last_id = _stream(db, key).last_id if start == b"$" else EntryId.parse(start)
     group.entries_read = read
@@ -137,9 +137,9 @@ def xreadgroup(db: Database, *arguments: bytes) -> Reply | Wait:
         elif stream.last_id > group.last_id:
             entries = list(islice(stream.between(_above(group.last_id), LAST_ID), wanted.count or None))
             if entries:
-                _give_out(db, group, stream, wanted, entries)
+                _deliver(db, group, stream, wanted, entries)
                 db.changed(key)
-                found.append((key, shown_entries(stream, entries, 0)))
+                found.append((key, format_entries(stream, entries, 0)))
     if found:
         return found
     return NULL_ARRAY if wanted.block_ms is None else Wait(list(wanted.keys), wanted.block_ms / 1000, NULL_ARRAY)
@@ -162,19 +162,19 @@ def _above(entry: EntryId) -> EntryId:
 def _own_entries(db: Database, stream: Stream, group: Group, wanted: StreamRequest, start: EntryId) -> list[Reply]:
     """The entries after `start` that the consumer has received but not acknowledged. They are delivered again."""
     found: list[Reply] = []
-    mine = (entry for entry in group.pending_of(wanted.consumer) if entry > start)
-    for entry in islice(mine, wanted.count or None):
+    own_pending = (entry for entry in group.pending_of(wanted.consumer) if entry > start)
+    for entry in islice(own_pending, wanted.count or None):
         if entry not in stream.entries:
-            found.append([entry.shown(), NULL_ARRAY])
+            found.append([entry.format(), NULL_ARRAY])
             continue
         pending = group.pending[entry]
         pending.delivered_at_ms, pending.deliveries = db.space.now_ms, pending.deliveries + 1
         db.space.changes += 1  # Copies need this change, too, but clients that watch the key do not.
-        found.append([entry.shown(), list(stream.entries[entry])])
+        found.append([entry.format(), list(stream.entries[entry])])
     return found
 
 
-def _give_out(db: Database, group: Group, stream: Stream, wanted: StreamRequest, entries: Sequence[EntryId]) -> None:
+def _deliver(db: Database, group: Group, stream: Stream, wanted: StreamRequest, entries: Sequence[EntryId]) -> None:
     for entry in entries:
         if not wanted.no_ack:
             group.pending[entry] = Pending(wanted.consumer, db.space.now_ms, 1)
@@ -200,10 +200,10 @@ def xack(db: Database, key: bytes, name: bytes, entry: bytes, *more: bytes) -> R
 
 @command("XPENDING", "readonly")
 def xpending(db: Database, key: bytes, name: bytes, *options: bytes) -> Reply:
-    given, idle_ms = Options(options), 0
-    if given.flag("IDLE"):
-        idle_ms = integer(given.value())
-    details = given.rest()
+    parser, idle_ms = Options(options), 0
+    if parser.flag("IDLE"):
+        idle_ms = integer(parser.value())
+    details = parser.rest()
     if details and len(details) not in (3, 4):
         raise syntax_error()
     if details:
@@ -216,7 +216,7 @@ def xpending(db: Database, key: bytes, name: bytes, *options: bytes) -> Reply:
         return _pending_summary(group)
     consumer = details[3] if len(details) == 4 else None
     return [
-        [entry.shown(), each.consumer, max(db.space.now_ms - each.delivered_at_ms, 0), each.deliveries]
+        [entry.format(), each.consumer, max(db.space.now_ms - each.delivered_at_ms, 0), each.deliveries]
         for entry, each in islice(_matching(db, group, low, high, consumer, idle_ms), count)
     ]
 
@@ -236,7 +236,7 @@ def _pending_summary(group: Group) -> Reply:
     counts: dict[bytes, int] = {}
     for each in group.pending.values():
         counts[each.consumer] = counts.get(each.consumer, 0) + 1
-    ends = [group.pending.peekitem(at)[0].shown() for at in (0, -1)]
+    ends = [group.pending.peekitem(at)[0].format() for at in (0, -1)]
     return [len(group.pending), *ends, [[name, b"%d" % count] for name, count in sorted(counts.items())]]
 
 
@@ -244,27 +244,27 @@ def _pending_summary(group: Group) -> Reply:
 def xclaim(db: Database, key: bytes, name: bytes, consumer: bytes, idle: bytes, entry: bytes, *rest: bytes) -> Reply:
     stream, group = _group(db, key, name)
     least_idle_ms = max(integer(idle, "ERR Invalid min-idle-time argument for XCLAIM"), 0)
-    given = Options((entry, *rest))
+    parser = Options((entry, *rest))
     entries = []
-    while given and given.peek().replace(b"-", b"").isdigit():
-        entries.append(EntryId.parse(given.value()))
+    while parser and parser.peek().replace(b"-", b"").isdigit():
+        entries.append(EntryId.parse(parser.value()))
     now_ms = db.space.now_ms
     delivered_at_ms, deliveries, force, only_ids = now_ms, None, False, False
-    while given:
-        if given.flag("IDLE"):
-            delivered_at_ms = now_ms - integer(given.value(), "ERR Invalid IDLE option argument for XCLAIM")
-        elif given.flag("TIME"):
-            delivered_at_ms = integer(given.value(), "ERR Invalid TIME option argument for XCLAIM")
-        elif given.flag("RETRYCOUNT"):
-            deliveries = integer(given.value(), "ERR Invalid RETRYCOUNT option argument for XCLAIM")
-        elif given.flag("FORCE"):
+    while parser:
+        if parser.flag("IDLE"):
+            delivered_at_ms = now_ms - integer(parser.value(), "ERR Invalid IDLE option argument for XCLAIM")
+        elif parser.flag("TIME"):
+            delivered_at_ms = integer(parser.value(), "ERR Invalid TIME option argument for XCLAIM")
+        elif parser.flag("RETRYCOUNT"):
+            deliveries = integer(parser.value(), "ERR Invalid RETRYCOUNT option argument for XCLAIM")
+        elif parser.flag("FORCE"):
             force = True
-        elif given.flag("JUSTID"):
+        elif parser.flag("JUSTID"):
             only_ids = True
-        elif given.flag("LASTID"):
-            group.last_id = max(group.last_id, EntryId.parse(given.value()))
+        elif parser.flag("LASTID"):
+            group.last_id = max(group.last_id, EntryId.parse(parser.value()))
         else:
-            raise CommandError(f"ERR Unrecognized XCLAIM option '{given.value().decode(errors='surrogateescape')}'")
+            raise CommandError(f"ERR Unrecognized XCLAIM option '{parser.value().decode(errors='surrogateescape')}'")
     delivered_at_ms = min(delivered_at_ms, now_ms) if delivered_at_ms >= 0 else now_ms
     group.consumers[consumer] = now_ms
     claimed = []
@@ -283,7 +283,7 @@ def xclaim(db: Database, key: bytes, name: bytes, consumer: bytes, idle: bytes, 
         pending.deliveries = pending.deliveries + (not only_ids) if deliveries is None else deliveries
         claimed.append(each)
     db.changed(key)
-    return [each.shown() for each in claimed] if only_ids else shown_entries(stream, claimed, 0)
+    return [each.format() for each in claimed] if only_ids else format_entries(stream, claimed, 0)
 
 
 @command("XAUTOCLAIM", "write fast")
@@ -292,13 +292,13 @@ def xautoclaim(
 ) -> Reply:
     least_idle_ms = max(integer(idle, "ERR Invalid min-idle-time argument for XAUTOCLAIM"), 0)
     low = range_edge(start, first=True)
-    given, count, only_ids = Options(options), 100, False
-    while given:
-        if given.flag("COUNT"):
-            count = integer(given.value(), "ERR COUNT must be > 0")
+    parser, count, only_ids = Options(options), 100, False
+    while parser:
+        if parser.flag("COUNT"):
+            count = integer(parser.value(), "ERR COUNT must be > 0")
             if count < 1:
                 raise CommandError("ERR COUNT must be > 0")
-        elif given.flag("JUSTID"):
+        elif parser.flag("JUSTID"):
             only_ids = True
         else:
             raise syntax_error()
@@ -323,5 +323,5 @@ def xautoclaim(
             claimed.append(entry)
             count -= 1
     db.changed(key)
-    found = [each.shown() for each in claimed] if only_ids else shown_entries(stream, claimed, 0)
-    return [after.shown(), found, [each.shown() for each in gone]]
+    found = [each.format() for each in claimed] if only_ids else format_entries(stream, claimed, 0)
+    return [after.format(), found, [each.format() for each in gone]]

@@ -1,6 +1,6 @@
 """The answers to XINFO."""
 
-from meshflow.keyspace.commands.stream_reads import shown_entries
+from meshflow.keyspace.commands.stream_reads import format_entries
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.numbers import integer
 from meshflow.keyspace.options import Options
@@ -20,11 +20,11 @@ def _stream(db: Database, key: bytes) -> Stream:
 
 @command("XINFO STREAM", "readonly", _SECOND)
 def xinfo_stream(db: Database, key: bytes, *options: bytes) -> Reply:
-    given, count = Options(options), 10
-    full = given.flag("FULL")
-    if full and given.flag("COUNT"):
-        count = max(integer(given.value()), 0)
-    if given:
+    parser, count = Options(options), 10
+    full = parser.flag("FULL")
+    if full and parser.flag("COUNT"):
+        count = max(integer(parser.value()), 0)
+    if parser:
         raise syntax_error()
     stream = _stream(db, key)
     first = stream.entries.peekitem(0)[0] if stream.entries else FIRST_ID
@@ -32,17 +32,17 @@ def xinfo_stream(db: Database, key: bytes, *options: bytes) -> Reply:
         b"length": len(stream),
         b"radix-tree-keys": (len(stream) + 99) // 100,
         b"radix-tree-nodes": (len(stream) + 99) // 100 + 1,
-        b"last-generated-id": stream.last_id.shown(),
-        b"max-deleted-entry-id": stream.max_deleted.shown(),
+        b"last-generated-id": stream.last_id.format(),
+        b"max-deleted-entry-id": stream.max_deleted.format(),
         b"entries-added": stream.added,
-        b"recorded-first-entry-id": first.shown(),
+        b"recorded-first-entry-id": first.format(),
     }
     if full:
         groups: list[Reply] = [_full_group(stream, name, group, count) for name, group in sorted(stream.groups.items())]
-        entries = shown_entries(stream, stream.between(FIRST_ID, LAST_ID), count)
+        entries = format_entries(stream, stream.between(FIRST_ID, LAST_ID), count)
         return {**common, b"entries": entries, b"groups": groups}
     ends = [
-        next(iter(shown_entries(stream, stream.between(FIRST_ID, LAST_ID, reverse=last), 1)), None)
+        next(iter(format_entries(stream, stream.between(FIRST_ID, LAST_ID, reverse=last), 1)), None)
         for last in (False, True)
     ]
     return {**common, b"groups": len(stream.groups), b"first-entry": ends[0], b"last-entry": ends[1]}
@@ -63,12 +63,12 @@ def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Reply:
     limit = count or len(pending)
     return {
         b"name": name,
-        b"last-delivered-id": group.last_id.shown(),
+        b"last-delivered-id": group.last_id.format(),
         b"entries-read": group.entries_read,
         b"lag": _lag(stream, group),
         b"pel-count": len(pending),
         b"pel": [
-            [entry.shown(), each.consumer, each.delivered_at_ms, each.deliveries] for entry, each in pending[:limit]
+            [entry.format(), each.consumer, each.delivered_at_ms, each.deliveries] for entry, each in pending[:limit]
         ],
         b"consumers": [
             {
@@ -76,7 +76,7 @@ def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Reply:
                 b"seen-time": seen_ms,
                 b"pel-count": len(group.pending_of(consumer)),
                 b"pel": [
-                    [entry.shown(), group.pending[entry].delivered_at_ms, group.pending[entry].deliveries]
+                    [entry.format(), group.pending[entry].delivered_at_ms, group.pending[entry].deliveries]
                     for entry in group.pending_of(consumer)[:limit]
                 ],
             }
@@ -93,7 +93,7 @@ def xinfo_groups(db: Database, key: bytes) -> Reply:
             b"name": name,
             b"consumers": len(group.consumers),
             b"pending": len(group.pending),
-            b"last-delivered-id": group.last_id.shown(),
+            b"last-delivered-id": group.last_id.format(),
             b"entries-read": group.entries_read,
             b"lag": _lag(stream, group),
         }
@@ -106,8 +106,8 @@ def xinfo_consumers(db: Database, key: bytes, name: bytes) -> Reply:
     stream = _stream(db, key)
     group = stream.groups.get(name)
     if group is None:
-        shown = [each.decode(errors="surrogateescape") for each in (name, key)]
-        raise CommandError(f"NOGROUP No such consumer group '{shown[0]}' for key name '{shown[1]}'")
+        formatted = [each.decode(errors="surrogateescape") for each in (name, key)]
+        raise CommandError(f"NOGROUP No such consumer group '{formatted[0]}' for key name '{formatted[1]}'")
     return [
         {
             b"name": consumer,

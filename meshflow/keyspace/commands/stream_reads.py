@@ -10,9 +10,9 @@ from meshflow.keyspace.stream import EntryId, Stream
 from meshflow.protocol.structs import Struct
 
 
-def shown_entries(stream: Stream, entries: Iterable[EntryId], count: int) -> list[Reply]:
+def format_entries(stream: Stream, entries: Iterable[EntryId], count: int) -> list[Reply]:
     """Up to `count` entries in the form for clients; all entries if `count` is not above 0."""
-    return [[entry.shown(), list(stream.entries[entry])] for entry in islice(entries, count if count > 0 else None)]
+    return [[entry.format(), list(stream.entries[entry])] for entry in islice(entries, count if count > 0 else None)]
 
 
 class StreamRequest(Struct):
@@ -42,22 +42,22 @@ class StreamRequest(Struct):
         Raises:
             CommandError: an argument is invalid.
         """
-        given = Options(arguments)
+        parser = Options(arguments)
         count, block_ms, group, consumer, no_ack = 0, None, b"", b"", False
-        while not given.flag("STREAMS"):
-            if given.flag("COUNT"):
-                count = max(integer(given.value()), 0)
-            elif given.flag("BLOCK"):
-                block_ms = integer(given.value(), "ERR timeout is not an integer or out of range")
+        while not parser.flag("STREAMS"):
+            if parser.flag("COUNT"):
+                count = max(integer(parser.value()), 0)
+            elif parser.flag("BLOCK"):
+                block_ms = integer(parser.value(), "ERR timeout is not an integer or out of range")
                 if block_ms < 0:
                     raise CommandError("ERR timeout is negative")
-            elif given.flag("GROUP"):
+            elif parser.flag("GROUP"):
                 if name == "xread":
                     raise CommandError(
                         "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
                     )
-                group, consumer = given.value(), given.value()
-            elif given.flag("NOACK"):
+                group, consumer = parser.value(), parser.value()
+            elif parser.flag("NOACK"):
                 if name == "xread":
                     raise CommandError(
                         "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead."
@@ -65,7 +65,7 @@ class StreamRequest(Struct):
                 no_ack = True
             else:
                 raise syntax_error()
-        streams = given.rest()
+        streams = parser.rest()
         if not streams:
             raise syntax_error()
         if len(streams) % 2:

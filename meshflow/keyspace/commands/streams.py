@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from meshflow.keyspace.commands.stream_reads import StreamRequest, shown_entries
+from meshflow.keyspace.commands.stream_reads import StreamRequest, format_entries
 from meshflow.keyspace.database import Database
 from meshflow.keyspace.encodings import NODE_ENTRIES
 from meshflow.keyspace.numbers import integer
@@ -72,17 +72,17 @@ _ROUGHLY = 100 * NODE_ENTRIES
 
 @command("XADD", "write denyoom fast")
 def xadd(db: Database, key: bytes, *arguments: bytes) -> Reply:
-    given, trim, create = Options(arguments), Trim(), True
+    parser, trim, create = Options(arguments), Trim(), True
     while True:
-        if given.flag("NOMKSTREAM"):
+        if parser.flag("NOMKSTREAM"):
             create = False
-        elif not trim.parse(given):
+        elif not trim.parse(parser):
             break
-    if not given:
+    if not parser:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
-    wanted = given.value()
+    wanted = parser.value()
     parsed = _parse_wanted(wanted)
-    fields = tuple(given.rest())
+    fields = tuple(parser.rest())
     if not fields or len(fields) % 2:
         raise CommandError("ERR wrong number of arguments for 'xadd' command")
     if parsed == FIRST_ID:
@@ -98,7 +98,7 @@ def xadd(db: Database, key: bytes, *arguments: bytes) -> Reply:
     stream.add(entry, fields)
     trim.apply(stream)
     db.changed(key)
-    return entry.shown()
+    return entry.format()
 
 
 def _parse_wanted(text: bytes) -> EntryId | None:
@@ -131,10 +131,10 @@ def _next_id(stream: Stream, wanted: bytes, parsed: EntryId | None, now_ms: int)
 
 @command("XTRIM", "write")
 def xtrim(db: Database, key: bytes, *arguments: bytes) -> Reply:
-    given, trim = Options(arguments), Trim()
-    while trim.parse(given):
+    parser, trim = Options(arguments), Trim()
+    while trim.parse(parser):
         pass
-    if given or (trim.longest is None and trim.lowest is None):
+    if parser or (trim.longest is None and trim.lowest is None):
         raise syntax_error()
     stream = db.get(key, Stream)
     removed = 0 if stream is None else trim.apply(stream)
@@ -171,17 +171,17 @@ def xrevrange(db: Database, key: bytes, end: bytes, start: bytes, *options: byte
 
 def _range(db: Database, key: bytes, start: bytes, end: bytes, options: Sequence[bytes], *, reverse: bool) -> Reply:
     low, high = range_edge(start, first=True), range_edge(end, first=False)
-    given, count = Options(options), -1
-    while given:
-        if not given.flag("COUNT"):
+    parser, count = Options(options), -1
+    while parser:
+        if not parser.flag("COUNT"):
             raise syntax_error()
-        count = max(integer(given.value()), 0)
+        count = max(integer(parser.value()), 0)
     stream = db.get(key, Stream)
     if stream is None:
         return []
     if not count:
         return NULL_ARRAY
-    return shown_entries(stream, stream.between(low, high, reverse=reverse), count)
+    return format_entries(stream, stream.between(low, high, reverse=reverse), count)
 
 
 def range_edge(text: bytes, *, first: bool) -> EntryId:
@@ -213,30 +213,30 @@ def xread(db: Database, *arguments: bytes) -> Reply | Wait:
     for key, start in zip(wanted.keys, starts, strict=True):
         stream, after = db.get(key, Stream), start.after()
         if stream is not None and after is not None and stream.last_id > start:
-            entries = shown_entries(stream, stream.between(after, LAST_ID), wanted.count)
+            entries = format_entries(stream, stream.between(after, LAST_ID), wanted.count)
             if entries:
                 found.append((key, entries))
     if found:
         return found
     if wanted.block_ms is None:
         return NULL_ARRAY
-    again = [b"XREAD", b"COUNT", b"%d" % wanted.count, b"BLOCK", b"0", b"STREAMS", *wanted.keys]
-    again += [start.shown() for start in starts]
-    return Wait(list(wanted.keys), wanted.block_ms / 1000, NULL_ARRAY, again)
+    retry = [b"XREAD", b"COUNT", b"%d" % wanted.count, b"BLOCK", b"0", b"STREAMS", *wanted.keys]
+    retry += [start.format() for start in starts]
+    return Wait(list(wanted.keys), wanted.block_ms / 1000, NULL_ARRAY, retry)
 
 
 @command("XSETID", "write denyoom fast")
 def xsetid(db: Database, key: bytes, last_id: bytes, *options: bytes) -> Reply:
-    entry, given = EntryId.parse(last_id), Options(options)
+    entry, parser = EntryId.parse(last_id), Options(options)
     added: int | None = None
     deleted: EntryId | None = None
-    while given:
-        if given.flag("ENTRIESADDED"):
-            added = integer(given.value())
+    while parser:
+        if parser.flag("ENTRIESADDED"):
+            added = integer(parser.value())
             if added < 0:
                 raise CommandError("ERR entries_added must be positive")
-        elif given.flag("MAXDELETEDID"):
-            deleted = EntryId.parse(given.value())
+        elif parser.flag("MAXDELETEDID"):
+            deleted = EntryId.parse(parser.value())
             if entry < deleted:
                 raise CommandError("ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
         else:

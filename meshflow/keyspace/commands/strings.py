@@ -40,24 +40,24 @@ def set_(db: Database, key: bytes, value: bytes, *options: bytes) -> Reply:
     if not options:
         db.put(key, value)
         return OK
-    given = Options(options)
-    only_new = only_old = keep = give_old = False
+    parser = Options(options)
+    only_new = only_old = keep = returns_old = False
     due = None
-    while given:
-        unit = next((unit for unit in UNITS if given.flag(unit)), None)
+    while parser:
+        unit = next((unit for unit in UNITS if parser.flag(unit)), None)
         if unit and due is None and not keep:
-            due = due_ms(unit, given.value(), db.space.now_ms, "set")
-        elif not unit and given.flag("NX") and not only_old:
+            due = due_ms(unit, parser.value(), db.space.now_ms, "set")
+        elif not unit and parser.flag("NX") and not only_old:
             only_new = True
-        elif not unit and given.flag("XX") and not only_new:
+        elif not unit and parser.flag("XX") and not only_new:
             only_old = True
-        elif not unit and given.flag("KEEPTTL") and due is None:
+        elif not unit and parser.flag("KEEPTTL") and due is None:
             keep = True
-        elif not unit and given.flag("GET"):
-            give_old = True
+        elif not unit and parser.flag("GET"):
+            returns_old = True
         else:
             raise syntax_error()
-    old = db.string(key) if give_old else None
+    old = db.string(key) if returns_old else None
     if (only_new and db.find(key) is not None) or (only_old and db.find(key) is None):
         return old
     if keep:
@@ -65,7 +65,7 @@ def set_(db: Database, key: bytes, value: bytes, *options: bytes) -> Reply:
     db.put(key, value)
     if due is not None:
         db.expire(key, due)
-    return old if give_old else OK
+    return old if returns_old else OK
 
 
 @command("SETNX", "write denyoom fast")
@@ -108,15 +108,15 @@ def getdel(db: Database, key: bytes) -> Reply:
 
 @command("GETEX", "write fast")
 def getex(db: Database, key: bytes, *options: bytes) -> Reply:
-    given = Options(options)
+    parser = Options(options)
     due, persist = None, False
-    if given:
-        unit = next((unit for unit in UNITS if given.flag(unit)), None)
-        persist = not unit and given.flag("PERSIST")
+    if parser:
+        unit = next((unit for unit in UNITS if parser.flag(unit)), None)
+        persist = not unit and parser.flag("PERSIST")
         if not unit and not persist:
             raise syntax_error()
-        due = due_ms(unit, given.value(), db.space.now_ms, "getex") if unit else None
-        if given:
+        due = due_ms(unit, parser.value(), db.space.now_ms, "getex") if unit else None
+        if parser:
             raise syntax_error()
     value = db.string(key)
     if value is not None and (due is not None or persist):
@@ -132,8 +132,8 @@ def mget(db: Database, key: bytes, *keys: bytes) -> Reply:
 
 @command("MSET", "write denyoom", PAIRS)
 def mset(db: Database, key: bytes, value: bytes, *more: bytes) -> Reply:
-    for each, its in _pairs(key, value, more, "mset"):
-        db.put(each, its)
+    for each, new_value in _pairs(key, value, more, "mset"):
+        db.put(each, new_value)
     return OK
 
 
@@ -142,8 +142,8 @@ def msetnx(db: Database, key: bytes, value: bytes, *more: bytes) -> Reply:
     pairs = _pairs(key, value, more, "msetnx")
     if any(db.find(each) is not None for each, _ in pairs):
         return 0
-    for each, its in pairs:
-        db.put(each, its)
+    for each, new_value in pairs:
+        db.put(each, new_value)
     return 1
 
 

@@ -4,7 +4,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from meshflow.network.private import BadFolder, runtime_place, state_place
+from meshflow.network.private import BadFolder, runtime_location, state_location
 
 _checked: tuple[Path, object] | None = None
 """The folder as it was when it was last found to be private."""
@@ -28,9 +28,9 @@ def path() -> Path:
             return _checked[0]
     mesh = os.environ.get("MESHFLOW_MESH__NAME", "default")
     try:
-        folder = state_place(mesh, os.environ).ready() / "code"
+        folder = state_location(mesh, os.environ).ready() / "code"
     except BadFolder:
-        folder = runtime_place(mesh, os.environ).ready() / "code"
+        folder = runtime_location(mesh, os.environ).ready() / "code"
     folder.mkdir(0o700, exist_ok=True)
     _checked = folder, _identity(folder)
     return folder

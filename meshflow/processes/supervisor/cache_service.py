@@ -18,13 +18,13 @@ from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol import parts
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 
 
 class ResultCache:
     """Searches for and stores results for the tasks of one node."""
 
-    def __init__(self, storage: Storage, supervisor: Supervisor) -> None:
+    def __init__(self, storage: StoreThread, supervisor: Supervisor) -> None:
         self._storage = storage
         self._supervisor = supervisor
         self._pending_bytes = 0

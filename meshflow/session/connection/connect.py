@@ -43,7 +43,7 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
 
     def keys() -> tuple[MeshKey, ...]:
         with suppress(UsageError):  # The last keys are still the best guess.
-            ring.look()  # The keys may change while a client is running.
+            ring.reload()  # The keys may change while a client is running.
         return ring.keys
 
     def limits() -> "TransportSettings":
@@ -52,10 +52,10 @@ def open_mesh(settings: Settings, connect: str | None = None, environ: Mapping[s
         return TransportSettings(max_message_bytes=settings.limits.max_message_bytes)
 
     def dial(address: str) -> Link:
-        from meshflow.network.line import Line
+        from meshflow.network.client_connection import ClientConnection
 
         key, *others = keys()
-        return Line(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
+        return ClientConnection(new_node_id(random.SystemRandom()), key, address, limits(), others=others)
 
     def start_loop(members: Sequence[Member], max_out: int | None, names: Mapping[str, str]) -> "ClientLoop":
         from meshflow.session.connection.loop import ClientLoop

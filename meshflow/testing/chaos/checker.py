@@ -10,8 +10,8 @@ For every accepted run, and every other run in the store:
 4. No task began before the tasks that it follows had completed their work, or ended before the tasks that it waits for.
 5. An `at_most_once` task began at most once.
 
-A fault without evidence that it was applied proves nothing, so it is also a finding. If a game was interrupted, missing
-observations are no findings.
+A fault without evidence that it was applied proves nothing, so it is also a finding. If an experiment was interrupted,
+missing observations are no findings.
 """
 
 import math
@@ -44,7 +44,7 @@ COMPLETED, FAILED = "completed", "failed"
 ONCE_LOST = "it may run at most once"
 """The reason of a run that failed because such a task was lost."""
 
-_AFTERMATH_S = 10.0
+_GRACE_S = 10.0
 """The time after the end of a fault in which it may still cost an attempt, because nodes first declare each other dead,
 and then alive again."""
 
@@ -74,7 +74,7 @@ class Problem:
 
 
 @dataclass(frozen=True, slots=True)
-class _Hit:
+class _FaultWindow:
     """A fault, with its time."""
 
     nodes: tuple[str, ...]
@@ -91,9 +91,9 @@ class _Run:
     accepted_at: float
     """Infinity: the client never got an answer."""
     is_awaited: bool
-    """Whether the game had enough time to see its end."""
+    """Whether the experiment had enough time to see its end."""
     is_read: bool
-    """Whether the game had enough time to read its logs."""
+    """Whether the experiment had enough time to read its logs."""
     observed: list[Observed] = field(default_factory=list)
     started: dict[str, list[Started]] = field(default_factory=lambda: defaultdict(list))
     completed: dict[str, list[Completed]] = field(default_factory=lambda: defaultdict(list))
@@ -112,12 +112,12 @@ class _Run:
 
 def check(history: Sequence[Event]) -> list[Problem]:
     """All broken promises in this history, in the order of its runs."""
-    hits = _hits(history)
+    windows = _fault_windows(history)
     problems = [
         Problem(finding, run.submitted.round, run.id, text)
         for run in _runs(history)
         for finding, text in (
-            *_check_end(run, hits),
+            *_check_end(run, windows),
             *_check_logs(run),
             *_check_tasks(run),
             *_check_order(run),
@@ -134,11 +134,11 @@ def _runs(history: Iterable[Event]) -> list[_Run]:
     runs: dict[str, _Run] = {}
     for event in history:
         if isinstance(event, Accepted | Found) and event.run not in runs:
-            told = submitted[event.mark]
-            is_awaited = all(told.round != end.round for end in ends)
+            submission = submitted[event.mark]
+            is_awaited = all(submission.round != end.round for end in ends)
             is_read = is_awaited and all(event.run not in end.unread for end in ends)
             at = accepted_at.get(event.run, math.inf)
-            runs[event.run] = _Run(event.run, told, at, is_awaited, is_read)
+            runs[event.run] = _Run(event.run, submission, at, is_awaited, is_read)
     for event in history:
         match event:
             case Observed() if event.run in runs:
@@ -154,16 +154,16 @@ def _runs(history: Iterable[Event]) -> list[_Run]:
     return list(runs.values())
 
 
-Judged = tuple[Finding, str]
+Verdict = tuple[Finding, str]
 
 
-def _hits(history: Iterable[Event]) -> list[_Hit]:
+def _fault_windows(history: Iterable[Event]) -> list[_FaultWindow]:
     healed_at = {event.round: event.at for event in history if isinstance(event, Healed)}
     applied = [event for event in history if isinstance(event, Applied)]
-    return [_Hit(event.nodes, event.at, healed_at.get(event.round, math.inf)) for event in applied]
+    return [_FaultWindow(event.nodes, event.at, healed_at.get(event.round, math.inf)) for event in applied]
 
 
-def _check_end(run: _Run, hits: Sequence[_Hit]) -> Iterable[Judged]:
+def _check_end(run: _Run, windows: Sequence[_FaultWindow]) -> Iterable[Verdict]:
     if not run.observed:
         if run.is_awaited:
             yield Finding.LOST, "it was accepted, and nobody has seen it since"
@@ -176,15 +176,15 @@ def _check_end(run: _Run, hits: Sequence[_Hit]) -> Iterable[Judged]:
     if len(finals) > 1:
         yield Finding.DOUBLED, f"it was seen to end in several ways: {list(finals)}"
     if run.plan.once and last.state == FAILED and ONCE_LOST in last.reason:
-        if run.is_read and (doubt := _doubt_of_loss(run, hits)):
-            yield Finding.LOST, f"it is {FAILED}: {last.reason}; but {doubt}"
+        if run.is_read and (reason := _unexplained_loss(run, windows)):
+            yield Finding.LOST, f"it is {FAILED}: {last.reason}; but {reason}"
     elif last.state != COMPLETED:
         yield Finding.LOST, f"it is {last.state}: {last.reason or 'without a reason'}"
     if last.state == COMPLETED and last.answer != run.plan.answer:
         yield Finding.LOST, f"its answer is {last.answer!r:.200}, not {run.plan.answer!r:.200}"
 
 
-def _doubt_of_loss(run: _Run, hits: Iterable[_Hit]) -> str:
+def _unexplained_loss(run: _Run, windows: Iterable[_FaultWindow]) -> str:
     """The reason why no fault can have cost this run its `at_most_once` task; empty: a fault can."""
     failed = [
         (log, entry)
@@ -195,19 +195,19 @@ def _doubt_of_loss(run: _Run, hits: Iterable[_Hit]) -> str:
     if not failed:
         return "no such task has failed"
     log, end = failed[0]
-    handed = [(entry.task, entry.attempt) for entry in log if isinstance(entry, LoggedStart)]
-    if (end.task, end.attempt) not in handed:
+    dispatched = [(entry.task, entry.attempt) for entry in log if isinstance(entry, LoggedStart)]
+    if (end.task, end.attempt) not in dispatched:
         return f"attempt {end.attempt} of {end.task} was never handed out"
     nodes = dict.fromkeys([end.node, *(entry.node for entry in log if isinstance(entry, Claimed))])
     began_at = min((note.at for note in run.started[end.task]), default=-math.inf)
     ended_at = run.accepted_at + run.observed[-1].delay_s
-    for hit in hits:
-        if hit.began_at <= ended_at and began_at <= hit.ended_at + _AFTERMATH_S and nodes.keys() & set(hit.nodes):
+    for window in windows:
+        if window.began_at <= ended_at and began_at <= window.ended_at + _GRACE_S and nodes.keys() & set(window.nodes):
             return ""
     return f"no fault had hit {' or '.join(nodes)} at the time"
 
 
-def _check_logs(run: _Run) -> Iterable[Judged]:
+def _check_logs(run: _Run) -> Iterable[Verdict]:
     if not run.is_read and not run.logs:
         return
     for name, log in {run.id: [], **run.logs}.items():
@@ -225,9 +225,9 @@ def _check_logs(run: _Run) -> Iterable[Judged]:
             yield Finding.ORDER, f"the log of {name} is not in order"
 
 
-def _check_tasks(run: _Run) -> Iterable[Judged]:
+def _check_tasks(run: _Run) -> Iterable[Verdict]:
     logs = [entry for log in run.logs.values() for entry in log]
-    handed = {(entry.task, entry.attempt) for entry in logs if isinstance(entry, LoggedStart)}
+    dispatched = {(entry.task, entry.attempt) for entry in logs if isinstance(entry, LoggedStart)}
     ends = [entry for entry in logs if isinstance(entry, LoggedEnd)]
     last = Counter(entry.task for entry in ends if entry.is_last)
     for task, count in last.items():
@@ -239,7 +239,7 @@ def _check_tasks(run: _Run) -> Iterable[Judged]:
     for entry in ends:
         if entry.state != COMPLETED:
             continue
-        if (entry.task, entry.attempt) not in handed:
+        if (entry.task, entry.attempt) not in dispatched:
             yield Finding.ORDER, f"attempt {entry.attempt} of {entry.task} was never handed out, and has a result"
         if not run.completed[entry.task]:
             yield Finding.ORDER, f"{entry.task} has a recorded result, and never did its work"
@@ -253,7 +253,7 @@ def _check_tasks(run: _Run) -> Iterable[Judged]:
             yield Finding.DOUBLED, f"the run has tasks that nobody asked for: {', '.join(more)}"
 
 
-def _check_order(run: _Run) -> Iterable[Judged]:
+def _check_order(run: _Run) -> Iterable[Verdict]:
     done_at = {task: min(note.at for note in notes) for task, notes in run.completed.items() if notes}
     for task, before in run.plan.after.items():
         for note in run.started[task]:
@@ -267,7 +267,7 @@ def _check_order(run: _Run) -> Iterable[Judged]:
                 yield Finding.ORDER, f"{task} did not wait for {', '.join(early)}"
 
 
-def _check_once(run: _Run) -> Iterable[Judged]:
+def _check_once(run: _Run) -> Iterable[Verdict]:
     for task in run.plan.once:
         if len(run.started[task]) > 1:
             nodes = ", ".join(note.node for note in run.started[task])
@@ -276,7 +276,7 @@ def _check_once(run: _Run) -> Iterable[Judged]:
 
 def _check_faults(history: Iterable[Event]) -> Iterable[Problem]:
     proofs: dict[int, list[Proved]] = defaultdict(list)
-    unplayed = [event.round for event in history if isinstance(event, BrokenOff)]
+    incomplete = [event.round for event in history if isinstance(event, BrokenOff)]
     for event in history:
         if isinstance(event, Proved):
             proofs[event.round].append(event)
@@ -284,6 +284,6 @@ def _check_faults(history: Iterable[Event]) -> Iterable[Problem]:
         if isinstance(event, Applied):
             found = proofs[event.round]
             failed = [proof.text for proof in found if not proof.is_applied]
-            if failed or not (found or event.round in unplayed):
+            if failed or not (found or event.round in incomplete):
                 text = "; ".join(failed) or "nothing shows that it was applied"
                 yield Problem(Finding.UNPROVED, event.round, "", f"{event.fault} of {event.victim}: {text}")

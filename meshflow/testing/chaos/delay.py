@@ -48,7 +48,7 @@ class Delay:
             ChaosFailed: `ip` failed.
         """
         self._cable, self._switch = cable, switch
-        # Without ARP, so that the game does not answer at an open end for its own address at the switch.
+        # Without ARP, so that the experiment does not answer at an open end for its own address at the switch.
         run("ip", "link", "add", _PLUG, "type", "veth", "peer", "name", _END)
         run("ip", "link", "set", _END, "arp", "off", "up")
         run("ip", "link", "set", cable, "nomaster", "arp", "off")
@@ -57,7 +57,7 @@ class Delay:
         run("ip", "link", "set", _PLUG, "master", switch, "up")
         self._rng = random.Random(seed)
         self._over, self._until_close = socket.socketpair()
-        self._thread = threading.Thread(target=self._carry, name="delay", daemon=True)
+        self._thread = threading.Thread(target=self._relay, name="delay", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
@@ -73,7 +73,7 @@ class Delay:
         run("ip", "link", "del", _PLUG)
         run("ip", "link", "set", self._cable, "master", self._switch, "arp", "on")
 
-    def _carry(self) -> None:
+    def _relay(self) -> None:
         held: deque[tuple[float, socket.socket, bytes]] = deque()
         while True:
             wait_s = max(held[0][0] - time.monotonic(), 0.0) if held else None

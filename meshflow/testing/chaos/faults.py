@@ -59,7 +59,7 @@ Proof = tuple[bool, str]
 
 
 @dataclass(frozen=True, slots=True)
-class Injury:
+class ActiveFault:
     """A fault that was applied."""
 
     nodes: tuple[str, ...]
@@ -76,7 +76,7 @@ def impossible(*, in_sandbox: bool) -> dict[Fault, str]:
     return skipped | {Fault.DISK_FULL: "the nodes have no disks of their own"}
 
 
-def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], object]) -> Injury:
+def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], object]) -> ActiveFault:
     """Apply a fault to these hosts. `choice` determines the open details of the fault; `probe` reads from the file of
     the store.
 
@@ -86,7 +86,7 @@ def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], 
     names = tuple(host.name for host in hosts)
     match fault:
         case Fault.NONE:
-            return Injury((), lambda: (True, "nothing was done"), lambda: None)
+            return ActiveFault((), lambda: (True, "nothing was done"), lambda: None)
         case Fault.KILL | Fault.KILL_ALL:
             prove, heal = _kill(hosts)
         case Fault.PAUSE:
@@ -102,14 +102,14 @@ def apply(fault: Fault, hosts: Sequence[Host], choice: int, probe: Callable[[], 
         case Fault.LINK_DOWN:
             prove, heal = _link_down(hosts[0])
         case Fault.SLOW_LINK:
-            prove, heal = _narrow(hosts[0])
+            prove, heal = _throttle(hosts[0])
         case Fault.DELAY:
             prove, heal = _delay(hosts[0], choice)
         case Fault.OUTAGE:
             prove, heal = _outage(hosts[0], probe)
         case Fault.DISK_FULL:
             prove, heal = _fill(hosts[0])
-    return Injury(names, prove, heal)
+    return ActiveFault(names, prove, heal)
 
 
 _Pair = tuple[Callable[[], Proof], Callable[[], object]]
@@ -150,7 +150,7 @@ def _slow(host: Host) -> _Pair:
     is_over = threading.Event()
     seen: list[str] = []
 
-    def take_turns() -> None:
+    def alternate() -> None:
         while not is_over.is_set():
             host.signal_all(signal.SIGSTOP)
             is_over.wait(_STOPPED_S)
@@ -158,12 +158,12 @@ def _slow(host: Host) -> _Pair:
             host.signal_all(signal.SIGCONT)
             is_over.wait(_RUNNING_S)
 
-    thread = threading.Thread(target=take_turns, name="slow", daemon=True)
+    thread = threading.Thread(target=alternate, name="slow", daemon=True)
     thread.start()
 
     def prove() -> Proof:
         count = seen.count("T")
-        return count > 1, f"process {host.pid} was in state T at {count} of {len(seen)} looks"
+        return count > 1, f"process {host.pid} was in state T at {count} of {len(seen)} checks"
 
     def heal() -> None:
         is_over.set()
@@ -193,14 +193,14 @@ def _drop(host: Host, directions: Sequence[str], condition: str) -> _Pair:
             rule["chain"]: part["counter"]["packets"] for rule in rules for part in rule["expr"] if "counter" in part
         }
         # With few packets, it may happen that none is lost in one direction.
-        is_there = any(counts.values()) if condition else len(counts) == len(directions) and all(counts.values())
-        return is_there, f"packets dropped by {host.name}: {counts}"
+        is_applied = any(counts.values()) if condition else len(counts) == len(directions) and all(counts.values())
+        return is_applied, f"packets dropped by {host.name}: {counts}"
 
     return prove, lambda: run(*host.prefix, "nft", "delete", "table", "inet", _TABLE)
 
 
 def _send_probes(host: Host) -> None:
-    """Send packets between the host and the game, in both directions, so that there are some to drop."""
+    """Send packets between the host and the experiment, in both directions, so that there are some to drop."""
     run(*host.prefix, sys.executable, "-c", _PROBE, SWITCH, text="")
     run(sys.executable, "-c", _PROBE, host.address.partition(":")[0], text="")
 
@@ -215,7 +215,7 @@ def _link_down(host: Host) -> _Pair:
     return prove, lambda: run("ip", "-n", host.name, "link", "set", INTERFACE, "up")
 
 
-def _narrow(host: Host) -> _Pair:
+def _throttle(host: Host) -> _Pair:
     run("tc", "-n", host.name, "qdisc", "add", "dev", INTERFACE, "root", "tbf", *_PIPE)
 
     def prove() -> Proof:
@@ -232,15 +232,17 @@ def _delay(host: Host, seed: int) -> _Pair:
 
     def prove() -> Proof:
         now_s = round_trip_s(host)
-        text = f"from the game to {host.name} and back: {1000 * before_s:.1f} ms before, {1000 * now_s:.1f} ms now"
+        text = (
+            f"from the experiment to {host.name} and back: {1000 * before_s:.1f} ms before, {1000 * now_s:.1f} ms now"
+        )
         return before_s < 2 * HELD_S[0] <= now_s < math.inf, text
 
     return prove, delay.close
 
 
 def round_trip_s(host: Host) -> float:
-    """The time for a packet from the game to this host and back. It is the shortest of several measurements, because a
-    busy machine adds to them. Infinity: there was no answer."""
+    """The time for a packet from the experiment to this host and back. It is the shortest of several measurements,
+    because a busy machine adds to them. Infinity: there was no answer."""
     return min(_refused_after_s(host) for _ in range(5))
 
 

@@ -165,7 +165,7 @@ class Healed:
 
 @dataclass(frozen=True, slots=True)
 class BrokenOff:
-    """The game could not continue. This says nothing about the mesh."""
+    """The experiment could not continue. This says nothing about the mesh."""
 
     at: float
     round: int

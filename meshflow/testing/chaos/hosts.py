@@ -1,11 +1,11 @@
-"""The hosts of a game, with a node on each, and the start of their programs.
+"""The hosts of an experiment, with a node on each, and the start of their programs.
 
 In a sandbox, every host is a network namespace, with an interface `e0` to a switch and a small disk of its own; the
-game itself is connected to the switch. Without a sandbox, a host is a set of folders, and all share the loopback
+experiment itself is connected to the switch. Without a sandbox, a host is a set of folders, and all share the loopback
 interface.
 
-A node holds the other end of a pipe of this process (`--until-eof`), so it ends with the game. Signals are sent only to
-processes that were started here, by their ids.
+A node holds the other end of a pipe of this process (`--until-eof`), so it ends with the experiment. Signals are sent
+only to processes that were started here, by their ids.
 """
 
 import os
@@ -27,7 +27,7 @@ INTERFACE = "e0"
 """The name of a host's interface."""
 
 SWITCH = "10.213.88.254"
-"""The address of the game in the network of the sandbox."""
+"""The address of the experiment in the network of the sandbox."""
 
 BRIDGE = "switch"
 """The interface of the switch."""
@@ -36,7 +36,7 @@ _BRIDGE_MAC = "02:00:00:00:00:01"
 """A fixed address, so that it does not change with the connected interfaces."""
 
 _PORT = 7411
-_NEVER_GIVEN = (20_000, 32_000)
+_RESERVED_PORTS = (20_000, 32_000)
 """Ports below the range from which Linux chooses free ports."""
 
 _READY_S = 30.0
@@ -49,7 +49,7 @@ _PACKAGE = Path(__file__).parents[3]
 
 
 class ChaosFailed(UsageError):
-    """The game itself could not go on: a program failed, or a node did not start."""
+    """The experiment itself could not go on: a program failed, or a node did not start."""
 
 
 @dataclass(slots=True)
@@ -200,9 +200,9 @@ class Hosts:
         address = f"10.213.88.{number + 1}:{_PORT}" if self.in_sandbox else f"127.0.0.1:{free_port()}"
         log = self._folder / f"{name}.log"
         host = Host(name, queues, slots, home, log, address, self.in_sandbox)
-        kept = {key: value for key, value in os.environ.items() if not key.startswith(("MESHFLOW_", "LIGHTFLOW_"))}
+        inherited = {key: value for key, value in os.environ.items() if not key.startswith(("MESHFLOW_", "LIGHTFLOW_"))}
         host.environment = {
-            **kept,
+            **inherited,
             "PYTHONPATH": str(_PACKAGE),
             "HOME": str(home / "home"),
             "TMPDIR": str(home / "tmp"),
@@ -265,6 +265,6 @@ def free_port() -> int:
     """An unused port of this host outside the range from which the system chooses ports. So it remains free for a node
     that starts later, or again."""
     while True:
-        port = random.randrange(*_NEVER_GIVEN)
+        port = random.randrange(*_RESERVED_PORTS)
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
             return port

@@ -1,4 +1,4 @@
-"""The result of a game: a row for each cell, with the problems."""
+"""The result of an experiment: a row for each cell, with the problems."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence

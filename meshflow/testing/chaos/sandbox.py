@@ -1,4 +1,4 @@
-"""A sandbox for a game: with root's rights, the process enters namespaces that no other process can access.
+"""A sandbox for an experiment: with root's rights, the process enters namespaces that no other process can access.
 
 The kernel ends all processes, mounts and networks of the sandbox with its first process, however this process ends. So
 nothing remains even after SIGKILL, and nothing outside the sandbox is affected.
@@ -29,7 +29,7 @@ _NETWORKS = "/run/netns"
 """The folder in which `ip netns` keeps networks with a name."""
 
 
-def why_not() -> str:
+def unavailable_reason() -> str:
     """The reason why a sandbox is impossible here; empty: it is possible."""
     if os.geteuid() != 0:
         return "not run as root"

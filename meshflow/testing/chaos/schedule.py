@@ -3,7 +3,7 @@
 Invariants:
 1. The same seed and the same choice of faults and victims give the same rounds.
 2. The n-th visit of a cell (fault, victim) depends only on the seed, the cell and n. So a cell that failed in a long
-   game can be played separately, with the same seed.
+   experiment can be played separately, with the same seed.
 3. Every chosen cell is visited before any cell is visited again.
 """
 
@@ -102,7 +102,7 @@ class Round:
     fault: Fault
     victim: Victim
     visit: int
-    """The number of visits of this cell in this game, including this one; it starts at 1."""
+    """The number of visits of this cell in this experiment, including this one; it starts at 1."""
     lead_s: float
     """The time from the submission of the runs to the fault."""
     hold_s: float
@@ -118,7 +118,7 @@ class Round:
 def cells(
     faults: Sequence[Fault] = (), victims: Sequence[Victim] = (), skipped: Sequence[Fault] = ()
 ) -> list[tuple[Fault, Victim]]:
-    """The cells of a game. If `faults` or `victims` is empty, all are used. `skipped` are the faults that are
+    """The cells of an experiment. If `faults` or `victims` is empty, all are used. `skipped` are the faults that are
     impossible here."""
     return [
         (fault, victim)

@@ -28,7 +28,7 @@ silent node is declared dead."""
 
 _LONG_SHARE = 0.08
 
-_PATIENCE_S = 90.0
+_RETRY_S = 90.0
 """The time for which tasks wait for the store, as a task of a user might: longer than any fault."""
 
 _PAUSE_S = 0.25
@@ -55,18 +55,18 @@ def noted(step: Step) -> Step:
     return run
 
 
-def patiently(ask: Callable[[], T], away: tuple[type[Exception], ...] = (StoreUnavailable,)) -> T:
-    """The result of `ask`, which is repeated while it raises one of the errors `away`, because the store is
+def with_retries(ask: Callable[[], T], errors: tuple[type[Exception], ...] = (StoreUnavailable,)) -> T:
+    """The result of `ask`, which is repeated while it raises one of the errors `errors`, because the store is
     unavailable.
 
     Raises:
-        StoreUnavailable, or another error in `away`: the store is unavailable for longer than any fault.
+        StoreUnavailable, or another error in `errors`: the store is unavailable for longer than any fault.
     """
-    until = time.monotonic() + _PATIENCE_S
+    until = time.monotonic() + _RETRY_S
     while True:
         try:
             return ask()
-        except away:
+        except errors:
             if time.monotonic() > until:
                 raise
             time.sleep(_PAUSE_S)
@@ -74,12 +74,12 @@ def patiently(ask: Callable[[], T], away: tuple[type[Exception], ...] = (StoreUn
 
 def seed_of(store: DataStoreDocument) -> int:
     """The argument of the run."""
-    return int(patiently(lambda: store.get("seed")))
+    return int(with_retries(lambda: store.get("seed")))
 
 
 def answer(store: DataStoreDocument, value: object) -> None:
     """Store the answer of the run."""
-    patiently(lambda: store.set("answer", str(value)))
+    with_retries(lambda: store.set("answer", str(value)))
 
 
 def append(path: Path, line: str) -> None:

@@ -24,7 +24,7 @@ WORKFLOWS = Path(__file__).parent / "workflows"
 
 
 class Submitter:
-    """The process of the client, from the view of the game. A thread adds the result of each submission to
+    """The process of the client, from the view of the experiment. A thread adds the result of each submission to
     `history`."""
 
     def __init__(self, host: Host, joins: Sequence[str], log: Path, history: list[Event]) -> None:
@@ -91,12 +91,12 @@ class Submitter:
             for line in lines:
                 if not line.endswith("\n"):
                     break  # The process died while it wrote.
-                said = json.loads(line)
+                reply = json.loads(line)
                 at = time.monotonic()
-                if "run" in said:
-                    self._end(Accepted(at, said["mark"], said["run"]))
+                if "run" in reply:
+                    self._end(Accepted(at, reply["mark"], reply["run"]))
                 else:
-                    self._end(Refused(at, said["mark"], said["error"]))
+                    self._end(Refused(at, reply["mark"], reply["error"]))
         with self._lock:
             left = list(self._waiting)
         for mark in left:
@@ -112,15 +112,15 @@ def main() -> None:
     """Submit the runs that stdin lists."""
     client: Client | None = None
     for line in sys.stdin:
-        asked = json.loads(line)
-        said = {"mark": asked["mark"]}
+        request = json.loads(line)
+        reply = {"mark": request["mark"]}
         try:
             client = client or Client()
-            arguments = {"seed": asked["seed"], "mark": asked["mark"]}
-            said["run"] = client.submit(WORKFLOWS / f"{asked['kind']}.py", arguments, keep_data=True).id
+            arguments = {"seed": request["seed"], "mark": request["mark"]}
+            reply["run"] = client.submit(WORKFLOWS / f"{request['kind']}.py", arguments, keep_data=True).id
         except MeshflowError as problem:
-            said["error"] = f"{type(problem).__name__}: {problem}"
-        print(json.dumps(said), flush=True)
+            reply["error"] = f"{type(problem).__name__}: {problem}"
+        print(json.dumps(reply), flush=True)
 
 
 if __name__ == "__main__":

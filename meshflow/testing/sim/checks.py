@@ -15,11 +15,6 @@
 11. Results that a retry has reused are not computed again, and all other checks apply to the rest.
 12. After the end of all runs the mesh is quiet: no node manages, stores or sends anything that belongs to runs.
 13. No node keeps a large value of a run that has ended, even if the message to remove it was lost.
-
-A dag with the instances that its log has for its mapped tasks: a second implementation of this rule, for the checks.
-
-Instances are tasks that follow the mapped task. They do not get its result, and have its children. If the task has
-followed a parent, it has no edges from this parent, and each instance has one from the parent's instance.
 """
 
 import math
@@ -52,49 +47,6 @@ from meshflow.testing.sim.expected import program_of
 from meshflow.testing.sim.violation import require
 from meshflow.testing.sim.world import Execution
 
-
-@dataclass(frozen=True, slots=True)
-class Expanded:
-    """A dag with instances as ordinary tasks."""
-
-    definition: DagDefinition
-    rows: dict[int, bytes]
-    """The input of each instance. It comes before all other inputs."""
-    mapped: dict[int, int]
-    """The mapped task of each instance."""
-
-
-def expand(
-    definition: DagDefinition, entries: Iterable[Entry], content: Callable[[Value], bytes] = lambda value: value.inline
-) -> Expanded:
-    """The dag with all instances that `entries` add, numbered in the order of their entries."""
-    spec = definition.spec
-    tasks, edges = list(spec.tasks), list(spec.edges)
-    rows: dict[int, bytes] = {}
-    mapped: dict[int, int] = {}
-    for entry in entries:
-        if not isinstance(entry, TaskStarted | TaskEnded) or not entry.attempt or tasks[entry.task].splits is None:
-            continue
-        task, children = tasks[entry.task], [edge.child for edge in edges if edge.parent == entry.task]
-        parents = [edge.parent for edge in edges if edge.child == entry.task]
-        followed = [[each for each in mapped if mapped[each] == parent] for parent in sorted(set(mapped.values()))]
-        followed = [each for each in followed if tasks[mapped[each[0]]].name in task.follows]
-        if followed:
-            gone = {each for instances in followed for each in (mapped[instances[0]], *instances)}
-            edges = [edge for edge in edges if edge.child != entry.task or edge.parent not in gone]
-            tasks[entry.task] = task._replace(force_run=True)  # One of these instances has selected it.
-        for index, row in enumerate(entry.rows or () if isinstance(entry, TaskEnded) else ()):
-            instance = len(tasks)
-            tasks.append(task._replace(name=f"{task.name}[{index}]", splits=None))
-            rows[instance], mapped[instance] = content(row), entry.task
-            shared = [each for each in parents if tasks[mapped.get(each, each)].name not in (task.splits or ())]
-            edges += [Edge(instances[index], instance, "element") for instances in followed]
-            edges += [Edge(parent, instance) for parent in shared] + [Edge(instance, child) for child in children]
-    edges.sort(key=lambda edge: (edge.slot is None, mapped.get(edge.parent, edge.parent)))
-    split = [each if each.splits is None else each._replace(at_most_once=False, retries=0) for each in tasks]
-    return Expanded(replace(definition, spec=replace(spec, tasks=tuple(split), edges=tuple(edges))), rows, mapped)
-
-
 _MEMBERSHIP = tuple(kind.__name__ for kind in MembershipMessage.__args__)
 _CLOCK_ERROR_S = 1e-6
 """The tolerance for wall-clock times, which are rounded more than virtual time."""
@@ -123,17 +75,17 @@ def check_views(cluster: Cluster) -> None:
     """
     alive = sorted(cluster.alive())
     for node in alive:
-        seen = members_seen(cluster, node)
+        seen = alive_in_view(cluster, node)
         require(seen == alive, f"node {node} sees {seen}, but alive are {alive}")
 
 
 def are_views_equal(cluster: Cluster) -> bool:
     """Whether `check_views` would pass."""
     alive = sorted(cluster.alive())
-    return all(members_seen(cluster, node) == alive for node in alive)
+    return all(alive_in_view(cluster, node) == alive for node in alive)
 
 
-def members_seen(cluster: Cluster, node: NodeId) -> list[NodeId]:
+def alive_in_view(cluster: Cluster, node: NodeId) -> list[NodeId]:
     """The members that a node regards as alive, including itself, sorted."""
     members = cluster.nodes[node].core.membership.members.values()
     return sorted(member.id for member in members if member.status in (Status.ALIVE, Status.SUSPECT))
@@ -281,3 +233,49 @@ def _check_claims(cluster: Cluster) -> None:
             other = owners.setdefault((event.run, event.epoch), node)
             require(other == node, f"run {event.run} has two owners in epoch {event.epoch}: {other} and {node}")
             require(workflow_of(event.run) in cluster.accepted, f"run {event.run} was claimed, but never submitted")
+
+
+@dataclass(frozen=True, slots=True)
+class Expanded:
+    """A dag with the instances of its mapped tasks as ordinary tasks: a second implementation of this rule.
+
+    Instances follow the mapped task. They do not get its result, and have its children. If the task has followed a
+    parent, it has no edges from this parent, and each instance has one from the parent's instance.
+    """
+
+    definition: DagDefinition
+    rows: dict[int, bytes]
+    """The input of each instance. It comes before all other inputs."""
+    mapped: dict[int, int]
+    """The mapped task of each instance."""
+
+
+def expand(
+    definition: DagDefinition, entries: Iterable[Entry], content: Callable[[Value], bytes] = lambda value: value.inline
+) -> Expanded:
+    """The dag with all instances that `entries` add, numbered in the order of their entries."""
+    spec = definition.spec
+    tasks, edges = list(spec.tasks), list(spec.edges)
+    rows: dict[int, bytes] = {}
+    mapped: dict[int, int] = {}
+    for entry in entries:
+        if not isinstance(entry, TaskStarted | TaskEnded) or not entry.attempt or tasks[entry.task].splits is None:
+            continue
+        task, children = tasks[entry.task], [edge.child for edge in edges if edge.parent == entry.task]
+        parents = [edge.parent for edge in edges if edge.child == entry.task]
+        followed = [[each for each in mapped if mapped[each] == parent] for parent in sorted(set(mapped.values()))]
+        followed = [each for each in followed if tasks[mapped[each[0]]].name in task.follows]
+        if followed:
+            replaced = {each for instances in followed for each in (mapped[instances[0]], *instances)}
+            edges = [edge for edge in edges if edge.child != entry.task or edge.parent not in replaced]
+            tasks[entry.task] = task._replace(force_run=True)  # One of these instances has selected it.
+        for index, row in enumerate(entry.rows or () if isinstance(entry, TaskEnded) else ()):
+            instance = len(tasks)
+            tasks.append(task._replace(name=f"{task.name}[{index}]", splits=None))
+            rows[instance], mapped[instance] = content(row), entry.task
+            shared = [each for each in parents if tasks[mapped.get(each, each)].name not in (task.splits or ())]
+            edges += [Edge(instances[index], instance, "element") for instances in followed]
+            edges += [Edge(parent, instance) for parent in shared] + [Edge(instance, child) for child in children]
+    edges.sort(key=lambda edge: (edge.slot is None, mapped.get(edge.parent, edge.parent)))
+    split = [each if each.splits is None else each._replace(at_most_once=False, retries=0) for each in tasks]
+    return Expanded(replace(definition, spec=replace(spec, tasks=tuple(split), edges=tuple(edges))), rows, mapped)

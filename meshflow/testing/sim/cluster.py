@@ -28,8 +28,8 @@ from meshflow.protocol.records import RunRecord, Schedule, Stop
 from meshflow.protocol.requests import AskStop, CreateRun, GetBlob, ListRuns, LoadRun, PutBlob
 from meshflow.store.base import Store, perform_steps
 from meshflow.store.memory import MemoryStore
-from meshflow.testing.sim.commits import StoreTrouble
-from meshflow.testing.sim.programs import mended
+from meshflow.testing.sim.commits import StoreFaults
+from meshflow.testing.sim.programs import without_failures
 from meshflow.testing.sim.shell import Shell
 from meshflow.testing.sim.world import World
 from meshflow.version import BUILD
@@ -39,7 +39,7 @@ _CLIENT = NodeId("c11e47c11e47c11e")
 WALL_OFFSET_S = 1_700_000_000.0
 """The wall-clock time at the beginning of virtual time."""
 
-_PATIENCE_S = 0.1
+_RESEND_S = 0.1
 """The seconds after which a client repeats a request."""
 
 QUEUES = ("workflow", "dag", "task")
@@ -61,12 +61,12 @@ class Cluster:
         self.world = world or World(seed, store if store is not None else MemoryStore())
         self.rng = self.world.rng
         self.network = self.world.network
-        self.store_trouble = StoreTrouble()
+        self.store_faults = StoreFaults()
         self.nodes: dict[NodeId, Shell] = {}
         """All nodes that have ever existed, in the order of their starts."""
         self.accepted: list[RunId] = []
         """The submitted runs."""
-        self.handing: dict[RunId, None] = {}
+        self.submitting: dict[RunId, None] = {}
         """The runs that clients are submitting."""
         self.retries: dict[RunId, RunId] = {}
         """`{run: the run that it retries}`."""
@@ -103,7 +103,7 @@ class Cluster:
     def start(self, core: Node, seeds: Sequence[str]) -> None:
         """Start a node that the caller has created. `seeds` are the addresses to join."""
         core.wall.offset_s = WALL_OFFSET_S
-        self.nodes[core.id] = Shell(self.world, self.store_trouble, core, seeds)
+        self.nodes[core.id] = Shell(self.world, self.store_faults, core, seeds)
 
     def kill(self, node: NodeId, with_host: bool = False) -> None:
         """End a node and its tasks without a message. Its host closes its connections, and its peers notice this soon;
@@ -143,27 +143,27 @@ class Cluster:
         self._hint(record.run)
         return record.run
 
-    def hand_over(
+    def submit_via_node(
         self, spec: WorkflowSpec, dags: Sequence[DagDefinition], then: Callable[[RunId], None] = lambda _: None
     ) -> None:
         """Ask a node to create the run, as clients do. `then` is called with the run. If a node does not create it, the
         client asks another one."""
         record, blobs = self._new_record(spec), _blobs(spec, dags)
         ask = StoreAsk(1, (CreateRun(record, blobs, {"meta": {}, "data": {}}),))
-        self.handing[record.run] = None
+        self.submitting[record.run] = None
 
-        def hand() -> None:
+        def attempt() -> None:
             if self.world.store.perform([LoadRun(record.run)]) != [None]:
-                del self.handing[record.run]
+                del self.submitting[record.run]
                 self.accepted.append(record.run)
                 self._hint(record.run)
                 then(record.run)
                 return
             if alive := self.alive():
                 self.world.send(_CLIENT, self.rng.choice(alive), ask)
-            self.world.clock.after(_PATIENCE_S, hand)
+            self.world.clock.after(_RESEND_S, attempt)
 
-        hand()
+        attempt()
 
     def schedule(self, spec: WorkflowSpec, dags: Sequence[DagDefinition], schedule: Schedule) -> RunId:
         """Store a schedule for runs of a workflow, as the client does."""
@@ -192,7 +192,9 @@ class Cluster:
         for key in [f"dag/{dag}" for dag in wire.decode(WorkflowSpec, spec).dags]:
             (blob,) = self.world.store.perform([GetBlob(new, key)])
             assert isinstance(blob, bytes)
-            self.world.store.perform([PutBlob(new, key, wire.encode(mended(wire.decode(DagDefinition, blob))))])
+            self.world.store.perform(
+                [PutBlob(new, key, wire.encode(without_failures(wire.decode(DagDefinition, blob))))]
+            )
         self.retries[new] = run
         self.accepted.append(new)
         self._hint(new)
@@ -226,7 +228,7 @@ class Cluster:
         """Let time pass until all runs and their dag runs have ended. Returns False if one has not ended within
         `seconds`."""
         return self.run(
-            seconds, lambda: not self.handing and self.world.store.perform([ListRuns(is_open=True)]) == [()]
+            seconds, lambda: not self.submitting and self.world.store.perform([ListRuns(is_open=True)]) == [()]
         )
 
 

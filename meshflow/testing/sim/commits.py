@@ -17,8 +17,8 @@ from meshflow.errors import StoreUnavailable
 from meshflow.ids import NodeId
 from meshflow.protocol.effects import Ask
 from meshflow.protocol.requests import Request
-from meshflow.store.base import continued
-from meshflow.testing.sim.world import Life, World
+from meshflow.store.base import perform_with_follow_ups
+from meshflow.testing.sim.world import Lifecycle, World
 
 _RETRY_S = 0.1
 """Seconds after which a commit without an answer is sent again."""
@@ -28,7 +28,7 @@ Reply = Callable[[Sequence[object]], None]
 
 
 @dataclass(slots=True)
-class StoreTrouble:
+class StoreFaults:
     """The faults of the store. Shares are between 0 and 1."""
 
     delay_s: float = 0.002
@@ -38,14 +38,14 @@ class StoreTrouble:
     stragglers: float = 0.0
     """The share of commits that reach the store up to `straggle_s` late."""
     straggle_s: float = 2.0
-    is_away: bool = False
+    is_down: bool = False
     cut_off: dict[NodeId, None] = field(default_factory=dict)
     """Nodes that cannot reach the store."""
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """End all faults."""
         self.reply_loss = self.stragglers = 0.0
-        self.is_away = False
+        self.is_down = False
         self.cut_off.clear()
 
 
@@ -55,13 +55,13 @@ class Commits:
     def __init__(
         self,
         world: World,
-        trouble: StoreTrouble,
+        faults: StoreFaults,
         node: NodeId,
-        life: Life,
+        life: Lifecycle,
         answered: Callable[[Ask, Sequence[object]], None],
     ) -> None:
         self._world = world
-        self._trouble = trouble
+        self._faults = faults
         self._node = node
         self._life = life
         self._answered = answered
@@ -91,55 +91,55 @@ class Commits:
             return
         self._is_busy = True
         asks, self._asks = self._asks, []
-        self._after(0.5, lambda: self._life.do(lambda: self._leave(asks)))
+        self._after(0.5, lambda: self._life.do(lambda: self._send(asks)))
 
     def _after(self, share: float, action: Callable[[], None]) -> None:
         """Call `action` after about this share of the time of a commit."""
-        self._world.clock.after(share * self._trouble.delay_s * self._world.rng.uniform(0.5, 1.5), action)
+        self._world.clock.after(share * self._faults.delay_s * self._world.rng.uniform(0.5, 1.5), action)
 
-    def _again(self, asks: list[Ask]) -> None:
-        self._world.clock.after(_RETRY_S, lambda: self._life.do(lambda: self._leave(asks)))
+    def _retry(self, asks: list[Ask]) -> None:
+        self._world.clock.after(_RETRY_S, lambda: self._life.do(lambda: self._send(asks)))
 
-    def _leave(self, asks: list[Ask]) -> None:
-        if self._trouble.stragglers and self._world.rng.random() < self._trouble.stragglers:
-            self._world.clock.after(self._world.rng.uniform(0.0, self._trouble.straggle_s), lambda: self._reach(asks))
+    def _send(self, asks: list[Ask]) -> None:
+        if self._faults.stragglers and self._world.rng.random() < self._faults.stragglers:
+            self._world.clock.after(self._world.rng.uniform(0.0, self._faults.straggle_s), lambda: self._arrive(asks))
         else:
-            self._after(0.25, lambda: self._reach(asks))
+            self._after(0.25, lambda: self._arrive(asks))
 
-    def _reach(self, asks: list[Ask]) -> None:
-        trouble, rng = self._trouble, self._world.rng
-        if trouble.is_away or self._node in trouble.cut_off:
-            self._again(asks)
+    def _arrive(self, asks: list[Ask]) -> None:
+        faults, rng = self._faults, self._world.rng
+        if faults.is_down or self._node in faults.cut_off:
+            self._retry(asks)
             return
         requests: list[Request] = [request for ask in asks for request in ask.requests]
-        if trouble.reply_loss and rng.random() < trouble.reply_loss:
+        if faults.reply_loss and rng.random() < faults.reply_loss:
             applied_count = len(requests) if rng.random() < 0.5 else rng.randrange(len(requests))
             if applied_count < len(requests):
                 self._world.store.perform(requests[:applied_count])
             else:
                 for ask in asks:
                     self._perform(ask)
-            self._again(asks)
+            self._retry(asks)
             return
         try:
             answers = [self._perform(ask) for ask in asks]
         except StoreUnavailable:
-            self._again(asks)
+            self._retry(asks)
             return
-        self._after(0.25, lambda: self._life.do(lambda: self._tell(asks, answers)))
+        self._after(0.25, lambda: self._life.do(lambda: self._reply(asks, answers)))
 
     def _perform(self, ask: Ask) -> list[object]:
         """Perform an Ask. Some stores go on with the requests that follow it, and some do not."""
         store = self._world.store
         if ask.then and ask.token % 3:
-            return continued(lambda request: store.perform([request])[0], ask.requests, ask.then)
+            return perform_with_follow_ups(lambda request: store.perform([request])[0], ask.requests, ask.then)
         return store.perform(ask.requests)
 
-    def _tell(self, asks: list[Ask], answers: list[list[object]]) -> None:
+    def _reply(self, asks: list[Ask], answers: list[list[object]]) -> None:
         self._is_busy = False
-        for ask, mine in zip(asks, answers, strict=True):
+        for ask, own_answers in zip(asks, answers, strict=True):
             if ask.token in self._replies:
-                self._replies[ask.token](mine)
+                self._replies[ask.token](own_answers)
             else:
-                self._answered(ask, mine)
+                self._answered(ask, own_answers)
         self._begin()

@@ -90,8 +90,8 @@ def _check_order(history: DagHistory) -> dict[int, TaskEnded]:
             require(not early, f"{run}: {history.name(entry.task)!r} started before {early} ended")
         if isinstance(entry, ValuesLost):
             for task in entry.tasks:
-                made = (ends[task].value, *(ends[task].rows or ends[task].new_rows or ())) if task in ends else ()
-                require(any(value.holder for value in made), f"{run}: {history.name(task)!r} lost no value")
+                values = (ends[task].value, *(ends[task].rows or ends[task].new_rows or ())) if task in ends else ()
+                require(any(value.holder for value in values), f"{run}: {history.name(task)!r} lost no value")
                 del ends[task]
         if isinstance(entry, TaskEnded) and not entry.retry:
             require(entry.task not in ends, f"{run}: {history.name(entry.task)!r} has two recorded ends")
@@ -129,34 +129,38 @@ def _check_results(history: DagHistory, ends: dict[int, TaskEnded]) -> None:
         result = result_of(history.name(task), ([history.rows[task]] if task in history.rows else []) + inputs)
         is_right = history.content(end.value) == result
         require(is_right, f"{history.run}: the result of {history.name(task)!r} is not that of its inputs")
-        made = end.new_rows or end.rows
-        rows = None if made is None else tuple(map(history.content, made))
+        values = end.new_rows or end.rows
+        rows = None if values is None else tuple(map(history.content, values))
         is_split = rows == program_of(history.definition, task).split(result) or history.state is not State.COMPLETED
         require(is_split, f"{history.run}: the rows of {history.name(task)!r} are not those of its result: {rows}")
 
 
 def _check_executions(history: DagHistory, task: int, end: TaskEnded) -> None:
     """Each recorded end has happened, and only once if the task may run at most once."""
-    run, name, mine = history.run, history.name(task), history.of(task)
+    run, name, executions = history.run, history.name(task), history.of(task)
     if task in history.reused():
-        again = [each for each in history.executions if each.attempt.task == task]
-        require(not again, f"{run}: {name!r} had ended in the run that is retried, and ran again: {again}")
+        repeated = [each for each in history.executions if each.attempt.task == task]
+        require(not repeated, f"{run}: {name!r} had ended in the run that is retried, and ran again: {repeated}")
     if history.definition.spec.tasks[task].at_most_once:
-        require(len(mine) <= 1, f"{run}: {name!r} may run at most once and ran {len(mine)} times")
+        require(len(executions) <= 1, f"{run}: {name!r} may run at most once and ran {len(executions)} times")
     if end.state is State.COMPLETED:
-        done = [each for each in mine if each.ended_at == end.ended_at and each.attempt.attempt == end.attempt]
+        done = [each for each in executions if each.ended_at == end.ended_at and each.attempt.attempt == end.attempt]
         require(bool(done), f"{run}: {name!r} is completed, but that attempt was never executed to its end")
-        others = [each for each in mine if each.result != history.content(end.value)]
+        others = [each for each in executions if each.result != history.content(end.value)]
         require(not others, f"{run}: {name!r} was executed with other inputs: {others}")
-    require(end.state is not State.SKIPPED or not mine, f"{run}: {name!r} was skipped, and executed: {mine}")
+    require(
+        end.state is not State.SKIPPED or not executions, f"{run}: {name!r} was skipped, and executed: {executions}"
+    )
 
 
 def _check_causes(history: DagHistory, ends: dict[int, TaskEnded]) -> None:
     """The end of the run matches the ends of its tasks, and each failure has a cause: the task fails by itself, it was
     lost and may not run again, or the run was ending and allows no further attempt."""
     of = {state: [task for task, end in ends.items() if end.state is state] for state in State}
-    is_well = not of[State.FAILED] and not of[State.ABORTED]
-    require(history.state is not State.COMPLETED or is_well, f"{history.run} is completed, but tasks have failed")
+    has_no_failure = not of[State.FAILED] and not of[State.ABORTED]
+    require(
+        history.state is not State.COMPLETED or has_no_failure, f"{history.run} is completed, but tasks have failed"
+    )
     has_aborted = history.state is not State.ABORTED or bool(of[State.ABORTED])
     require(has_aborted, f"{history.run} is aborted, but no task has done so")
     has_failed = history.state is not State.FAILED or bool(of[State.FAILED])

@@ -41,9 +41,9 @@ def expected_states(definition: DagDefinition) -> list[State]:
         return limit is None or name in limit
 
     while len(states) < len(spec.tasks):
-        for task, mine in enumerate(spec.tasks):
+        for task, own in enumerate(spec.tasks):
             if task not in states and all(parent in states for parent in parents[task]):
-                runs = not parents[task] or mine.force_run or mine.name in instances
-                runs = runs or any(lets(parent, mine.name) for parent in parents[task])
-                states[task] = own_state(mine, programs[task]) if runs else State.SKIPPED
+                runs = not parents[task] or own.force_run or own.name in instances
+                runs = runs or any(lets(parent, own.name) for parent in parents[task])
+                states[task] = own_state(own, programs[task]) if runs else State.SKIPPED
     return [states[task] for task in range(len(spec.tasks))]

@@ -17,7 +17,7 @@ _SLOWNESS = 10.0
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class FaultProfile:
     """The frequency of faults. Rates are per simulated second, shares are between 0 and 1."""
 
     seconds: float = 5.0
@@ -40,12 +40,12 @@ class Trouble:
     slow_rate: float = 0.1
 
 
-_NONE = Trouble(2.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0, 0.0, 0.0, 0.0, 0.0)
+_NONE = FaultProfile(2.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0, 0.0, 0.0, 0.0, 0.0)
 
-TROUBLES = {
+FAULT_PROFILES = {
     "none": _NONE,
-    "usual": Trouble(),
-    "rough": Trouble(
+    "usual": FaultProfile(),
+    "rough": FaultProfile(
         20.0,
         loss=0.1,
         doubles=0.1,
@@ -60,43 +60,43 @@ TROUBLES = {
         drain_rate=0.1,
         slow_rate=0.1,
     ),
-    "partitions": Trouble(30.0, kill_rate=0.0, kill_all_rate=0.0, cut_rate=0.4, heal_share=0.2, drain_rate=0.0),
-    "kills": Trouble(20.0, kill_rate=1.0, kill_all_rate=0.1, cut_rate=0.0, pause_rate=0.0),
-    "pauses": Trouble(20.0, kill_rate=0.0, kill_all_rate=0.0, cut_rate=0.0, pause_rate=1.0, stragglers=0.02),
+    "partitions": FaultProfile(30.0, kill_rate=0.0, kill_all_rate=0.0, cut_rate=0.4, heal_share=0.2, drain_rate=0.0),
+    "kills": FaultProfile(20.0, kill_rate=1.0, kill_all_rate=0.1, cut_rate=0.0, pause_rate=0.0),
+    "pauses": FaultProfile(20.0, kill_rate=0.0, kill_all_rate=0.0, cut_rate=0.0, pause_rate=1.0, stragglers=0.02),
 }
-"""The troubles by their names on the command line."""
+"""The profiles by their names on the command line."""
 
 
 class Faults:
     """Applies faults to a cluster for some time, then ends them all."""
 
-    def __init__(self, cluster: Cluster, trouble: Trouble, rng: random.Random) -> None:
+    def __init__(self, cluster: Cluster, profile: FaultProfile, rng: random.Random) -> None:
         self.cluster = cluster
-        self.trouble = trouble
+        self.profile = profile
         self.applied: list[tuple[float, str]] = []
         """(time, fault)."""
         self._rng = rng
 
     def run(self) -> None:
         """Let `trouble.seconds` pass with faults, then end all faults. New nodes replace most of the killed ones."""
-        cluster, trouble = self.cluster, self.trouble
-        cluster.network.loss, cluster.network.doubles = trouble.loss, trouble.doubles
-        cluster.network.is_unordered = trouble.stragglers > 0
-        cluster.network.stragglers = cluster.store_trouble.stragglers = trouble.stragglers
-        cluster.store_trouble.reply_loss = trouble.reply_loss
-        end = cluster.now + trouble.seconds
+        cluster, profile = self.cluster, self.profile
+        cluster.network.loss, cluster.network.doubles = profile.loss, profile.doubles
+        cluster.network.is_unordered = profile.stragglers > 0
+        cluster.network.stragglers = cluster.store_faults.stragglers = profile.stragglers
+        cluster.store_faults.reply_loss = profile.reply_loss
+        end = cluster.now + profile.seconds
         while cluster.now < end:
             cluster.run(self._rng.uniform(0.0, 0.2))
-            self._strike(0.1)
-        self.mend()
+            self._inject(0.1)
+        self.heal()
 
-    def mend(self) -> None:
+    def heal(self) -> None:
         """End all faults, and make sure that there are at least three nodes."""
         cluster = self.cluster
         cluster.network.heal()
         cluster.network.loss = cluster.network.doubles = cluster.network.stragglers = 0.0
         cluster.network.is_unordered = False
-        cluster.store_trouble.mend()
+        cluster.store_faults.heal()
         for node in cluster.alive():
             shell = cluster.nodes[node]
             shell.life.slowness = 1.0
@@ -104,21 +104,21 @@ class Faults:
                 shell.resume()
         while len(cluster.alive()) < 3:
             cluster.add_node()
-        self._note("everything is mended")
+        self._note("all faults have ended")
 
-    def _strike(self, seconds: float) -> None:
-        trouble = self.trouble
-        for rate, strike in (
-            (trouble.kill_rate, self._kill),
-            (trouble.kill_all_rate, self._kill_all),
-            (trouble.cut_rate, self._cut),
-            (trouble.pause_rate, self._pause),
-            (trouble.outage_rate, self._outage),
-            (trouble.drain_rate, self._drain),
-            (trouble.slow_rate, self._slow),
+    def _inject(self, seconds: float) -> None:
+        profile = self.profile
+        for rate, inject in (
+            (profile.kill_rate, self._kill),
+            (profile.kill_all_rate, self._kill_all),
+            (profile.cut_rate, self._cut),
+            (profile.pause_rate, self._pause),
+            (profile.outage_rate, self._outage),
+            (profile.drain_rate, self._drain),
+            (profile.slow_rate, self._slow),
         ):
             if self._rng.random() < rate * seconds:
-                strike()
+                inject()
 
     def _pick(self) -> NodeId:
         return self._rng.choice(self.cluster.alive())
@@ -144,10 +144,10 @@ class Faults:
 
     def _cut(self) -> None:
         cluster, network = self.cluster, self.cluster.network
-        if (network.cuts or cluster.store_trouble.cut_off) and self._rng.random() < self.trouble.heal_share:
+        if (network.cuts or cluster.store_faults.cut_off) and self._rng.random() < self.profile.heal_share:
             self._note("heal the network")
             network.heal()
-            cluster.store_trouble.cut_off.clear()
+            cluster.store_faults.cut_off.clear()
             return
         victim, alive = self._pick(), cluster.alive()
         kind = self._rng.choice(("in", "out", "both", "split", "store"))
@@ -162,7 +162,7 @@ class Faults:
             network.cut(alive[:half], alive[half:])
             network.cut(alive[half:], alive[:half])
         if kind == "store":
-            cluster.store_trouble.cut_off[victim] = None
+            cluster.store_faults.cut_off[victim] = None
 
     def _pause(self) -> None:
         paused = [node for node in self.cluster.alive() if self.cluster.nodes[node].life.is_paused]
@@ -175,9 +175,9 @@ class Faults:
         self.cluster.nodes[victim].pause()
 
     def _outage(self) -> None:
-        trouble = self.cluster.store_trouble
-        trouble.is_away = not trouble.is_away
-        self._note("the store goes away" if trouble.is_away else "the store is back")
+        profile = self.cluster.store_faults
+        profile.is_down = not profile.is_down
+        self._note("the store goes away" if profile.is_down else "the store is back")
 
     def _drain(self) -> None:
         victim = self._pick()

@@ -1,4 +1,4 @@
-"""Experiments with membership alone, at any size: how fast, how wrong, how dear.
+"""Experiments with membership alone, at any size: speed, false verdicts and cost.
 
     python -m meshflow.testing.sim.membership --nodes 10000 --fault silence
     python -m meshflow.testing.sim.membership --nodes 64 --fault slow --victims 8 --without-lifeguard
@@ -6,7 +6,7 @@
 Faults: `change` (a node changes what it says of itself), `crash` (processes end and their connections break), `sleep`
 (the same while all others stand still), `silence` (nodes vanish behind a dead link), `partition` (the victims are split
 off for 20 s, then the network heals), `slow` (the victims' messages wait 4 s again and again, for a minute), `join`
-(all nodes start knowing nothing but one seed), `none` (half a minute in peace). Each run has its own seed, which
+(all nodes start knowing nothing but one seed), `none` (half a minute without faults). Each run has its own seed, which
 replays it.
 """
 
@@ -22,7 +22,7 @@ from meshflow.testing.sim.membership_mesh import Link, MakeMembership, Membershi
 
 _WARM_UP_S = 1.0
 """The time before a fault. It ends at a random phase of the probes."""
-_GIVE_UP_S = 120.0
+_TIMEOUT_S = 120.0
 """The time limit of an experiment."""
 _MAX_CONNECTED = 64
 """The number of peers with a connection to a node in a large mesh. The other connections were idle and are closed."""
@@ -78,26 +78,26 @@ def seconds_to_learn(mesh: MembershipMesh, number: int) -> float:
     """Change a property of a node. Returns the seconds until all nodes know it; infinity: some never learned it."""
     began_at = mesh.now
     mesh.change(number)
-    mesh.run(began_at + _GIVE_UP_S, lambda: mesh.all_know(number), every_s=0.01)
+    mesh.run(began_at + _TIMEOUT_S, lambda: mesh.all_know(number), every_s=0.01)
     return mesh.now - began_at if mesh.all_know(number) else math.inf
 
 
 def crash(setup: Setup) -> Outcome:
     """The seconds until every survivor knows that all victims are dead. The connections of the victims break."""
-    return _end(setup, is_seen=True)
+    return _end(setup, breaks_connections=True)
 
 
 def silence(setup: Setup) -> Outcome:
     """The seconds until every other node knows that all victims are dead. The victims only become silent."""
-    return _end(setup, is_seen=False)
+    return _end(setup, breaks_connections=False)
 
 
 def sleep(setup: Setup) -> Outcome:
     """The seconds from the end of a pause of all survivors until they know the nodes that died during it."""
-    return _end(setup, is_seen=True, slept_s=5.0)
+    return _end(setup, breaks_connections=True, slept_s=5.0)
 
 
-def _end(setup: Setup, is_seen: bool, slept_s: float = 0.0) -> Outcome:
+def _end(setup: Setup, breaks_connections: bool, slept_s: float = 0.0) -> Outcome:
     mesh, rng = setup.mesh(), random.Random(setup.seed)
     mesh.run(_WARM_UP_S + rng.random())
     victims = range(setup.victims)
@@ -110,8 +110,8 @@ def _end(setup: Setup, is_seen: bool, slept_s: float = 0.0) -> Outcome:
     else:
         began_at = mesh.now
     for victim in victims:
-        mesh.kill(victim, rng.sample(survivors, min(_MAX_CONNECTED, len(survivors))) if is_seen else ())
-    mesh.run(began_at + _GIVE_UP_S, lambda: all(mesh.known_at(victim) < math.inf for victim in victims))
+        mesh.kill(victim, rng.sample(survivors, min(_MAX_CONNECTED, len(survivors))) if breaks_connections else ())
+    mesh.run(began_at + _TIMEOUT_S, lambda: all(mesh.known_at(victim) < math.inf for victim in victims))
     known_at = max(mesh.known_at(victim) for victim in victims)
     return _outcome(mesh, known_at - began_at, victims, began_at)
 
@@ -125,7 +125,7 @@ def partition(setup: Setup) -> Outcome:
     mesh.run(split_at + 20.0)
     mesh.heal()
     healed_at = mesh.now
-    mesh.run(healed_at + _GIVE_UP_S, mesh.views_agree)
+    mesh.run(healed_at + _TIMEOUT_S, mesh.views_agree)
     return _outcome(mesh, mesh.now - healed_at if mesh.views_agree() else math.inf, (), split_at)
 
 
@@ -142,7 +142,7 @@ def slow(setup: Setup, block_s: float = 4.0, pause_s: float = 0.3, lasts_s: floa
         mesh.block(victim, block_s)
         due_at[victim] = mesh.now + block_s + pause_s * (0.5 + rng.random())
     mesh.run(began_at + lasts_s)
-    return _outcome(mesh, lasts_s, (), began_at, is_innocent=lambda number: number >= setup.victims)
+    return _outcome(mesh, lasts_s, (), began_at, is_healthy=lambda number: number >= setup.victims)
 
 
 def join(setup: Setup) -> Outcome:
@@ -150,11 +150,11 @@ def join(setup: Setup) -> Outcome:
     mesh = setup.mesh(has_joined=False)
     for number in range(1, setup.nodes):
         mesh.join(number, [0])
-    mesh.run(_GIVE_UP_S, mesh.views_agree)
+    mesh.run(_TIMEOUT_S, mesh.views_agree)
     return _outcome(mesh, mesh.now if mesh.views_agree() else math.inf, (), 0.0)
 
 
-def peace(setup: Setup) -> Outcome:
+def idle(setup: Setup) -> Outcome:
     """Costs and false deaths during half a minute without events."""
     mesh = setup.mesh()
     mesh.run(30.0)
@@ -166,14 +166,14 @@ def _outcome(
     seconds: float,
     victims: Sequence[int],
     began_at: float,
-    is_innocent: Callable[[int], bool] = lambda number: True,
+    is_healthy: Callable[[int], bool] = lambda number: True,
 ) -> Outcome:
     suspected_at = max((mesh.suspected_at.get(victim, math.inf) for victim in victims), default=math.inf)
     node_seconds = mesh.node_count * mesh.now
     return Outcome(
         seconds=seconds,
         first_suspected_s=suspected_at - began_at,
-        false_death_count=sum(is_innocent(death.subject) for death in mesh.false_deaths()),
+        false_death_count=sum(is_healthy(death.subject) for death in mesh.false_deaths()),
         messages_per_node_s=mesh.message_count / node_seconds,
         bytes_per_node_s=mesh.sent_bytes / node_seconds,
         digest=mesh.digest(),
@@ -188,7 +188,7 @@ EXPERIMENTS: dict[str, Callable[[Setup], Outcome]] = {
     "partition": partition,
     "slow": slow,
     "join": join,
-    "none": peace,
+    "none": idle,
 }
 """The experiments by the names of their faults."""
 

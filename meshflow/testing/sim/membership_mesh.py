@@ -8,9 +8,6 @@ slow node of the Lifeguard paper), or *stalled* (they stop for some time, and kn
 Invariants:
 1. The same arguments give the same `digest()`, under any hash seed.
 2. A killed node neither receives nor sends. Messages that it sent before may still arrive.
-
-The approximate size of membership messages in the network, without encoding them. Encoding would take longer than
-the rest of a simulation. `tests/sim/test_membership_sim.py` compares with the real encoding.
 """
 
 import hashlib
@@ -39,30 +36,6 @@ _RECORD_BYTES = 18
 _VERDICT_BYTES = 23
 _ID_BYTES = 17
 _DIGEST_BYTES = 9
-
-
-def message_bytes(message: MembershipMessage) -> int:
-    """The approximate size of a message in the network."""
-    match message:
-        case Probe(news=news) | ProbeAck(news=news) | Gossip(news=news):
-            return _FRAME_BYTES + _news_bytes(news)
-        case ProbeRequest(news=news):
-            return _FRAME_BYTES + _ID_BYTES + _news_bytes(news)
-        case Sync(members=members, digests=digests):
-            return _FRAME_BYTES + sum(map(_record_bytes, members)) + _DIGEST_BYTES * len(digests)
-        case _:
-            return _FRAME_BYTES
-
-
-def _news_bytes(news: News) -> int:
-    accusers = sum(len(verdict.accusers) + len(verdict.cut_off) for verdict in news.verdicts)
-    verdicts = _VERDICT_BYTES * len(news.verdicts) + _ID_BYTES * accusers
-    return verdicts + sum(map(_record_bytes, news.members))
-
-
-def _record_bytes(record: Member) -> int:
-    return _RECORD_BYTES + record_length(record)
-
 
 _TICK, _DELIVER, _HINT, _WAKE = range(4)
 
@@ -134,10 +107,10 @@ class MembershipMesh:
         self.deaths: list[Death] = []
         self.suspected_at: dict[int, float] = {}
         """The time of the first suspicion of each node."""
-        self._told_at: dict[int, dict[int, float]] = {}
+        self._declared_at: dict[int, dict[int, float]] = {}
         """For each node, the times at which the others first declared it dead."""
         self._split_at = 0.0
-        self._under_way: dict[tuple[int, int], list[object]] | None = None
+        self._in_flight: dict[tuple[int, int], list[object]] | None = None
         """Messages across a cut that delays messages, by sender and receiver; None: a cut drops them."""
         self._rng = random.Random(seed)
         self._hash = hashlib.blake2b(digest_size=16)
@@ -193,7 +166,7 @@ class MembershipMesh:
     def split(self, groups: Sequence[Iterable[int]], *, holds: bool = False) -> None:
         """Split the network into these groups; all other nodes form a further group. With `holds`, messages across the
         cut arrive after its end, as with TCP, which repeats them after pauses that double."""
-        self._split_at, self._under_way = self.now, {} if holds else None
+        self._split_at, self._in_flight = self.now, {} if holds else None
         for node in self._nodes:
             node.group = -1
         for group, numbers in enumerate(groups):
@@ -204,11 +177,11 @@ class MembershipMesh:
         """End all partitions."""
         for node in self._nodes:
             node.group = 0
-        for (sender, to), messages in (self._under_way or {}).items():
+        for (sender, to), messages in (self._in_flight or {}).items():
             at = self.now + self._rng.random() * (self.now - self._split_at)
             for message in messages:
                 self._push(at, _DELIVER, to, (self.id_of(sender), message))
-        self._under_way = None
+        self._in_flight = None
 
     def block(self, number: int, for_s: float) -> None:
         """Delay messages to and from a node for some time. Its clock continues."""
@@ -228,7 +201,7 @@ class MembershipMesh:
             while self._events and self._events[0][0] <= stop_at:
                 at, _, kind, number, payload = heapq.heappop(self._events)
                 self.now = at
-                self._happen(kind, number, payload)
+                self._dispatch(kind, number, payload)
             self.now = stop_at
             if is_done is not None and is_done():
                 return
@@ -262,13 +235,13 @@ class MembershipMesh:
 
     def known_at(self, subject: int, observers: Iterable[int] | None = None) -> float:
         """The time at which the last of `observers` (living nodes) declared `subject` dead; infinity if one has not."""
-        told = self._told_at.get(subject, {})
+        declared = self._declared_at.get(subject, {})
         others = [number for number in (observers or self.numbers_up()) if number != subject]
-        return max(told.get(number, math.inf) for number in others)
+        return max(declared.get(number, math.inf) for number in others)
 
     # --- inside ---
 
-    def _happen(self, kind: int, number: int, payload: object) -> None:
+    def _dispatch(self, kind: int, number: int, payload: object) -> None:
         node = self._nodes[number]
         if not node.is_up:
             return
@@ -329,7 +302,7 @@ class MembershipMesh:
 
     def _note_death(self, observer: int, subject: int) -> None:
         seen, victim = self._nodes[observer], self._nodes[subject]
-        self._told_at.setdefault(subject, {}).setdefault(observer, self.now)
+        self._declared_at.setdefault(subject, {}).setdefault(observer, self.now)
         self.deaths.append(Death(self.now, observer, subject, victim.is_up and victim.group == seen.group))
 
     def _transmit(self, sender: int, to: int | None, message: object) -> None:
@@ -339,8 +312,8 @@ class MembershipMesh:
         if to is None:
             return
         if self._nodes[to].group != self._nodes[sender].group:
-            if self._under_way is not None:
-                self._under_way.setdefault((sender, to), []).append(message)
+            if self._in_flight is not None:
+                self._in_flight.setdefault((sender, to), []).append(message)
             return
         if self.link.loss and self._rng.random() < self.link.loss:
             return
@@ -374,3 +347,27 @@ def _member(number: int, rng: random.Random) -> Member:
         slots=8,
         store="mongodb://db.example/meshflow",
     )
+
+
+def message_bytes(message: MembershipMessage) -> int:
+    """The approximate size of a message in the network. Encoding it would take longer than the rest of a simulation.
+    `tests/sim/test_membership_sim.py` compares with the real encoding."""
+    match message:
+        case Probe(news=news) | ProbeAck(news=news) | Gossip(news=news):
+            return _FRAME_BYTES + _news_bytes(news)
+        case ProbeRequest(news=news):
+            return _FRAME_BYTES + _ID_BYTES + _news_bytes(news)
+        case Sync(members=members, digests=digests):
+            return _FRAME_BYTES + sum(map(_record_bytes, members)) + _DIGEST_BYTES * len(digests)
+        case _:
+            return _FRAME_BYTES
+
+
+def _news_bytes(news: News) -> int:
+    accusers = sum(len(verdict.accusers) + len(verdict.cut_off) for verdict in news.verdicts)
+    verdicts = _VERDICT_BYTES * len(news.verdicts) + _ID_BYTES * accusers
+    return verdicts + sum(map(_record_bytes, news.members))
+
+
+def _record_bytes(record: Member) -> int:
+    return _RECORD_BYTES + record_length(record)

@@ -144,15 +144,15 @@ def workflow(name: str, dags: list[DagDefinition], *, clear_data_store: bool = T
     )
 
 
-def mended(definition: DagDefinition) -> DagDefinition:
+def without_failures(definition: DagDefinition) -> DagDefinition:
     """The dag with programs that neither fail nor abort the workflow."""
-    codes = {digest: _mended(Program.decode(code)).encode() for digest, code in definition.payloads.items()}
+    codes = {digest: _without_failures(Program.decode(code)).encode() for digest, code in definition.payloads.items()}
     tasks = tuple(task._replace(payload=_digest(codes[task.payload])) for task in definition.spec.tasks)
     payloads = {_digest(code): code for code in codes.values()}
     return DagDefinition(replace(definition.spec, tasks=tasks), payloads)
 
 
-def _mended(program: Program) -> Program:
+def _without_failures(program: Program) -> Program:
     is_bad = program.state in (State.FAILED, State.ABORTED)
     return replace(program, failures=0, state=State.COMPLETED if is_bad else program.state)
 

@@ -1,4 +1,4 @@
-"""The result of a story, as lines of text."""
+"""The result of a simulation, as lines of text."""
 
 from collections.abc import Iterator, Sequence
 
@@ -7,22 +7,22 @@ from meshflow.protocol.events import JobRequeued, ResultDiscarded, RunClaimed
 from meshflow.protocol.records import DagStarted, State
 from meshflow.testing.sim.checks import is_about_membership, log_of
 from meshflow.testing.sim.cluster import WALL_OFFSET_S, Cluster
-from meshflow.testing.sim.scenario import Story
+from meshflow.testing.sim.scenario import Simulation
 
 
-def tell(story: Story, *, is_verbose: bool = False) -> Iterator[str]:
+def format_report(simulation: Simulation, *, is_verbose: bool = False) -> Iterator[str]:
     """The faults, the result of each run, and the numbers of events; with `is_verbose`, also every execution and every
     event."""
-    cluster, scenario = story.cluster, story.scenario
+    cluster, scenario = simulation.cluster, simulation.scenario
     yield f"seed {scenario.seed}, {len(cluster.nodes)} nodes in all, trouble {scenario.trouble!r}"
-    yield from ("", "faults", *(f"{at:9.3f} s  {what}" for at, what in story.faults.applied))
+    yield from ("", "faults", *(f"{at:9.3f} s  {what}" for at, what in simulation.faults.applied))
     if is_verbose:
         yield from ("", "events", *_events(cluster))
         yield from ("", "executions", *_executions(cluster))
     yield from ("", *table(_HEAD, [_outcome(cluster, run) for run in cluster.accepted]))
     yield from ("", *(f"{count:9}  {what}" for what, count in _counts(cluster)))
-    yield f"{story.final_s:9.3f}  seconds after the faults until the last run ended"
-    yield f"{story.views_s:9.3f}  seconds after the faults until all views were equal"
+    yield f"{simulation.final_s:9.3f}  seconds after the faults until the last run ended"
+    yield f"{simulation.views_s:9.3f}  seconds after the faults until all views were equal"
     yield f"digest {cluster.world.digest()}"
 
 

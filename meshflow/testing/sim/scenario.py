@@ -1,4 +1,4 @@
-"""A whole story from one seed: nodes start, workflows arrive, faults happen and end, and everything is checked.
+"""A whole simulation from one seed: nodes start, workflows arrive, faults happen and end, and everything is checked.
 
 Story(Scenario(seed=7)).run()
 """
@@ -12,7 +12,7 @@ from meshflow.protocol.records import State
 from meshflow.store.base import Store
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
 from meshflow.testing.sim.cluster import Cluster
-from meshflow.testing.sim.faults import TROUBLES, Faults
+from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
 from meshflow.testing.sim.workloads import submit_random
 
 FINAL_S = 30.0
@@ -33,7 +33,7 @@ class Scenario:
     nodes: int = 0
     """The number of nodes at the start; 0: the seed chooses four or five."""
     trouble: str = "usual"
-    """A name in `TROUBLES`."""
+    """A name in `FAULT_PROFILES`."""
     runs: int = 4
     """The number of workflows to submit."""
     tasks: int = 9
@@ -54,7 +54,7 @@ class Scenario:
         return " ".join(words)
 
 
-class Story:
+class Simulation:
     """The simulation of one scenario. All nodes share `store`; tests pass broken ones."""
 
     def __init__(self, scenario: Scenario, store: Store | None = None) -> None:
@@ -65,7 +65,7 @@ class Story:
         self.views_s = 0.0
         """The seconds from the end of the faults until all views were equal, too."""
         self._rng = random.Random(scenario.seed)
-        self.faults = Faults(self.cluster, TROUBLES[scenario.trouble], self._rng)
+        self.faults = Faults(self.cluster, FAULT_PROFILES[scenario.trouble], self._rng)
 
     def run(self) -> None:
         """Run the simulation, wait until the mesh is quiet, and check every invariant.
@@ -73,18 +73,18 @@ class Story:
         Raises:
             Violation: an invariant does not hold.
         """
-        self._play()
+        self._inject_faults()
         self._settle()
         if self.scenario.retry:
             self._retry()
             self._settle()
 
-    def _play(self) -> None:
+    def _inject_faults(self) -> None:
         scenario = self.scenario
         for _ in range(scenario.nodes or 4 + scenario.seed % 2):
             self.cluster.add_node()
         self.cluster.run(_JOINED_S)
-        within_s = self.faults.trouble.seconds
+        within_s = self.faults.profile.seconds
         submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, has_streams=scenario.streams)
         self.faults.run()
 
@@ -96,18 +96,18 @@ class Story:
             cluster.retry(run)
 
         for run in [run for run in cluster.accepted if cluster.record(run).state is not State.COMPLETED]:
-            cluster.world.clock.after(self._rng.uniform(0.0, self.faults.trouble.seconds), partial(retry, run))
-        self.faults = Faults(cluster, self.faults.trouble, self._rng)
+            cluster.world.clock.after(self._rng.uniform(0.0, self.faults.profile.seconds), partial(retry, run))
+        self.faults = Faults(cluster, self.faults.profile, self._rng)
         self.faults.run()
 
     def _settle(self) -> None:
         cluster = self.cluster
-        mended_at = cluster.now
+        healed_at = cluster.now
         cluster.run_until_final(FINAL_S)
-        self.final_s = cluster.now - mended_at
+        self.final_s = cluster.now - healed_at
         check_all(cluster)
         cluster.run(VIEWS_S - self.final_s, lambda: are_views_equal(cluster))
-        self.views_s = cluster.now - mended_at
+        self.views_s = cluster.now - healed_at
         check_views(cluster)
         check_quiet(cluster)
         check_shelves(cluster)

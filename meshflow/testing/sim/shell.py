@@ -1,4 +1,4 @@
-"""The surroundings of the core of one simulated node: they perform effects as the real loop does, in virtual time.
+"""The shell of one simulated node: it performs effects as the real loop does, in virtual time.
 
 Each input is followed by a flush, and the node is woken slightly after its deadline.
 """
@@ -27,10 +27,10 @@ from meshflow.protocol.effects import (
     Start,
 )
 from meshflow.protocol.messages import Message
-from meshflow.testing.sim.commits import Commits, StoreTrouble
+from meshflow.testing.sim.commits import Commits, StoreFaults
 from meshflow.testing.sim.shelves import Shelf
 from meshflow.testing.sim.tasks import Tasks
-from meshflow.testing.sim.world import Life, World
+from meshflow.testing.sim.world import Lifecycle, World
 
 _TICK_SLACK_S = 0.0005
 """A real loop wakes up slightly after its deadline."""
@@ -42,12 +42,12 @@ _LATE_S = 0.05
 class Shell:
     """One simulated node, which starts immediately. `seeds` are the addresses to join."""
 
-    def __init__(self, world: World, trouble: StoreTrouble, core: Node, seeds: Sequence[str]) -> None:
+    def __init__(self, world: World, store_faults: StoreFaults, core: Node, seeds: Sequence[str]) -> None:
         self.core = core
-        self.life = Life()
+        self.life = Lifecycle()
         self._world = world
         self._wake_at = math.inf
-        self._commits = Commits(world, trouble, core.id, self.life, self._answered)
+        self._commits = Commits(world, store_faults, core.id, self.life, self._on_answers)
         self._shelf = Shelf(world, self.life, self._commits)
         world.shelves[core.id] = self._shelf.blobs
         self._tasks = Tasks(world, self.life, core, self._commits, self._shelf, self._flush)
@@ -112,14 +112,14 @@ class Shell:
         late_s = now - self._wake_at
         if late_s > _LATE_S:
             self.core.membership.loop_was_late(late_s, now)
-        self.life.go_on()
+        self.life.resume()
 
     # --- inside ---
 
-    def _answered(self, ask: Ask, answers: Sequence[object]) -> None:
+    def _on_answers(self, ask: Ask, answers: Sequence[object]) -> None:
         self.input(lambda core: core.answered(ask.token, answers, self._world.clock.now))
 
-    def _kept(self, number: int) -> None:
+    def _on_saved(self, number: int) -> None:
         self.input(lambda core: core.inventory.note_saved(number))
 
     def _flush(self) -> None:
@@ -161,7 +161,7 @@ class Shell:
                 case Emit(event=event):
                     self._world.emit(self.id, event)
                 case SaveBlobs(keys=keys, number=number):
-                    self._shelf.keep(keys, partial(self._kept, number))
+                    self._shelf.save(keys, partial(self._on_saved, number))
                 case DropBlobs(run=run, keys=keys):
                     self._shelf.drop(run, keys)
                 case NotifyStopping() | Forget():

@@ -11,7 +11,7 @@ from meshflow.protocol.keys import part_of, whole_of
 from meshflow.protocol.records import Value
 from meshflow.protocol.requests import GetBlob, PutBlob
 from meshflow.testing.sim.commits import Commits
-from meshflow.testing.sim.world import Life, World
+from meshflow.testing.sim.world import Lifecycle, World
 
 LARGE_BYTES = 8_000_000
 """The size that a large value counts as."""
@@ -23,7 +23,7 @@ _FETCH_S = 0.002
 class Shelf:
     """The blobs of one node."""
 
-    def __init__(self, world: World, life: Life, commits: Commits) -> None:
+    def __init__(self, world: World, life: Lifecycle, commits: Commits) -> None:
         self.blobs: dict[str, bytes] = {}
         self._world = world
         self._life = life
@@ -48,12 +48,12 @@ class Shelf:
 
         def stored(answers: Sequence[object]) -> None:
             found = {whole_of(key): data for key, data in zip(wanted, answers, strict=True) if isinstance(data, bytes)}
-            there = self.blobs | found
-            then({value.blob: data for value in values if (data := _find(there, value.blob))})
+            available = self.blobs | found
+            then({value.blob: data for value in values if (data := _find(available, value.blob))})
 
         self._world.clock.after(_FETCH_S if held else 0.0, lambda: self._life.do(arrive))
 
-    def keep(self, keys: Sequence[str], then: Callable[[], None]) -> None:
+    def save(self, keys: Sequence[str], then: Callable[[], None]) -> None:
         """Copy the blobs that are here to the store."""
         requests = [PutBlob(workflow_of(_run_of(key)), key, self.blobs[key]) for key in keys if key in self.blobs]
         if requests:

@@ -7,15 +7,6 @@ messages of membership. And the regular requests of nodes to the store are left 
 Each owner manages one dag run. Each of its tasks has one parent, which only ends when the task should become ready. The
 parents run on separate nodes, the clocks, which have room for all of them. Messages to and from clocks are not counted.
 A job is ready when its owner learns of the end of the parent.
-
-The ideal scheduler for comparison: it knows everything at once, and needs no time.
-
-The whole mesh has one queue, first come, first served: a job uses the first free slot, as soon as the job is ready and
-the slot is free. Running jobs are not stopped, and the duration of a job is not known in advance. This is the queue
-G/G/c.
-
-Source: Kiefer and Wolfowitz, "On the theory of queues with many servers", 1955: a job waits until the earliest of the
-times at which the c servers have completed all previous jobs.
 """
 
 import heapq
@@ -41,92 +32,17 @@ from meshflow.testing.sim.measures import idle_waits_s
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.world import Listener, World
 
-
-def starts(ready_at: Sequence[float], durations_s: Sequence[float], slots: int) -> list[float]:
-    """The start time of each job, if `slots` are free at the beginning. Jobs are in the order in which they become
-    ready."""
-    free_at = [0.0] * slots
-    started = []
-    for ready, duration_s in zip(ready_at, durations_s, strict=True):
-        start = max(ready, free_at[0])
-        heapq.heapreplace(free_at, start + duration_s)
-        started.append(start)
-    return started
-
-
 FRAME_BYTES = 40
 """An estimate for the routing frames and the ZMTP framing of a message. TCP and IP are added once for many messages."""
 
 _SETTINGS = NodeSettings(MembershipSettings(), claims=ClaimSettings(scan_s=math.inf))
-_OWNERS_A_CLOCK = 25
+_OWNERS_PER_CLOCK = 25
 _CLAIM_S = 1.0
 """The time until every dag run has its owner, and the clock has all its members."""
 _START_S = 0.2
 """The time in which the first tasks arrive."""
-_PATIENCE_S = 60.0
+_TIMEOUT_S = 60.0
 """The time after which a job that has not started never will."""
-
-
-class _GivenView(Membership):
-    """A view that all nodes share, and that does not change."""
-
-    def __init__(self, me: Member, rng: random.Random, members: dict[NodeId, Member], alive: list[Member]) -> None:
-        super().__init__(me, MembershipSettings(), rng)
-        self.members = members
-        self._alive = alive
-
-    def alive(self) -> list[Member]:
-        return self._alive
-
-    def join(self, addresses: Sequence[str], now: float) -> list[Effect]:
-        return []
-
-    def note_contact(self, sender: NodeId, now: float) -> None:
-        pass
-
-    def deadline(self) -> float:
-        return math.inf
-
-
-class _SteadyNode(Node):
-    """A node with a given view. Only nodes that manage runs need more of it than the list of members."""
-
-    def __init__(self, me: Member, settings: NodeSettings, rng: random.Random, view: _GivenView) -> None:
-        super().__init__(me, settings, StoredDefinitions(), rng, 0.0)
-        self.membership = view
-        self._upkeep.leave(me.id)
-        if "workflow" in me.queues:
-            self._refresh_members()
-
-
-class _CountingWorld(World):
-    """Counts the messages between nodes (except clocks), and notes the times at which jobs become ready."""
-
-    def __init__(self, seed: int) -> None:
-        super().__init__(seed, MemoryStore())
-        self.clocks: dict[NodeId, None] = {}
-        self.counted: dict[str, int] = {}
-        """The number of messages, by kind."""
-        self.counted_bytes = 0
-        self.ready_at: dict[tuple[RunId, int], float] = {}
-
-    def send(self, sender: NodeId, to: NodeId, message: Message) -> None:
-        if sender not in self.clocks and to not in self.clocks:
-            kind = type(message).__name__
-            self.counted[kind] = self.counted.get(kind, 0) + 1
-            self.counted_bytes += FRAME_BYTES + len(encode_message(message))
-        super().send(sender, to, message)
-
-    def trace(self, *facts: str | float) -> None:
-        pass  # These digests are never compared.
-
-    def _deliver(self, sender: NodeId, to: NodeId, listener: Listener, message: Message) -> None:
-        if sender in self.clocks and isinstance(message, Reports):
-            for report in message.reports:
-                if isinstance(report, Finished | Completed):
-                    for attempt in attempts_of(report):
-                        self.ready_at.setdefault((attempt.run, attempt.task + 1), self.clock.now)
-        super()._deliver(sender, to, listener, message)
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,8 +98,8 @@ class Job:
 
     ready_at: float
     started_at: float
-    omniscient_at: float
-    """The start time with the omniscient scheduler."""
+    ideal_at: float
+    """The start time with the ideal scheduler."""
     duration_s: float
     idle_s: float
     """The longest time during its wait for which one slot was continuously idle."""
@@ -194,9 +110,9 @@ class Job:
         return self.started_at - self.ready_at + self.duration_s
 
     @property
-    def omniscient_s(self) -> float:
-        """The same time with the omniscient scheduler."""
-        return self.omniscient_at - self.ready_at + self.duration_s
+    def ideal_s(self) -> float:
+        """The same time with the ideal scheduler."""
+        return self.ideal_at - self.ready_at + self.duration_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,8 +162,8 @@ class SteadyMesh:
         for number in range(load.nodes):
             queues = ("task", "workflow", f"dag{number}") if number < load.owners else ("task",)
             members.append(_member(rng, f"n{number}", queues, load.slots))
-        for number in range(0, load.owners, _OWNERS_A_CLOCK):
-            room = sum(map(len, self._drawn[number : number + _OWNERS_A_CLOCK]))
+        for number in range(0, load.owners, _OWNERS_PER_CLOCK):
+            room = sum(map(len, self._drawn[number : number + _OWNERS_PER_CLOCK]))
             clock = _member(rng, _clock_of(number), (_clock_of(number),), room)
             members.append(clock)
             self._world.clocks[clock.id] = None
@@ -257,7 +173,7 @@ class SteadyMesh:
             if me.id in self._world.clocks:
                 worker = replace(worker, horizon_s=0.0)
             settings = replace(_SETTINGS, worker=worker)
-            node = _SteadyNode(me, settings, rng, _GivenView(me, rng, known, members))
+            node = _SteadyNode(me, settings, rng, _StaticView(me, rng, known, members))
             self._cluster.start(node, ())
 
     def play(self) -> Outcome:
@@ -279,7 +195,7 @@ class SteadyMesh:
         cluster.run(load.seconds)
         messages, sent_bytes = dict(self._world.counted), self._world.counted_bytes
         total = sum(map(len, self._drawn))
-        cluster.run(_PATIENCE_S, lambda: len(cluster.world.executions) >= 2 * total)
+        cluster.run(_TIMEOUT_S, lambda: len(cluster.world.executions) >= 2 * total)
         jobs = [job for job in self._jobs() if counted_from <= job.ready_at < counted_from + load.seconds]
         return Outcome(load, tuple(jobs), messages, sent_bytes)
 
@@ -292,14 +208,95 @@ class SteadyMesh:
         ready_at = [at for _, at in ready]
         took_s = [durations_s[run][task // 2][1] for (run, task), _ in ready]
         started = [started_at.get(job, math.inf) for job, _ in ready]
-        best = starts(ready_at, took_s, self._load.nodes * self._load.slots)
+        best = ideal_starts(ready_at, took_s, self._load.nodes * self._load.slots)
         idle = idle_waits_s(self._cluster, list(zip(ready_at, started, strict=True)))
         return [Job(*facts) for facts in zip(ready_at, started, best, took_s, idle, strict=True)]
 
 
+def ideal_starts(ready_at: Sequence[float], durations_s: Sequence[float], slots: int) -> list[float]:
+    """The start time of each job, if `slots` are free at the beginning, with the ideal scheduler: it knows everything
+    at once, and needs no time. Jobs are in the order in which they become ready.
+
+    The whole mesh has one queue, first come, first served: a job uses the first free slot. Running jobs are not
+    stopped, and the duration of a job is not known in advance. This is the queue G/G/c.
+
+    Source: Kiefer and Wolfowitz, "On the theory of queues with many servers", 1955: a job waits until the earliest of
+    the times at which the c servers have completed all previous jobs.
+    """
+    free_at = [0.0] * slots
+    started = []
+    for ready, duration_s in zip(ready_at, durations_s, strict=True):
+        start = max(ready, free_at[0])
+        heapq.heapreplace(free_at, start + duration_s)
+        started.append(start)
+    return started
+
+
+class _StaticView(Membership):
+    """A view that all nodes share, and that does not change."""
+
+    def __init__(self, me: Member, rng: random.Random, members: dict[NodeId, Member], alive: list[Member]) -> None:
+        super().__init__(me, MembershipSettings(), rng)
+        self.members = members
+        self._alive = alive
+
+    def alive(self) -> list[Member]:
+        return self._alive
+
+    def join(self, addresses: Sequence[str], now: float) -> list[Effect]:
+        return []
+
+    def note_contact(self, sender: NodeId, now: float) -> None:
+        pass
+
+    def deadline(self) -> float:
+        return math.inf
+
+
+class _SteadyNode(Node):
+    """A node with a given view. Only nodes that manage runs need more of it than the list of members."""
+
+    def __init__(self, me: Member, settings: NodeSettings, rng: random.Random, view: _StaticView) -> None:
+        super().__init__(me, settings, StoredDefinitions(), rng, 0.0)
+        self.membership = view
+        self._upkeep.leave(me.id)
+        if "workflow" in me.queues:
+            self._refresh_members()
+
+
+class _CountingWorld(World):
+    """Counts the messages between nodes (except clocks), and notes the times at which jobs become ready."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed, MemoryStore())
+        self.clocks: dict[NodeId, None] = {}
+        self.counted: dict[str, int] = {}
+        """The number of messages, by kind."""
+        self.counted_bytes = 0
+        self.ready_at: dict[tuple[RunId, int], float] = {}
+
+    def send(self, sender: NodeId, to: NodeId, message: Message) -> None:
+        if sender not in self.clocks and to not in self.clocks:
+            kind = type(message).__name__
+            self.counted[kind] = self.counted.get(kind, 0) + 1
+            self.counted_bytes += FRAME_BYTES + len(encode_message(message))
+        super().send(sender, to, message)
+
+    def trace(self, *facts: str | float) -> None:
+        pass  # These digests are never compared.
+
+    def _deliver(self, sender: NodeId, to: NodeId, listener: Listener, message: Message) -> None:
+        if sender in self.clocks and isinstance(message, Reports):
+            for report in message.reports:
+                if isinstance(report, Finished | Completed):
+                    for attempt in attempts_of(report):
+                        self.ready_at.setdefault((attempt.run, attempt.task + 1), self.clock.now)
+        super()._deliver(sender, to, listener, message)
+
+
 def _clock_of(owner: int) -> str:
     """The name of the clock of an owner, and of the queue that it serves."""
-    return f"clock{owner // _OWNERS_A_CLOCK}"
+    return f"clock{owner // _OWNERS_PER_CLOCK}"
 
 
 def _member(rng: random.Random, name: str, queues: tuple[str, ...], slots: int) -> Member:

@@ -18,7 +18,7 @@ from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields,
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of_job
 from meshflow.testing.sim.shelves import LARGE_BYTES, Shelf
-from meshflow.testing.sim.world import Execution, Life, World
+from meshflow.testing.sim.world import Execution, Lifecycle, World
 
 _KILL_S = 0.001
 """The seconds from the order to kill a process to the report of its end."""
@@ -36,7 +36,7 @@ class _Chain:
     """Tasks that run one after another in the same process."""
 
     job: ChainJob
-    behind: list[tuple[Attempt, bytes]]
+    remaining: list[tuple[Attempt, bytes]]
     """The attempts that have not started, with their code."""
     ended: list[Finished] = field(default_factory=list)
     """The ended tasks that were not reported to the node yet."""
@@ -86,17 +86,17 @@ class _Process:
 
 
 class Tasks:
-    """The tasks on one node. `heard` is called after each report to the core."""
+    """The tasks on one node. `flush` is called after each report to the core."""
 
     def __init__(
-        self, world: World, life: Life, core: Node, commits: Commits, shelf: Shelf, heard: Callable[[], None]
+        self, world: World, life: Lifecycle, core: Node, commits: Commits, shelf: Shelf, flush: Callable[[], None]
     ) -> None:
         self._world = world
         self._commits = commits
         self._shelf = shelf
         self._life = life
         self._core = core
-        self._heard = heard
+        self._flush = flush
         self._slots = core.membership.me.slots
         self._processes: dict[Attempt, _Process] = {}
         self._waiting: dict[Attempt, tuple[SingleJob, bytes, dict[str, bytes]]] = {}
@@ -121,8 +121,8 @@ class Tasks:
                 for place in range(job.width):
                     self._start(job.single(place), codes)
             case ChainJob():
-                behind = [(attempt, codes[code]) for attempt, code in zip(job.attempts, job.payloads, strict=True)]
-                self._chains[job.attempt] = _Chain(job, behind[1:])
+                remaining = [(attempt, codes[code]) for attempt, code in zip(job.attempts, job.payloads, strict=True)]
+                self._chains[job.attempt] = _Chain(job, remaining[1:])
                 self._start(job.single(0), codes)
             case TaskJob() | InstanceJob():
                 self._start(job, codes)
@@ -144,15 +144,15 @@ class Tasks:
             if job.attempt not in self._fetching:
                 return
             del self._fetching[job.attempt]
-            lacks = tuple(value.blob for value in values if value.blob not in blobs)
-            if lacks:
-                self._core.reported(Returned(job.attempt, lacks=lacks), self._world.clock.now)
+            missing = tuple(value.blob for value in values if value.blob not in blobs)
+            if missing:
+                self._core.reported(Returned(job.attempt, lacks=missing), self._world.clock.now)
             else:
                 self._waiting[job.attempt] = (job, code, blobs)
                 if any(value.holder for value in values):
                     self._core.inventory.note_fetched(job.attempt.run, self._world.clock.now)
                 self._fill()
-            self._heard()
+            self._flush()
 
         self._fetching[job.attempt] = None
         self._shelf.fetch(values, fetched)
@@ -161,33 +161,33 @@ class Tasks:
         """Take back the tasks that have not started."""
         for attempt in attempts:
             if attempt in self._fetching or attempt in self._waiting:
-                self._take_back(attempt)
+                self._withdraw(attempt)
                 self._core.reported(Returned(attempt), self._world.clock.now)
 
-    def _take_back(self, attempt: Attempt) -> None:
+    def _withdraw(self, attempt: Attempt) -> None:
         self._fetching.pop(attempt, None)
         self._waiting.pop(attempt, None)
-        self._part(attempt)
+        self._break_chain(attempt)
 
-    def _part(self, attempt: Attempt) -> None:
+    def _break_chain(self, attempt: Attempt) -> None:
         """End the chain at this attempt: report its ended tasks, and return those that have not started."""
         if (chain := self._chains.pop(attempt, None)) is None:
             return
         for finished in chain.ended[:1]:
             columns = [(each.attempt.task, each.value.inline, each.started_at, each.ended_at) for each in chain.ended]
             self._core.reported(Completed(finished.attempt, *zip(*columns, strict=True)), self._world.clock.now)
-        for behind, _ in chain.behind:
-            self._core.reported(Returned(behind), self._world.clock.now)
+        for remaining, _ in chain.remaining:
+            self._core.reported(Returned(remaining), self._world.clock.now)
 
-    def _go_on(self, finished: Finished, process: _Process) -> bool:
+    def _continue_chain(self, finished: Finished, process: _Process) -> bool:
         """Start the next task of a chain, if there is one and no report must be sent before."""
         chain, program = self._chains.get(finished.attempt), process.program
         is_plain = finished.state is State.COMPLETED and finished.limit is None and finished.rows is None
-        if chain is None or not chain.behind or not is_plain or program.is_large or program.signals:
+        if chain is None or not chain.remaining or not is_plain or program.is_large or program.signals:
             return False
         del self._chains[finished.attempt]
         chain.ended.append(finished)
-        attempt, code = chain.behind.pop(0)
+        attempt, code = chain.remaining.pop(0)
         self._chains[attempt] = chain
         assert isinstance(process.job, TaskJob), process.job
         self._begin(chain.job.after(process.job, len(chain.ended), finished.value), code, {})
@@ -208,26 +208,26 @@ class Tasks:
         self._processes[job.attempt] = process = _Process(job, program, execution)
         self._later(program.duration_s * self._life.slowness, process, self._continue)
         if job.attempt in self._chains:
-            self._later(_LONG_S, process, self._took_long)
+            self._later(_LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
             self._later(job.timeout_s, process, lambda process: self._end(process, "timed out"))
 
-    def _took_long(self, process: _Process) -> None:
-        self._part(process.job.attempt)
-        self._heard()
+    def _on_slow_task(self, process: _Process) -> None:
+        self._break_chain(process.job.attempt)
+        self._flush()
 
     def kill(self, attempt: Attempt, reason: str) -> None:
         """End the attempt's process."""
         if attempt in self._processes:
             self._later(_KILL_S, self._processes[attempt], lambda process: self._end(process, reason))
         elif attempt in self._waiting or attempt in self._fetching:
-            self._take_back(attempt)
+            self._withdraw(attempt)
             now = self._world.clock.now
             self._core.reported(Finished(attempt, State.FAILED, Value(), None, reason, now, now), now)
         else:
             for first, chain in list(self._chains.items()):
-                if any(behind == attempt for behind, _ in chain.behind):
-                    self._part(first)
+                if any(remaining == attempt for remaining, _ in chain.remaining):
+                    self._break_chain(first)
 
     def answer(self, answer: AnswerTask) -> None:
         """Pass the answer to the process that waits for this signal."""
@@ -269,7 +269,7 @@ class Tasks:
             self._write(write, process)
             return
         self._core.task_signal(attempt, process.step, process.action, process.arguments(), None, now)
-        self._heard()
+        self._flush()
 
     def _write(self, request: Request, process: _Process) -> None:
         def reply(answers: Sequence[object]) -> None:
@@ -284,7 +284,7 @@ class Tasks:
         offset = len(text) * (process.step - 1)
         chunk = WriteOutput(job.attempt.run, job.name, job.attempt.attempt, "stdout", offset, text, now)
         self._core.reported(Output(job.attempt, chunk), now)
-        self._heard()
+        self._flush()
         self._later(_ANSWER_S, process, self._continue)
 
     def _end(self, process: _Process, killed: str) -> None:
@@ -302,19 +302,19 @@ class Tasks:
         values = None if rows is None else tuple(map(Value, rows))
         times = (execution.started_at, now)
         finished = Finished(attempt, state, value, program.limit, reason, *times, values)
-        if self._go_on(finished, process):
+        if self._continue_chain(finished, process):
             return
-        self._part(attempt)
+        self._break_chain(attempt)
         if program.is_large and state is State.COMPLETED:
-            self._put_away(finished, process.job)
+            self._store_large(finished, process.job)
         elif program.has_large_rows and rows and not process.job.persist:
-            self._tell(replace(finished, rows=self._shelve(attempt, rows)), now)
+            self._report(replace(finished, rows=self._shelve(attempt, rows)), now)
         else:
-            self._tell(finished, now)
+            self._report(finished, now)
         self._fill()
-        self._heard()
+        self._flush()
 
-    def _tell(self, finished: Finished, now: float) -> None:
+    def _report(self, finished: Finished, now: float) -> None:
         """Report the end of a task in the same way as a real node: in a column, if it has no special fields."""
         attempt, data = finished.attempt, finished.value.inline
         if finished.state is State.COMPLETED and finished.limit is None and finished.rows is None:
@@ -331,7 +331,7 @@ class Tasks:
         self._world.contents.update(zip(keys, rows, strict=True))
         return tuple(Value(b"", each, LARGE_BYTES, self._core.id) for each in keys)
 
-    def _put_away(self, finished: Finished, job: SingleJob) -> None:
+    def _store_large(self, finished: Finished, job: SingleJob) -> None:
         """Store a large result: it stays here, or is copied to the store before the end is reported."""
         attempt, data = finished.attempt, finished.value.inline
         key = value_key(attempt, persist=job.persist)
@@ -345,6 +345,6 @@ class Tasks:
         def reply(answers: Sequence[object]) -> None:
             value = Value(b"", key, LARGE_BYTES)
             self._core.reported(replace(finished, value=value), self._world.clock.now)
-            self._heard()
+            self._flush()
 
         self._commits.ask_for_task([PutBlob(workflow_of(attempt.run), key, data)], reply)

@@ -43,7 +43,7 @@ def random_workflow(
             "priority": rng.randint(0, 2),
         }
     if rng.random() < 0.25:
-        _spoil(rng, tasks, rng.choice(names))
+        _add_failure(rng, tasks, rng.choice(names))
     _map_some(random.Random(repr(edges)), tasks, edges, options)
     if has_streams:
         _stream_most(rng, tasks, edges, options)
@@ -100,7 +100,7 @@ def _enlarge_some(rng: random.Random, tasks: dict[str, Program], options: dict[s
         options[name]["persist"] = rng.random() < 0.1
 
 
-def _spoil(rng: random.Random, tasks: dict[str, Program], name: str) -> None:
+def _add_failure(rng: random.Random, tasks: dict[str, Program], name: str) -> None:
     """Let one task fail, end itself early, or abort or stop the workflow."""
     program = tasks[name]
     match rng.randrange(5):
@@ -125,7 +125,7 @@ def submit_random(
     def submit(number: int) -> None:
         workflow = random_workflow(rng, number, max_tasks, has_streams=has_streams)
         if number % 2:
-            cluster.hand_over(*workflow, stop_some)
+            cluster.submit_via_node(*workflow, stop_some)
         else:
             stop_some(cluster.submit(*workflow))
 

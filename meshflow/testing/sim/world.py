@@ -3,8 +3,6 @@
 Invariants:
 1. All random choices use `rng`, so the same seed and the same calls give the same `digest()`, under any hash seed.
 2. The simulation writes the history, not the tested machines.
-
-Virtual time: a heap of future actions, and the current time.
 """
 
 import hashlib
@@ -22,38 +20,6 @@ from meshflow.protocol.messages import Message
 from meshflow.protocol.records import State, Value
 from meshflow.store.base import Store
 from meshflow.testing.sim.network import Network
-
-
-class Clock:
-    """Time passes only in `run`, from one action to the next. Actions at the same time run in the order of their
-    requests."""
-
-    def __init__(self) -> None:
-        self.now = 0.0
-        """The seconds since the beginning."""
-        self.step_count = 0
-        self._heap: list[tuple[float, int, Callable[[], None]]] = []
-        self._count = 0
-
-    def after(self, seconds: float, action: Callable[[], None]) -> None:
-        """Call `action` after this number of seconds."""
-        self._count += 1
-        heapq.heappush(self._heap, (self.now + seconds, self._count, action))
-
-    def run(self, seconds: float, until: Callable[[], bool] | None = None, every_s: float = 0.01) -> bool:
-        """Let at most `seconds` pass, or less if `until` becomes true, which is checked every `every_s`. Returns
-        whether it is true."""
-        end = self.now + seconds
-        while until is None or not until():
-            look_at = end if until is None else min(end, self.now + every_s)
-            while self._heap and self._heap[0][0] <= look_at:
-                self.now, _, action = heapq.heappop(self._heap)
-                self.step_count += 1
-                action()
-            self.now = look_at
-            if look_at >= end:
-                return until is None or until()
-        return True
 
 
 class Listener(Protocol):
@@ -168,8 +134,40 @@ class World:
         return self._hash.hexdigest()
 
 
+class Clock:
+    """Virtual time. It passes only in `run`, from one action to the next. Actions at the same time run in the order of
+    their requests."""
+
+    def __init__(self) -> None:
+        self.now = 0.0
+        """The seconds since the beginning."""
+        self.step_count = 0
+        self._heap: list[tuple[float, int, Callable[[], None]]] = []
+        self._count = 0
+
+    def after(self, seconds: float, action: Callable[[], None]) -> None:
+        """Call `action` after this number of seconds."""
+        self._count += 1
+        heapq.heappush(self._heap, (self.now + seconds, self._count, action))
+
+    def run(self, seconds: float, until: Callable[[], bool] | None = None, every_s: float = 0.01) -> bool:
+        """Let at most `seconds` pass, or less if `until` becomes true, which is checked every `every_s`. Returns
+        whether it is true."""
+        end = self.now + seconds
+        while until is None or not until():
+            check_at = end if until is None else min(end, self.now + every_s)
+            while self._heap and self._heap[0][0] <= check_at:
+                self.now, _, action = heapq.heappop(self._heap)
+                self.step_count += 1
+                action()
+            self.now = check_at
+            if check_at >= end:
+                return until is None or until()
+        return True
+
+
 @dataclass(slots=True)
-class Life:
+class Lifecycle:
     """The state of a node: running, paused or dead. Actions during a pause wait for its end."""
 
     is_alive: bool = True
@@ -185,7 +183,7 @@ class Life:
         elif self.is_alive:
             action()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """End the pause, and perform the waiting actions."""
         self.is_paused = False
         waiting, self._waiting = self._waiting, []

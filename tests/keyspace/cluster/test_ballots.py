@@ -6,7 +6,7 @@ import pytest
 
 from meshflow.ids import NodeId
 from meshflow.keyspace.cluster import ballots
-from meshflow.keyspace.cluster.ballots import has_majority, learned, vote
+from meshflow.keyspace.cluster.ballots import has_majority, learn, vote
 from meshflow.keyspace.cluster.election import Election
 from meshflow.protocol.keyspace_messages import (
     Accepted,
@@ -82,9 +82,9 @@ def test_who_asks_about_what_is_decided_is_told_the_decision(ask: AskVote | AskA
 
 def test_what_is_known_to_be_decided_is_not_forgotten_for_something_older() -> None:
     memory = VoterMemory(layout(3, 0), ONE, ONE, layout(4, 1))
-    assert learned(memory, BASE) is memory
-    assert learned(memory, layout(3, 0)) is memory
-    assert learned(memory, layout(4, 2)) == VoterMemory(layout(4, 2))
+    assert learn(memory, BASE) is memory
+    assert learn(memory, layout(3, 0)) is memory
+    assert learn(memory, layout(4, 2)) == VoterMemory(layout(4, 2))
 
 
 # --- majorities ---
@@ -192,7 +192,7 @@ class Game:
     def learn(self, who: str, decided: Layout) -> None:
         assert self.decided.setdefault(decided.number, decided) == decided, "two layouts were decided"
         if who in self.voters:
-            self.voters[who] = ballots.learned(self.voters[who], decided)
+            self.voters[who] = ballots.learn(self.voters[who], decided)
         elif decided.number > self.proposers[NodeId(who)][1].number:
             election, _ = self.proposers[NodeId(who)]
             election.close()

@@ -4,7 +4,7 @@ import random
 from typing import Any
 
 from meshflow.ids import NodeId
-from meshflow.keyspace.cluster.council import STRANGER_S, Council
+from meshflow.keyspace.cluster.coordinator import STARTUP_S, Coordinator
 from meshflow.protocol.keyspace_messages import (
     AskAccept,
     AskTogether,
@@ -28,8 +28,8 @@ class Newcomer:
         self.said: list[tuple[NodeId, Any]] = []
         self.me = Keeper(NodeId("new"), host)
         self.voter = Host(host)
-        self.council = Council(self.me, self.voter, self.tell, lambda _: None, random.Random(0), 1)
-        self.council.see([keeper.node for keeper in layout.keepers])
+        self.council = Coordinator(self.me, self.voter, self.tell, lambda _: None, random.Random(0), 1)
+        self.council.update_alive([keeper.node for keeper in layout.keepers])
         self.council.handle(OLD[0].node, Decided(layout))
 
     def tell(self, node: NodeId, message: Any) -> None:
@@ -75,6 +75,6 @@ def test_who_comes_to_a_single_keeper_proposes_itself() -> None:
 def test_once_all_are_gone_the_keys_are_led_by_one_who_is_there() -> None:
     newcomer = Newcomer(SPREAD, host="host0")
     newcomer.council.flush(0.0)
-    newcomer.council.see([])
-    (_, ask), *_ = newcomer.says(STRANGER_S + 1.0, AskVote)
+    newcomer.council.update_alive([])
+    (_, ask), *_ = newcomer.says(STARTUP_S + 1.0, AskVote)
     assert ask.base == SPREAD

@@ -27,7 +27,7 @@ def test_the_next_leader_does_not_run_it_again(monkeypatch: pytest.MonkeyPatch) 
             monkeypatch.setattr(leader, "turn", lambda: None)  # Nobody hears of it any more.
             world.after(0.1, lambda: world.kill(leader))
 
-    leader.engine.host.meanwhile = die
+    leader.engine.host.on_script_tick = die
     front = next(client for client in clients if client.node is not leader)
     assert "was not run again" in str(front.ask("EVAL", LONG, 0))
     assert front.ask("GET", "runs") is None

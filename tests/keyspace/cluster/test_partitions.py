@@ -40,7 +40,7 @@ def test_a_write_from_before_a_split_does_not_replace_what_was_written_meanwhile
     """TCP delivers it when the network is back."""
     world = World(hosts=3)
     world.run(3.0)
-    leader = next(node for node in world.nodes.values() if node.member.holdings.led)
+    leader = next(node for node in world.nodes.values() if node.member.replica.sessions)
     lone = list(world.nodes.values())[-1]
     in_doubt = Client(lone)
     world.cut(lone.host)
@@ -64,10 +64,10 @@ def test_a_write_from_before_a_split_does_not_replace_what_was_written_meanwhile
 def test_a_keeper_rests_when_the_reason_for_its_proposal_is_gone() -> None:
     world = World(hosts=3)
     world.run(3.0)
-    leader = next(node for node in world.nodes.values() if node.member.holdings.led)
-    leader.member.see([leader.id])  # Only this keeper has missed the others.
+    leader = next(node for node in world.nodes.values() if node.member.replica.sessions)
+    leader.member.update_alive([leader.id])  # Only this keeper has missed the others.
     leader.turn()
-    leader.member.see(list(world.nodes))
+    leader.member.update_alive(list(world.nodes))
     world.run(3.0)
 
     assert leader.member.deadline() > world.now
@@ -120,13 +120,13 @@ def test_a_leader_that_others_have_given_up_refuses_transactions_on_keys_watched
     """Whether they come before it knows that, or after."""
     world = World(hosts=3)
     world.run(3.0)
-    leader = next(node for node in world.nodes.values() if node.member.holdings.led)
+    leader = next(node for node in world.nodes.values() if node.member.replica.sessions)
     early, late = Client(leader), Client(leader)
     for client in (early, late):
         assert client.ask("WATCH", "a") == b"OK"
     world.pause(leader)
     world.run(DETECTION_S + 3.0)
-    assert leader.member.holdings.led
+    assert leader.member.replica.sessions
     assert Client(next(iter(world.nodes.values()))).ask("SET", "a", 1) == b"OK"
     world.resume(leader)
     early.send(["MULTI"], ["SET", "a", 2], ["EXEC"])

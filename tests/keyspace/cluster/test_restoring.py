@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshflow.keyspace.snapshots import parts_of
+from meshflow.keyspace.saver import parts_of
 from tests.keyspace.cluster.world import DETECTION_S, Client, Node, World
 
 
@@ -91,7 +91,7 @@ def test_the_keys_begin_with_what_was_saved_when_all_who_had_them_are_dead(saved
     world.run(3.0)
     assert Client(first).ask("SET", "foo", "later") == b"OK"
     saved.watch(world)
-    held = first.member.council.layout.shards[0].nodes
+    held = first.member.coordinator.layout.shards[0].nodes
     (left,) = [node for node in (first, second, third) if node.id not in held]
     for node in (first, second, third):
         if node is not left:
@@ -112,19 +112,19 @@ def test_they_wait_while_those_who_have_them_only_stand_still(saved: Saved, is_o
     world.run(3.0)
     assert Client(first).ask("SET", "foo", "later") == b"OK"
     saved.watch(world)
-    held = [node for node in nodes if node.id in first.member.council.layout.shards[0].nodes]
+    held = [node for node in nodes if node.id in first.member.coordinator.layout.shards[0].nodes]
     assert len(held) == 2
 
     for node in held:
         world.pause(node)
     world.run(60.0 if is_one_host else 8.0)
     assert saved.wanted == []
-    assert sum(node.member.council.is_waiting for node in world.nodes.values()) == 1
+    assert sum(node.member.coordinator.is_waiting for node in world.nodes.values()) == 1
 
     for node in held:
         world.resume(node)
     world.run(8.0)
-    assert not any(node.member.council.is_waiting for node in nodes)
+    assert not any(node.member.coordinator.is_waiting for node in nodes)
     assert [Client(node).ask("GET", "foo") for node in nodes] == [b"later"] * 5
 
 
@@ -137,7 +137,7 @@ def stop(world: World, node: Node, saves: list[dict[bytes, object]]) -> None:
             return
         node.member.freeze()
         world.after(0.003, end)
-        if node.member.holdings.is_complete and node.member.council.has_majority:
+        if node.member.replica.is_complete and node.member.coordinator.has_majority:
             saves.append(dict(node.engine.space.databases[0].values))
 
     def end() -> None:

@@ -38,7 +38,7 @@ class Host:
         return answer
 
     def learn(self, layout: Layout) -> None:
-        self.memory = ballots.learned(self.memory, layout)
+        self.memory = ballots.learn(self.memory, layout)
         self.layout = self.memory.layout
 
     def is_running(self, node: NodeId) -> bool:
@@ -59,7 +59,7 @@ class Node(EngineHost):
         host.running.add(self.id)
         keeper = Keeper(self.id, host.name)
         self.member = ClusterMember(keeper, self.engine, host, self.found, world.rng, copies)
-        self.place, self.spans = self.member.place, self.member.spans
+        self.route, self.spans = self.member.route, self.member.spans
 
     def found(self, layout: Layout) -> None:
         founded = self.world.founded = self.world.founded or layout
@@ -86,7 +86,7 @@ class Node(EngineHost):
                 client.client.output.clear()
                 client.held_back_count += 1
                 self.member.when_safe(partial(client.got, data), client.lose)
-        self.engine.spoken.clear()
+        self.engine.with_output.clear()
         due_s = max(self.member.deadline(), self.world.now + 0.001)
         if self.engine.wakes_at_ms < float("inf"):
             due_s = min(due_s, max(self.world.now + (self.engine.wakes_at_ms - self.world.now_ms) / 1000, 0))
@@ -120,9 +120,9 @@ class Client:
         if self.node.id not in self.node.world.nodes:
             self.is_lost = True
             return
-        if self.client.is_owed and not self.held_back_count:
-            self.client.is_owed = False
-            self.node.member.endings.got_all(self.client, self.node.world.now_ms)
+        if self.client.has_undelivered and not self.held_back_count:
+            self.client.has_undelivered = False
+            self.node.member.deliveries.confirm(self.client, self.node.world.now_ms)
         parts = [[part if isinstance(part, bytes) else str(part).encode() for part in each] for each in requests]
         self.node.engine.run(self.client, parts, self.node.world.now_ms)
         self.node.turn()
@@ -143,8 +143,8 @@ class Client:
             self.node.world.after(0.001, self._arrive)
 
     def _arrive(self) -> None:
-        if self.client.is_owed and not self.is_lost and not self.held_back_count and not self.client.output:
-            self.node.member.endings.arrived(self.client, self.node.world.now_ms)
+        if self.client.has_undelivered and not self.is_lost and not self.held_back_count and not self.client.output:
+            self.node.member.deliveries.note_arrival(self.client, self.node.world.now_ms)
             self.node.turn()
 
     def lose(self) -> None:
@@ -153,7 +153,7 @@ class Client:
     def leave(self, *, has_got_all: bool = True) -> None:
         self.is_lost = True
         self.node.clients.remove(self)
-        self.node.member.endings.left(self.client, self.node.world.now_ms, has_got_all=has_got_all)
+        self.node.member.deliveries.disconnect(self.client, self.node.world.now_ms, has_got_all=has_got_all)
         self.node.engine.disconnect(self.client)
         self.node.turn()
 
@@ -227,7 +227,7 @@ class World:
         """Everybody learns who is there."""
         for node in list(self.nodes.values()):
             there = [each.id for each in self.nodes.values() if (node.host.name, each.host.name) not in self._cut]
-            node.member.see(there)
+            node.member.update_alive(there)
             node.turn()
 
     def leader_of(self, key: str) -> Node:
@@ -235,7 +235,7 @@ class World:
         (found,) = [
             node
             for node in self.nodes.values()
-            if node.member.holdings.led is not None and key.encode() in node.engine.space.databases[0].values
+            if node.member.replica.sessions is not None and key.encode() in node.engine.space.databases[0].values
         ]
         return found
 

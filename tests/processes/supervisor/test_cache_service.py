@@ -12,7 +12,7 @@ from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.supervisor import Supervisor
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.requests import CreateRun, GetBlob, PutBlob, Request
-from meshflow.store.store_thread import Refuse, Reply, Storage
+from meshflow.store.store_thread import Refuse, Reply, StoreThread
 
 NOW = 100 * PERIOD_S
 ATTEMPT = Attempt(RunId("f" * 24 + "/main:1"), 0, 1, 1)
@@ -25,7 +25,7 @@ class World:
     def __init__(self) -> None:
         self.asked: list[tuple[Sequence[Request], Reply, Refuse | None]] = []
         self.answers: list[tuple[Attempt, int, object]] = []
-        self.cache = ResultCache(cast(Storage, self), cast(Supervisor, self))
+        self.cache = ResultCache(cast(StoreThread, self), cast(Supervisor, self))
 
     def ask(self, requests: Sequence[Request], reply: Reply, refuse: Refuse | None = None) -> None:
         self.asked.append((requests, reply, refuse))

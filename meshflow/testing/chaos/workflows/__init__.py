@@ -1,1 +1,1 @@
-"""The workflows of the games. Their required results are in `plans.py`."""
+"""The workflows of the experiments. Their required results are in `plans.py`."""

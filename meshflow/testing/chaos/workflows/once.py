@@ -19,7 +19,7 @@ def count(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, con
     data["value"] += 1
 
 
-def tell(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
+def finish(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
     """Store the result."""
     count(data, store, signal, context)
     answer(store, data["value"] + 1)
@@ -27,4 +27,4 @@ def tell(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, cont
 
 first, only = PythonTask("first", noted(begin)), PythonTask("only", noted(count), at_most_once=True)
 main = Dag("main")
-main.define({first: only, only: PythonTask("last", noted(tell))})
+main.define({first: only, only: PythonTask("last", noted(finish))})

@@ -22,12 +22,12 @@ def shaky(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, con
     data["value"] = 3 * seed_of(store)
 
 
-def tell(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
+def finish(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
     """Store the result."""
     answer(store, data["value"])
 
 
 main = Dag("main")
 main.define(
-    {PythonTask("shaky", noted(shaky), retries=8, retry_delay=0.1, backoff=1.5): PythonTask("tell", noted(tell))}
+    {PythonTask("shaky", noted(shaky), retries=8, retry_delay=0.1, backoff=1.5): PythonTask("tell", noted(finish))}
 )

@@ -3,7 +3,7 @@
 from meshflow.models import Dag, DataStoreDocument, MultiTaskData, Option, Parameters, TaskContext, TaskSignal
 from meshflow.tasks import PythonTask
 from meshflow.testing.chaos.plans import SUB_DAG_COUNT
-from meshflow.testing.chaos.steps import answer, noted, patiently, seed_of
+from meshflow.testing.chaos.steps import answer, noted, seed_of, with_retries
 
 parameters = Parameters(
     [Option("seed", type=int, help="what the answer follows from"), Option("mark", type=int, help="which run this is")]
@@ -22,12 +22,12 @@ def ask(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, conte
 
 def count(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
     """Store the result, because a sub-dag returns nothing else."""
-    patiently(lambda: store.set(f"products.p{data['number']}", data["product"]))
+    with_retries(lambda: store.set(f"products.p{data['number']}", data["product"]))
 
 
 def add(data: MultiTaskData, store: DataStoreDocument, signal: TaskSignal, context: TaskContext) -> None:
     """Add the stored results."""
-    answer(store, sum(patiently(lambda: store.get("products")).values()))
+    answer(store, sum(with_retries(lambda: store.get("products")).values()))
 
 
 main = Dag("main")

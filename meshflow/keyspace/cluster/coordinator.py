@@ -3,7 +3,7 @@
 The first living keeper makes proposals, and the voters of all hosts decide (`election.py`, `ballots.py`). If there is
 no keyspace yet, the store decides who creates it.
 
-The mesh may have keepers of older builds. If such a keeper is alone, it distributes the keys over shards before it
+The mesh may have keepers of commit 0cdfa20. If such a keeper is alone, it distributes the keys over shards before it
 accepts another keeper. So a new keeper that finds a single one makes the proposal itself. If the keys are already
 distributed, they are first moved to one leader.
 """
@@ -36,14 +36,14 @@ _LOST_S = 10.0
 """The time for missing keepers of other hosts that have the keys. After this time, the keyspace continues with the
 saved keys."""
 
-STRANGER_S = 2.0
+STARTUP_S = 2.0
 """For this time after its start, a keeper may not know all other keepers yet, and does not regard any as gone."""
 
 _COMPARE_S = 5.0
 """The pause between two checks whether others know a newer layout."""
 
-CouncilMessage = Accepted | AskAccept | AskLayout | AskToKeep | AskTogether | AskVote | Decided | Settled | Vote
-Tell = Callable[[NodeId, CouncilMessage], None]
+CoordinatorMessage = Accepted | AskAccept | AskLayout | AskToKeep | AskTogether | AskVote | Decided | Settled | Vote
+SendMessage = Callable[[NodeId, CoordinatorMessage], None]
 
 
 class Voter(Protocol):
@@ -62,14 +62,14 @@ class Voter(Protocol):
         """Whether this keeper of the host is a running process, even if it sends no messages."""
 
 
-class Council:
-    """The part of one keeper in the council.
+class Coordinator:
+    """The part of one keeper in the decisions about layouts.
 
     Args:
         me: this keeper, as the others know it.
         voter: the voter of this host.
-        tell: sends a message.
-        found: called to decide the first layout; the result arrives as `Decided`.
+        send: sends a message.
+        bootstrap: called to decide the first layout; the result arrives as `Decided`.
         copies: the number of copies, without that of the leader.
     """
 
@@ -77,8 +77,8 @@ class Council:
         self,
         me: Keeper,
         voter: Voter,
-        tell: Tell,
-        found: Callable[[Layout], None],
+        send: SendMessage,
+        bootstrap: Callable[[Layout], None],
         rng: random.Random,
         copies: int,
     ) -> None:
@@ -92,19 +92,19 @@ class Council:
         self.copies = copies
         self._me = me
         self._voter = voter
-        self._tell = tell
-        self._found = found
+        self._send = send
+        self._bootstrap = bootstrap
         self._election = Election(me.node, rng)
         self._is_settled = False
         """Whether the right keepers have the keys."""
         self._awaited: dict[NodeId, float] = {}
         """The keepers that have disappeared, and the time until which they are expected back."""
-        self._know_none: set[NodeId] = set()
+        self._without_layout: set[NodeId] = set()
         """The keepers that report that there is no layout yet."""
         self._ask_at = self._compare_at = 0.0
-        self._look_at = float("inf")
+        self._review_at = float("inf")
         self._began_at: float | None = None
-        self._has_news = True
+        self._needs_review = True
         """Whether a new decision may be necessary."""
         self.is_waiting = False
         """Whether all keepers with the keys are silent, but may come back."""
@@ -116,8 +116,8 @@ class Council:
     def first(self) -> NodeId:
         """The keeper that proposes layouts: the first present keeper of the layout, or the first of the candidates if
         none is present."""
-        seated = (keeper.node for keeper in self.layout.keepers if keeper.node in self.alive)
-        return next(seated, min(self.alive))
+        present = (keeper.node for keeper in self.layout.keepers if keeper.node in self.alive)
+        return next(present, min(self.alive))
 
     @property
     def _proposes(self) -> bool:
@@ -125,12 +125,12 @@ class Council:
         if self.first == self._me.node:
             return True
         others = [node for node in self.alive if node != self.first and node not in self.leaving]
-        return self._is_lone and self._me.node == min(others, default=None)
+        return self._is_single and self._me.node == min(others, default=None)
 
     @property
-    def _is_lone(self) -> bool:
+    def _is_single(self) -> bool:
         """Whether a single keeper has all keys, and is present."""
-        return [keeper.node for keeper in self.layout.keepers] == [self.first] and not layouts.is_spread(self.layout)
+        return [keeper.node for keeper in self.layout.keepers] == [self.first] and not layouts.is_sharded(self.layout)
 
     @property
     def has_majority(self) -> bool:
@@ -138,51 +138,51 @@ class Council:
         voters = {keeper.voter for keeper in self.alive.values() if keeper is not None}
         return not self.layout.number or ballots.has_majority(self.layout, voters)
 
-    def see(self, alive: Collection[NodeId]) -> None:
+    def update_alive(self, alive: Collection[NodeId]) -> None:
         """The present keepers have changed."""
         known = {keeper.node: keeper for keeper in self.layout.keepers} | {self._me.node: self._me}
         self._awaited |= dict.fromkeys(set(self.alive).difference(alive), float("inf"))
         self.alive = {node: self.alive.get(node) or known.get(node) for node in dict.fromkeys((*alive, self._me.node))}
         self.leaving &= set(self.alive)
-        self._know_none &= set(self.alive)
-        self._look()
+        self._without_layout &= set(self.alive)
+        self._invalidate()
 
     def leave(self) -> None:
         """This keeper is about to end. The next `flush` tells the others, before any other message."""
         self.leaving.add(self._me.node)
         self._ask_at = 0.0
-        self._look()
+        self._invalidate()
 
-    def handle(self, sender: NodeId, message: CouncilMessage) -> None:
+    def handle(self, sender: NodeId, message: CoordinatorMessage) -> None:
         """Process a message from a keeper."""
         match message:
             case AskVote() | AskAccept():
                 answer = self._voter.vote(message)
                 if answer is not None:
-                    self._tell(sender, answer)
+                    self._send(sender, answer)
             case Vote() | Accepted():
                 result = self._election.handle(message)
                 if result is not None:
-                    self._tell_all(result)
+                    self._broadcast(result)
             case AskLayout(number=number):
                 if number < self.layout.number or not self.layout.number:
-                    self._tell(sender, Decided(self.layout))
+                    self._send(sender, Decided(self.layout))
                 elif number > self.layout.number:
-                    self._tell(sender, AskLayout(self.layout.number))
+                    self._send(sender, AskLayout(self.layout.number))
             case Decided(layout=layout):
                 if layout.number:
                     self._learn(layout)
                 else:
-                    self._know_none.add(sender)
+                    self._without_layout.add(sender)
             case AskToKeep(keeper=keeper, is_leaving=is_leaving):
                 known = self.alive.get(sender), sender in self.leaving
                 if sender in self.alive and known != (keeper, is_leaving):
                     self.alive[sender] = keeper
                     self.leaving |= {sender} if is_leaving else set()
-                    self._look()
+                    self._invalidate()
             case Settled(number=number):
                 if number == self.layout.number:
-                    self._is_settled = self._has_news = True
+                    self._is_settled = self._needs_review = True
             case AskTogether():
                 pass  # The keys are already together.
 
@@ -194,33 +194,33 @@ class Council:
             self._compare_at = now + _COMPARE_S
             for node in self.alive:
                 if node != self._me.node:
-                    self._tell(node, AskLayout(self.layout.number))
+                    self._send(node, AskLayout(self.layout.number))
         if now >= self._ask_at and (not self.is_member or self._me.node in self.leaving):
             self._ask_at = now + _ASK_S
-            self._ask_to_keep()
+            self._request_membership()
         if self._election.is_open and now >= self._election.deadline():
             self._election.close()
-            self._has_news = True
-        if now >= self._look_at:
-            self._look_at = float("inf")
-            self._has_news = True
+            self._needs_review = True
+        if now >= self._review_at:
+            self._review_at = float("inf")
+            self._needs_review = True
         if self._awaited:
             awaited = {node: min(until, now + _LOST_S) for node, until in self._awaited.items()}
             self._awaited = {node: until for node, until in awaited.items() if now < until and node not in self.alive}
-        if not self._has_news or not self._proposes or not self.layout.number:
+        if not self._needs_review or not self._proposes or not self.layout.number:
             return
-        if now < self._began_at + STRANGER_S and any(each.node not in self.alive for each in self.layout.keepers):
+        if now < self._began_at + STARTUP_S and any(each.node not in self.alive for each in self.layout.keepers):
             return
-        self._has_news = False
-        wish = self._wish(now)
-        if wish is not None:
-            ask = self._election.propose(self.layout, wish, now)
+        self._needs_review = False
+        proposal = self._next_layout(now)
+        if proposal is not None:
+            ask = self._election.propose(self.layout, proposal, now)
             if ask is not None:
-                self._tell_all(ask)
+                self._broadcast(ask)
 
     def deadline(self) -> float:
         """The time at which `flush` must be called if nothing is received."""
-        due = [self._compare_at, self._look_at]
+        due = [self._compare_at, self._review_at]
         if not self.is_member or self._me.node in self.leaving:
             due.append(self._ask_at)
         if self._election.is_open:
@@ -229,15 +229,15 @@ class Council:
 
     # --- parts ---
 
-    def _look(self) -> None:
+    def _invalidate(self) -> None:
         """Something has changed that may require a new layout."""
-        self._has_news = True
+        self._needs_review = True
         self.is_waiting = False
         self.wanted = layouts.wanted(self.layout, self.copies, self.leaving)
 
-    def _tell_all(self, message: CouncilMessage) -> None:
+    def _broadcast(self, message: CoordinatorMessage) -> None:
         for node in self.alive:
-            self._tell(node, message)
+            self._send(node, message)
 
     def _learn(self, layout: Layout) -> None:
         if layout.number <= self.layout.number:
@@ -247,24 +247,24 @@ class Council:
         self._voter.learn(layout)
         self._election.close()
         self._is_settled = False
-        self.see(list(self.alive))
+        self.update_alive(list(self.alive))
 
-    def _ask_to_keep(self) -> None:
+    def _request_membership(self) -> None:
         is_leaving = self._me.node in self.leaving
-        if layouts.is_spread(self.layout):
-            self._tell(self.first, AskTogether())
-        elif self._is_lone and not is_leaving:
-            self._has_news = True
+        if layouts.is_sharded(self.layout):
+            self._send(self.first, AskTogether())
+        elif self._is_single and not is_leaving:
+            self._needs_review = True
         elif self.layout.number:
-            self._tell_all(AskToKeep(self._me, is_leaving))
+            self._broadcast(AskToKeep(self._me, is_leaving))
         else:
             others = [node for node in self.alive if node != self._me.node]
             for node in others:
-                self._tell(node, AskLayout(0))
-            if self._know_none.issuperset(others):
-                self._found(layouts.first(self._me))
+                self._send(node, AskLayout(0))
+            if self._without_layout.issuperset(others):
+                self._bootstrap(layouts.first(self._me))
 
-    def _wish(self, now: float) -> Layout | None:
+    def _next_layout(self, now: float) -> Layout | None:
         """The next layout; None if no change is necessary."""
         layout = self.layout
         known = {keeper.node for keeper in layout.keepers}
@@ -274,11 +274,11 @@ class Council:
             if keeper is not None and node not in known and node not in self.leaving
         ]
         gone = known - set(self.alive)
-        if layouts.is_spread(layout) and (known != gone or not new):
+        if layouts.is_sharded(layout) and (known != gone or not new):
             return None
-        self.is_waiting = gone.issuperset(layouts.holders(layout)) and self._may_come_back(now)
+        self.is_waiting = gone.issuperset(layouts.holders(layout)) and self._may_return(now)
         if self.is_waiting:
-            self._look_at = now + _ASK_S
+            self._review_at = now + _ASK_S
             return None
         if new or gone:
             return layouts.changed(layout, gone, new)
@@ -286,7 +286,7 @@ class Council:
             layouts.moved(layout, self.wanted) if self._is_settled and self.wanted != layout.shards[0].nodes else None
         )
 
-    def _may_come_back(self, now: float) -> bool:
+    def _may_return(self, now: float) -> bool:
         """Whether a missing keeper has all keys, and may only be suspended."""
         voters = {keeper.node: keeper.voter for keeper in self.layout.keepers}
         return any(

@@ -1,12 +1,10 @@
 """Saves the keys in the store, so that they survive a stop of all keepers.
 
-The leader forks a process that writes down all keys as they are at that moment, without any delay for clients. The
-changed parts go to the store, one blob for each (`snapshots.py`). If no keeper has the keys any more, the
-last saved ones are restored.
+The leader forks a process that writes all keys as they are at that moment, without any delay for clients. The keys are
+divided into parts by hash slot, and only changed parts go to the store, one blob for each. If no keeper has the keys
+any more, the last save is restored.
 
-Divides the keys into parts by hash slot, so that only changed parts are saved in the store.
-
-Invariant: the parts and their numbers never change, because the store contains parts from earlier versions.
+Invariant: the division into parts and their keys in the store never change, so that every save can be restored.
 """
 
 import asyncio
@@ -24,24 +22,9 @@ from meshflow.keyspace.database import Keyspace
 from meshflow.keyspace.dumps import dump
 from meshflow.keyspace.engine import Engine
 from meshflow.protocol.requests import Answer, GetBlob, PutBlob, Refused
-from meshflow.store.store_thread import Storage
+from meshflow.store.store_thread import StoreThread
 
 PARTS = 256
-
-
-def parts_of(space: Keyspace) -> Iterator[bytes]:
-    """All keys, in parts. The first part also contains the functions."""
-    parts = [Keyspace() for _ in range(PARTS)]
-    parts[0].libraries = space.libraries
-    for database in space.databases:
-        for key, value in database.values.items():
-            part = parts[slot_of(key) * PARTS // SLOTS].databases[database.index]
-            part.values[key] = value
-            if key in database.expires_at_ms:
-                part.expires_at_ms[key] = database.expires_at_ms[key]
-    for each in parts:
-        yield b"".join(dump(each))
-
 
 _GROUP_BYTES = 16 * 1024 * 1024
 """The size of the data that is saved together: either all of it or nothing."""
@@ -49,12 +32,7 @@ _GROUP_BYTES = 16 * 1024 * 1024
 _SIZE_BYTES = 8
 
 
-def _key(number: int) -> str:
-    """The key of a part in the store. Nodes of earlier builds read it, too."""
-    return f"shard {number}"
-
-
-class Snapshots:
+class Saver:
     """Saves the keys that `member` leads: every `settings.save_s` seconds if they have changed, and when `begin` is
     called.
 
@@ -66,7 +44,7 @@ class Snapshots:
         self,
         member: ClusterMember,
         engine: Engine,
-        storage: Storage,
+        store: StoreThread,
         loop: asyncio.AbstractEventLoop,
         wake: Callable[[], None],
         now_s: int,
@@ -79,37 +57,37 @@ class Snapshots:
         self._member = member
         self._space = engine.space
         self._settings = engine.settings
-        self._storage = storage
+        self._store = store
         self._loop = loop
         self._wake = wake
         self._state = self._saved_state = self._state_now()
         self._digests: dict[int, bytes] = {}
         """The digests of the stored parts, by their numbers."""
         self._layout_number = 0
-        self._look_at = 0.0
+        self._save_at = 0.0
         self._is_over = asyncio.Event()
         member.restore = self._read
 
     def _state_now(self) -> tuple[int, int]:
         """A value that differs after each change."""
-        return self._member.council.layout.number, self._space.changes
+        return self._member.coordinator.layout.number, self._space.changes
 
     @property
     def unsaved_count(self) -> int:
         """The approximate number of changes since the last save."""
         return max(self._state_now()[1] - self._saved_state[1], 0)
 
-    def look(self, now: float, now_s: int) -> None:
+    def save_if_due(self, now: float, now_s: int) -> None:
         """Save the keys if it is time. Must be called regularly."""
-        if self._settings.save_s and now >= self._look_at and self._member.holdings.is_complete:
-            self._look_at = now + self._settings.save_s
+        if self._settings.save_s and now >= self._save_at and self._member.replica.is_complete:
+            self._save_at = now + self._settings.save_s
             if self._state_now() != self._saved_state:
                 self.begin(now_s)
 
     async def finish(self, now_s: int) -> None:
         """Refuse further changes, and save the remaining ones, if saving is enabled."""
         self._member.freeze()
-        if self._settings.save_s and self._member.holdings.is_complete:
+        if self._settings.save_s and self._member.replica.is_complete:
             if self.is_running:
                 await self._is_over.wait()
             if self._state_now() != self._saved_state and self.begin(now_s) and self.is_running:
@@ -118,16 +96,16 @@ class Snapshots:
     def begin(self, now_s: int) -> bool:
         """Save all keys, if this keeper leads. Returns False if this is already in progress. Keepers that others regard
         as dead save nothing, and neither do keepers that wait for the saved keys."""
-        if self._member.holdings.led is None:
+        if self._member.replica.sessions is None:
             self.saved_at_s = now_s
             return True
-        if self.is_running or not self._member.council.has_majority or not self._member.holdings.is_complete:
+        if self.is_running or not self._member.coordinator.has_majority or not self._member.replica.is_complete:
             return False
         self.is_running = True
         self._is_over.clear()
         self._state = self._state_now()
-        if self._layout_number != self._member.council.layout.number:
-            self._layout_number = self._member.council.layout.number
+        if self._layout_number != self._member.coordinator.layout.number:
+            self._layout_number = self._member.coordinator.layout.number
             self._digests.clear()  # Other keepers may have saved them in the meantime.
         file = tempfile.TemporaryFile()  # noqa: SIM115  # It is closed when all of it was read.
         ended, end = os.pipe()
@@ -135,7 +113,7 @@ class Snapshots:
         if not process:
             self._write(file)
         os.close(end)
-        self._loop.add_reader(ended, self._written, process, ended, file, now_s)
+        self._loop.add_reader(ended, self._on_written, process, ended, file, now_s)
         return True
 
     def _write(self, file: BinaryIO) -> None:
@@ -150,7 +128,7 @@ class Snapshots:
         finally:
             os._exit(code)
 
-    def _written(self, process: int, ended: int, file: BinaryIO, now_s: int) -> None:
+    def _on_written(self, process: int, ended: int, file: BinaryIO, now_s: int) -> None:
         self._loop.remove_reader(ended)
         os.close(ended)
         _, status = os.waitpid(process, 0)
@@ -184,7 +162,7 @@ class Snapshots:
                 self._end(file, refused.reason, now_s)
 
         puts = [PutBlob(KEYSPACE, _key(number), data) for number, data in group.items()]
-        self._storage.ask(puts, saved, lambda reason: self._end(file, reason, now_s))
+        self._store.ask(puts, saved, lambda reason: self._end(file, reason, now_s))
 
     def _end(self, file: BinaryIO, problem: str, now_s: int) -> None:
         file.close()
@@ -200,11 +178,30 @@ class Snapshots:
     def _read(self) -> None:
         """Read the saved keys. While the store does not answer, they are unknown."""
 
-        def found(answers: list[Answer]) -> None:
+        def on_loaded(answers: list[Answer]) -> None:
             for answer in answers:
                 if isinstance(answer, Refused):
                     log_problem(f"keys that were saved cannot be read, and are gone from here: {answer.reason}")
             self._member.restored([saved for saved in answers if isinstance(saved, bytes)])
             self._wake()
 
-        self._storage.ask([GetBlob(KEYSPACE, _key(number)) for number in range(PARTS)], found)
+        self._store.ask([GetBlob(KEYSPACE, _key(number)) for number in range(PARTS)], on_loaded)
+
+
+def parts_of(space: Keyspace) -> Iterator[bytes]:
+    """All keys, in parts. The first part also contains the functions."""
+    parts = [Keyspace() for _ in range(PARTS)]
+    parts[0].libraries = space.libraries
+    for database in space.databases:
+        for key, value in database.values.items():
+            part = parts[slot_of(key) * PARTS // SLOTS].databases[database.index]
+            part.values[key] = value
+            if key in database.expires_at_ms:
+                part.expires_at_ms[key] = database.expires_at_ms[key]
+    for each in parts:
+        yield b"".join(dump(each))
+
+
+def _key(number: int) -> str:
+    """The key of a part in the store."""
+    return f"shard {number}"

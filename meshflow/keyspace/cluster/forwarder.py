@@ -12,16 +12,16 @@ Invariants:
 from collections.abc import Callable
 
 from meshflow.keyspace.client import Client
-from meshflow.keyspace.cluster.layouts import is_spread
+from meshflow.keyspace.cluster.layouts import is_sharded
 from meshflow.keyspace.cluster.sessions import FORGET_WATCHED
 from meshflow.keyspace.commands.transactions import end_transaction
-from meshflow.keyspace.engine import OWN, Engine
+from meshflow.keyspace.engine import RESERVED_PREFIXES, Engine
 from meshflow.keyspace.replies import CommandError, Wait
 from meshflow.keyspace.resp import write
 from meshflow.keyspace.table import COMMANDS, Command, find_command
 from meshflow.protocol.keyspace_messages import ClientReply, ClientRequest, Layout
 
-_MAX_TOGETHER = 256
+_MAX_BATCH = 256
 """The maximum number of requests of one client that are sent together."""
 
 _IN_DOUBT = "; this request was already sent there, and may have been run"
@@ -42,7 +42,7 @@ class _Pending:
         self.is_old = False
 
 
-class Front:
+class Forwarder:
     """The requests that the leader runs.
 
     Args:
@@ -71,7 +71,7 @@ class Front:
 
     # --- what the engine asks ---
 
-    def place(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
+    def route(self, client: Client, command: Command, request: list[bytes]) -> Wait | CommandError | None:
         """Send a request to the leader if it needs keys. None: the request is run here."""
         if command.name in ("unwatch", "discard", "reset"):
             self._unwatch(client)
@@ -106,9 +106,9 @@ class Front:
         for client in new:
             # If a client watches keys in this engine, this keeper still leads, but another one will take over soon.
             if client in self._pending and self._term and not client.watch:
-                self._ask(client, self._pending[client])
+                self._forward(client, self._pending[client])
 
-    def ask_again(self) -> None:
+    def resend(self) -> None:
         """Repeat the requests without an answer since the last call, because a connection may have broken. The leader
         recognizes repeated requests."""
         for pending in self._pending.values():
@@ -121,8 +121,8 @@ class Front:
         """Whether any client waits for an answer of the leader."""
         return bool(self._pending)
 
-    def _ask(self, client: Client, pending: _Pending) -> None:
-        request = client.held[0]
+    def _forward(self, client: Client, pending: _Pending) -> None:
+        request = client.backlog[0]
         command = COMMANDS.get(request[0]) or find_command(request)
         assert isinstance(command, Command)
         term = 0
@@ -139,7 +139,7 @@ class Front:
             requests = [FORGET_WATCHED, *requests]
         self._last_number += 1
         self._known.add(client)
-        user = "" if client.user is None or client.user.may_all else client.user.described()
+        user = "" if client.user is None or client.user.is_unrestricted else client.user.describe()
         pending.asked = ClientRequest(
             client.number,
             self._last_number,
@@ -154,29 +154,29 @@ class Front:
 
     def _batch(self, client: Client, first: Command) -> list[list[bytes]]:
         """The requests of a client that can be sent together. The first one is always included."""
-        requests = [client.held[0]]
+        requests = [client.backlog[0]]
         if client.guarded or not first.on_keys or "blocking" in first.flags:
             return requests
-        for request in list(client.held)[1:_MAX_TOGETHER]:
+        for request in list(client.backlog)[1:_MAX_BATCH]:
             command = COMMANDS.get(request[0]) or find_command(request)
             if not isinstance(command, Command) or not command.on_keys or "blocking" in command.flags:
                 break
-            if request[1:2] and request[1].startswith(OWN):
+            if request[1:2] and request[1].startswith(RESERVED_PREFIXES):
                 break
             requests.append(request)
         return requests
 
     # --- answers ---
 
-    def answered(self, answered: ClientReply) -> None:
+    def handle_reply(self, reply: ClientReply) -> None:
         """Process an answer of the leader."""
-        client = self._engine.clients.get(answered.session)
+        client = self._engine.clients.get(reply.session)
         pending = self._pending.get(client) if client is not None else None
-        if client is None or pending is None or pending.asked is None or pending.asked.number != answered.number:
+        if client is None or pending is None or pending.asked is None or pending.asked.number != reply.number:
             return
-        client.is_owed |= any(_takes_out(request) for request in pending.asked.requests)
+        client.has_undelivered |= any(_removes_values(request) for request in pending.asked.requests)
         del self._pending[client]
-        self._engine.release(client, *(answered.replies[-1:] if pending.gives_last else answered.replies))
+        self._engine.release(client, *(reply.replies[-1:] if pending.gives_last else reply.replies))
 
     # --- changes ---
 
@@ -189,10 +189,10 @@ class Front:
                 error = CommandError(reason if pending.asked is None else reason + _IN_DOUBT)
                 self._engine.release(client, *[write(error, client.protocol)] * pending.count)
 
-    def install(self, layout: Layout, *, has_seat: bool) -> None:
+    def install(self, layout: Layout, *, is_member: bool) -> None:
         """Send the requests that the old leader has not answered to the new one."""
         self.layout = layout
-        before, self._term = self._term, layout.shards[0].term if has_seat and not is_spread(layout) else 0
+        before, self._term = self._term, layout.shards[0].term if is_member and not is_sharded(layout) else 0
         if self._term != before:
             for client, term in self._watched.items():
                 client.watch.lost |= bool(term)
@@ -201,9 +201,9 @@ class Front:
             for pending in self._pending.values():
                 if pending.asked is not None and self._term:
                     self._send(pending.asked)
-        self.go_on()
+        self.retry_unsent()
 
-    def go_on(self) -> None:
+    def retry_unsent(self) -> None:
         """Try again to run the requests that had no leader."""
         for client in [client for client, pending in self._pending.items() if pending.asked is None]:
             del self._pending[client]
@@ -225,10 +225,6 @@ def _needs_keys(command: Command) -> bool:
     return command.on_keys or command.name == "watch" or command.name.startswith(("eval", "fcall", "script|"))
 
 
-def _takes_out(request: list[bytes]) -> bool:
+def _removes_values(request: list[bytes]) -> bool:
     command = COMMANDS.get(request[0]) or find_command(request)
     return isinstance(command, Command) and command.undo is not None
-
-
-Fronting = Front
-"""Its name in the first release."""

@@ -1,4 +1,5 @@
-"""A game that cannot go on says so, and has a history nevertheless; with real nodes: `tests/system/test_chaos.py`."""
+"""An experiment that cannot go on says so, and has a history nevertheless; with real nodes:
+`tests/system/test_chaos.py`."""
 
 from pathlib import Path
 
@@ -7,7 +8,7 @@ from click.testing import CliRunner
 
 from meshflow.cli.commands.chaos import chaos
 from meshflow.testing.chaos import sandbox
-from meshflow.testing.chaos.game import HISTORY, play
+from meshflow.testing.chaos.experiment import HISTORY, run_experiment
 from meshflow.testing.chaos.history import BrokenOff, read
 from meshflow.testing.chaos.schedule import Fault, Victim, rounds
 
@@ -15,12 +16,12 @@ from meshflow.testing.chaos.schedule import Fault, Victim, rounds
 def test_a_game_that_cannot_begin_has_a_history_that_says_why(tmp_path: Path) -> None:
     (tmp_path / "hosts").write_text("in the way")
     told: list[str] = []
-    history = play(tmp_path, rounds(1, [(Fault.NONE, Victim.ALL)]), in_sandbox=False, tell=told.append)
+    history = run_experiment(tmp_path, rounds(1, [(Fault.NONE, Victim.ALL)]), in_sandbox=False, report=told.append)
     assert told == []
     (event,) = history
     assert isinstance(event, BrokenOff)
     assert event.round == 0
-    assert event.reason.startswith("the game could not begin: ")
+    assert event.reason.startswith("the experiment could not begin: ")
     assert "FileExistsError" in event.reason or "NotADirectoryError" in event.reason
     assert read(tmp_path / HISTORY) == history
 

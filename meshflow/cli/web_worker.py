@@ -15,7 +15,7 @@ from meshflow.client.documents import Document, run_document
 from meshflow.errors import UsageError
 from meshflow.strict_json import dumps
 from meshflow.web.attachments import attachment
-from meshflow.web.problems import described
+from meshflow.web.problems import describe_error
 
 _JSON = {"Content-Type": "application/json"}
 
@@ -31,7 +31,7 @@ def page_values(descriptor: int) -> None:
         try:
             status, headers = 200, _answer(request, body)
         except (Exception, SystemExit) as problem:  # Code of users may raise anything.
-            (content, status), headers = described(problem), _JSON
+            (content, status), headers = describe_error(problem), _JSON
             body.seek(0)
             body.truncate()
             body.write(dumps(content).encode())
@@ -84,14 +84,14 @@ def _document(request: Mapping[str, Any]) -> Document:
                     return planned.document()
                 return run_document(planned.start().record, client.mesh.node_name)
             case "result":
-                from meshflow.cli.commands.result import result_document
+                from meshflow.cli.results import result_document
                 from meshflow.session.runs.return_values import load_result
 
                 return result_document(run.id, request["task"], load_result(run, request["task"]))
             case "made":
-                from meshflow.web.artifacts import made
+                from meshflow.web.artifacts import list_artifacts
 
-                return made(client, run.view(), request["task"])
+                return list_artifacts(client, run.view(), request["task"])
     raise UsageError(f"there is no action {request['action']!r}")
 
 

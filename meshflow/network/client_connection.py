@@ -1,7 +1,8 @@
 """The client's side: one connection to one node, for a caller that may wait.
 
-It reports at once if there is no node, or if the node uses another key. After a failure, a Line cannot be used again.
-To try again, or to use another node, open a new Line. With several keys, all are tried at the same time (`ends.py`).
+It reports at once if there is no node, or if the node uses another key. After a failure, a ClientConnection cannot be
+used again. To try again, or to use another node, open a new ClientConnection. With several keys, all are tried at the
+same time (`dealers.py`).
 """
 
 import math
@@ -16,7 +17,7 @@ import zmq
 
 from meshflow.ids import NodeId
 from meshflow.network.address import parse_address
-from meshflow.network.ends import End, open_ends
+from meshflow.network.dealers import Dealer, open_dealers
 from meshflow.network.limits import TransportSettings
 from meshflow.network.mesh_key import MeshKey
 from meshflow.network.problems import MessageTooLarge, OutOfSockets, Unreachable
@@ -29,8 +30,9 @@ _ANSWER_FRAMES = 2
 
 
 class _SharedContext:
-    """The common ZeroMQ context of all Lines of a process. A client may send requests to hundreds of nodes at once, and
-    each context needs two threads and ten descriptors. The context is closed with the last Line."""
+    """The common ZeroMQ context of all ClientConnections of a process. A client may send requests to hundreds of nodes
+    at once, and each context needs two threads and ten descriptors. The context is closed with the last
+    ClientConnection."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -38,15 +40,15 @@ class _SharedContext:
         self._pid = 0
         self._user_count = 0
 
-    def take(self, settings: TransportSettings) -> Context:
-        """The context. Each call needs one call of `give_back`."""
+    def acquire(self, settings: TransportSettings) -> Context:
+        """The context. Each call needs one call of `release`."""
         with self._lock:
             if self._context is None or self._pid != os.getpid():  # a context does not survive a fork
                 self._context, self._pid, self._user_count = open_context(settings), os.getpid(), 0
             self._user_count += 1
             return self._context
 
-    def give_back(self) -> None:
+    def release(self) -> None:
         """Release the context. The last release waits until closed sockets have sent their messages."""
         with self._lock:
             self._user_count -= 1
@@ -60,9 +62,10 @@ class _SharedContext:
 _CONTEXT = _SharedContext()
 
 
-class Line:
-    """A connection of the client `me` to the node at `address`. The id must be new: two Lines with the same id would
-    receive each other's answers. The constructor does not connect; the first `receive` shows whether a node answers."""
+class ClientConnection:
+    """A connection of the client `me` to the node at `address`. The id must be new: two ClientConnections with the same
+    id would receive each other's answers. The constructor does not connect; the first `receive` shows whether a node
+    answers."""
 
     def __init__(
         self,
@@ -87,16 +90,16 @@ class Line:
         """The messages that wait until the key of the node is known."""
         self._is_closed = False
         names = (routing_id(me, number, None) for number in count(1))
-        context = _CONTEXT.take(self._settings)
+        context = _CONTEXT.acquire(self._settings)
         try:
-            self._ends = open_ends(context, (key, *others), self._settings, names, to)
+            self._dealers = open_dealers(context, (key, *others), self._settings, names, to)
         except zmq.ZMQError as problem:
-            _CONTEXT.give_back()
+            _CONTEXT.release()
             raise OutOfSockets(address, str(problem)) from None
         self._poller = zmq.Poller()
-        for end in self._ends:
-            self._poller.register(end.socket, zmq.POLLIN)
-            self._poller.register(end.monitor.socket, zmq.POLLIN)
+        for dealer in self._dealers:
+            self._poller.register(dealer.socket, zmq.POLLIN)
+            self._poller.register(dealer.monitor.socket, zmq.POLLIN)
 
     def send(self, message: Message) -> None:
         """Send a message. Before the connection is open, the message waits. Only an answer shows that it has arrived.
@@ -108,14 +111,14 @@ class Line:
         data = encode_message(message)
         if len(data) > self._settings.max_message_bytes:
             raise MessageTooLarge(type(message).__name__, len(data), self._settings.max_message_bytes)
-        if len(self._ends) == 1:
+        if len(self._dealers) == 1:
             self._send(data)
         elif len(self._waiting) < self._settings.max_queued_messages:
             self._waiting.append(data)
 
     def _send(self, data: bytes) -> None:
         with suppress(zmq.Again):  # The queue is full, or the connection has failed, which `receive` reports.
-            self._ends[0].socket.send(data, zmq.NOBLOCK)
+            self._dealers[0].socket.send(data, zmq.NOBLOCK)
 
     def receive(self, timeout_s: float) -> Message | None:
         """The next message of the node; None if none arrives within `timeout_s`.
@@ -126,7 +129,7 @@ class Line:
             ProtocolMismatch: the node uses another protocol version.
             PeerError: a message of the node is damaged.
         """
-        give_up_at = time.monotonic() + timeout_s
+        deadline = time.monotonic() + timeout_s
         while True:
             # Check for problems first, but report them last, because earlier messages are still valid.
             self._problem = self._problem or self._diagnose()
@@ -135,50 +138,50 @@ class Line:
                 return decode_message(data, self._settings.max_message_bytes)
             if self._problem is not None:
                 raise self._problem
-            left_s = give_up_at - time.monotonic()
+            left_s = deadline - time.monotonic()
             if left_s <= 0:
                 return None
             self._poller.poll(math.ceil(left_s * 1000))
 
     def _diagnose(self) -> Unreachable | None:
-        for end in list(self._ends):
-            while end in self._ends and (sign := end.monitor.read()):
-                problem = end.diagnosis.feed(*sign, time.monotonic())
-                if problem is not None and len(self._ends) == 1:
+        for dealer in list(self._dealers):
+            while dealer in self._dealers and (event := dealer.monitor.read()):
+                problem = dealer.diagnosis.feed(*event, time.monotonic())
+                if problem is not None and len(self._dealers) == 1:
                     return problem
                 if problem is not None:
-                    self._keep_only([other for other in self._ends if other is not end])
-                elif end.diagnosis.is_ready:
-                    self._keep_only([end])
+                    self._keep_only([other for other in self._dealers if other is not dealer])
+                elif dealer.diagnosis.is_ready:
+                    self._keep_only([dealer])
         return None
 
-    def _keep_only(self, kept: list[End]) -> None:
-        for end in self._ends:
-            if end not in kept:
-                self._poller.unregister(end.socket)
-                self._poller.unregister(end.monitor.socket)
-                end.close()
-        self._ends = kept
-        if len(kept) == 1:
+    def _keep_only(self, chosen: list[Dealer]) -> None:
+        for dealer in self._dealers:
+            if dealer not in chosen:
+                self._poller.unregister(dealer.socket)
+                self._poller.unregister(dealer.monitor.socket)
+                dealer.close()
+        self._dealers = chosen
+        if len(chosen) == 1:
             waiting, self._waiting = self._waiting, []
             for data in waiting:
                 self._send(data)
 
     def _read(self) -> bytes | None:
-        if len(self._ends) > 1:
+        if len(self._dealers) > 1:
             return None  # No request was sent yet.
         try:
-            frames = self._ends[0].socket.recv_multipart(zmq.NOBLOCK)
+            frames = self._dealers[0].socket.recv_multipart(zmq.NOBLOCK)
         except zmq.Again:
             return None
         return frames[-1] if len(frames) == _ANSWER_FRAMES else b""
 
     def close(self) -> None:
-        """Close the connection. The last Line of a process waits for at most `linger_s` until all messages are sent.
-        May be called again."""
+        """Close the connection. The last ClientConnection of a process waits for at most `linger_s` until all messages
+        are sent. May be called again."""
         if self._is_closed:
             return
         self._is_closed = True
-        for end in self._ends:
-            end.close(0.0 if self._problem else self._settings.linger_s)
-        _CONTEXT.give_back()
+        for dealer in self._dealers:
+            dealer.close(0.0 if self._problem else self._settings.linger_s)
+        _CONTEXT.release()

@@ -1,4 +1,4 @@
-"""Plays rounds: it submits runs, applies a fault while they run, and waits until all have ended.
+"""A chaos experiment in rounds: it submits runs, applies a fault while they run, and waits until all have ended.
 
 The hosts: one has the store and one submits runs, and both do nothing else; two manage runs, and two run tasks. So the
 effect of a fault is always known.
@@ -21,17 +21,17 @@ from meshflow.session.connection.connect import open_mesh
 from meshflow.session.connection.mesh import Mesh, NoMesh
 from meshflow.store.sqlite import SqliteStore
 from meshflow.testing.chaos import evidence
-from meshflow.testing.chaos.faults import Injury, apply
+from meshflow.testing.chaos.faults import ActiveFault, apply
 from meshflow.testing.chaos.history import Applied, BrokenOff, Event, Found, Healed, Proved, Started, Submitted, write
 from meshflow.testing.chaos.hosts import Host, Hosts
 from meshflow.testing.chaos.plans import plan_of
 from meshflow.testing.chaos.schedule import Fault, Round, Victim
-from meshflow.testing.chaos.steps import patiently
+from meshflow.testing.chaos.steps import with_retries
 from meshflow.testing.chaos.submitter import Submitter
 
 HISTORY = "history.jsonl"
 
-PATIENCE_S = 90.0
+RECOVERY_S = 90.0
 """The time from the end of a fault until all runs must have ended."""
 
 _POLL_S = 0.2
@@ -51,39 +51,41 @@ _SEEDS = 1_000_000
 """The number of possible arguments of a run."""
 
 _TIMEOUT_S = 3.0
-"""The time for which the game's own client waits for a node before it asks the next."""
+"""The time for which the experiment's own client waits for a node before it asks the next."""
 
-_KEPT_ROUNDS = 2
+_LOG_DELAY_ROUNDS = 2
 
-_AWAY = (StoreUnavailable, NoMesh)
+_TRANSIENT_ERRORS = (StoreUnavailable, NoMesh)
 """The possible errors of the mesh for some time after a fault."""
 
 
-def play(folder: Path, rounds: Iterable[Round], *, in_sandbox: bool, tell: Callable[[str], None]) -> list[Event]:
-    """Play a game with these rounds, and return its history, which is also written to `folder`. If a game cannot
-    continue, its history has a `BrokenOff`. `tell` gets a line for each round."""
+def run_experiment(
+    folder: Path, rounds: Iterable[Round], *, in_sandbox: bool, report: Callable[[str], None]
+) -> list[Event]:
+    """Run an experiment with these rounds, and return its history, which is also written to `folder`. If an experiment
+    cannot continue, its history has a `BrokenOff`. `report` gets a line for each round."""
     history: list[Event] = []
-    game: Game | None = None
+    experiment: Experiment | None = None
     number, what = 0, "begin"
     try:
-        with (game := Game(folder, history, in_sandbox=in_sandbox)):
+        with (experiment := Experiment(folder, history, in_sandbox=in_sandbox)):
             for round_ in rounds:
-                number, what = round_.number, f"play round {round_.number} to its end"
-                tell(game.play(round_))
+                number, what = round_.number, f"run round {round_.number} to its end"
+                report(experiment.run_experiment(round_))
             number, what = number + 1, "read the logs of its last rounds"
-            game.finish()
+            experiment.finish()
     except Exception as problem:
         # After any error, the history until now is checked. An unexpected error is reported completely.
-        told = str(problem) if isinstance(problem, MeshflowError) else traceback.format_exc()
-        unread = game.unread if game else ()
-        history.append(BrokenOff(time.monotonic(), number, f"the game could not {what}: {told}", unread))
+        detail = str(problem) if isinstance(problem, MeshflowError) else traceback.format_exc()
+        unread = experiment.unread if experiment else ()
+        history.append(BrokenOff(time.monotonic(), number, f"the experiment could not {what}: {detail}", unread))
     finally:
         history += evidence.notes(folder)
         write(folder / HISTORY, history)
     return history
 
 
-class Game:
+class Experiment:
     """A mesh, and the faults in it. Use it in a `with` block; `folder` gets the logs of all nodes."""
 
     def __init__(self, folder: Path, history: list[Event], *, in_sandbox: bool) -> None:
@@ -97,60 +99,60 @@ class Game:
         self._addresses = [host.address for host in self._hosts.all.values()]
         self._history = history
         self._mark = 0
-        self._kept: deque[tuple[RunId, ...]] = deque()
+        self._unread_rounds: deque[tuple[RunId, ...]] = deque()
         """The runs of the last rounds, whose logs have not been read yet."""
-        self._given_up: dict[RunId, None] = {}
-        """Runs that have not ended in time. The game does not wait for them again."""
+        self._abandoned: dict[RunId, None] = {}
+        """Runs that have not ended in time. The experiment does not wait for them again."""
         self._submitter = Submitter(self._hosts.all[_SUBMITTER], self._addresses, folder / "client.log", self._history)
-        self._ends = ExitStack()
+        self._cleanup = ExitStack()
 
-    def __enter__(self) -> "Game":
-        with ExitStack() as ends:
-            ends.enter_context(self._hosts)
-            ends.callback(self._submitter.kill)
+    def __enter__(self) -> "Experiment":
+        with ExitStack() as cleanup:
+            cleanup.enter_context(self._hosts)
+            cleanup.callback(self._submitter.kill)
             self._submitter.start()
             self._store = SqliteStore(self._hosts.store.store_path)
-            ends.callback(self._store.close)
+            cleanup.callback(self._store.close)
             self._mesh = self._open_mesh()
-            ends.callback(self._mesh.close)
-            self._ends = ends.pop_all()
+            cleanup.callback(self._mesh.close)
+            self._cleanup = cleanup.pop_all()
         return self
 
     def __exit__(self, *exception: object) -> None:
-        self._ends.close()
+        self._cleanup.close()
 
-    def play(self, round_: Round) -> str:
-        """Play one round. Returns a line about it.
+    def run_experiment(self, round_: Round) -> str:
+        """Run one round. Returns a line about it.
 
         Raises:
-            ChaosFailed: the game cannot continue.
+            ChaosFailed: the experiment cannot continue.
         """
         first = self._mark + 1
         self._submit(round_, round_.before)
         time.sleep(round_.lead_s)
         victims = self._victims(round_)
-        injury = self._apply(round_, victims)
+        fault = self._apply(round_, victims)
         try:
             time.sleep(round_.hold_s / 3)
             self._submit(round_, round_.during)
             time.sleep(round_.hold_s * 2 / 3)
-            self._history.append(Proved(time.monotonic(), round_.number, *injury.prove()))
+            self._history.append(Proved(time.monotonic(), round_.number, *fault.prove()))
         finally:
-            injury.heal()
+            fault.heal()
         self._history.append(Healed(time.monotonic(), round_.number))
         waited_s = self._await_end()
-        self._see(range(first, self._mark + 1))
-        what = f"{round_.fault.value} of {', '.join(injury.nodes) or 'nobody'} for {round_.hold_s:.1f} s"
+        self._observe(range(first, self._mark + 1))
+        what = f"{round_.fault.value} of {', '.join(fault.nodes) or 'nobody'} for {round_.hold_s:.1f} s"
         return f"round {round_.number}: {what}; all had ended {waited_s:.1f} s later"
 
     @property
     def unread(self) -> tuple[str, ...]:
         """The runs whose logs have not been read yet."""
-        return tuple(run for runs in self._kept for run in runs)
+        return tuple(run for runs in self._unread_rounds for run in runs)
 
     def finish(self) -> None:
         """Read the remaining logs after the last round."""
-        while self._kept:
+        while self._unread_rounds:
             self._read_logs()
 
     def _open_mesh(self) -> Mesh:
@@ -179,14 +181,14 @@ class Game:
             case Victim.SUBMITTER:
                 return [hosts[_SUBMITTER]]
             case Victim.OWNER:
-                return [hosts[_most(self._owners(), _OWNERS, round_.choice)]]
+                return [hosts[_most_frequent(self._owners(), _OWNERS, round_.choice)]]
             case Victim.WORKER:
-                return [hosts[_most(self._busy(), _WORKERS, round_.choice)]]
+                return [hosts[_most_frequent(self._busy(), _WORKERS, round_.choice)]]
 
     def _owners(self) -> list[str]:
         """For each open run, the name of the node that manages it."""
-        names = patiently(partial(evidence.names_of_nodes, self._store))
-        return [names.get(record.owner or NodeId(""), "") for record in patiently(self._open)]
+        names = with_retries(partial(evidence.names_of_nodes, self._store))
+        return [names.get(record.owner or NodeId(""), "") for record in with_retries(self._open)]
 
     def _busy(self) -> list[str]:
         """For each running task, the name of its node."""
@@ -198,63 +200,63 @@ class Game:
                 running.pop(note.execution, None)
         return list(running.values())
 
-    def _apply(self, round_: Round, victims: list[Host]) -> Injury:
+    def _apply(self, round_: Round, victims: list[Host]) -> ActiveFault:
         if round_.fault is Fault.KILL and round_.victim is Victim.SUBMITTER:
             self._submitter.kill()
             self._submitter.start()  # It waits for a node, and then accepts the next submissions.
         at = time.monotonic()
-        injury = apply(round_.fault, victims, round_.choice, lambda: self._store.perform([ListNodes()]))
-        self._history.append(Applied(at, round_.number, round_.fault.value, round_.victim.value, injury.nodes))
-        return injury
+        fault = apply(round_.fault, victims, round_.choice, lambda: self._store.perform([ListNodes()]))
+        self._history.append(Applied(at, round_.number, round_.fault.value, round_.victim.value, fault.nodes))
+        return fault
 
     def _await_end(self) -> float:
         """Wait until the result of every submission is known and no run is open. Returns the time for this, in
         seconds."""
         began = time.monotonic()
-        while time.monotonic() < began + PATIENCE_S:
+        while time.monotonic() < began + RECOVERY_S:
             with suppress(StoreUnavailable):
                 if not self._open_runs() and self._submitter.is_idle():
                     return time.monotonic() - began
             time.sleep(_POLL_S)
-        self._given_up.update(dict.fromkeys(patiently(self._open_runs)))
+        self._abandoned.update(dict.fromkeys(with_retries(self._open_runs)))
         return time.monotonic() - began
 
     def _open_runs(self) -> list[RunId]:
-        return [record.run for record in self._open() if record.run not in self._given_up]
+        return [record.run for record in self._open() if record.run not in self._abandoned]
 
     def _open(self) -> tuple[RunRecord, ...]:
         (found,) = self._store.perform([ListRuns(is_open=True)])
         assert isinstance(found, tuple)
         return found
 
-    def _see(self, marks: range) -> None:
+    def _observe(self, marks: range) -> None:
         """Check the runs of a round in the store and through the mesh. Their logs are read some rounds later, so that
         they include late entries; then the runs are removed, with ten megabytes each."""
-        every = patiently(partial(evidence.marks, self._store))
+        every = with_retries(partial(evidence.marks, self._store))
         found = {mark: run for mark, run in every.items() if mark in marks}
         for mark, run in found.items():
             self._history.append(Found(mark, run))
-            self._history.append(patiently(partial(evidence.observe, self._store, run, "file")))
-            self._history.append(patiently(partial(evidence.observe, self._mesh, run, "mesh"), _AWAY))
-        self._kept.append(tuple(found.values()))
-        if len(self._kept) > _KEPT_ROUNDS:
+            self._history.append(with_retries(partial(evidence.observe, self._store, run, "file")))
+            self._history.append(with_retries(partial(evidence.observe, self._mesh, run, "mesh"), _TRANSIENT_ERRORS))
+        self._unread_rounds.append(tuple(found.values()))
+        if len(self._unread_rounds) > _LOG_DELAY_ROUNDS:
             self._read_logs()
 
     def _read_logs(self) -> None:
         """Read the logs of the oldest remaining round."""
-        for run in self._kept[0]:
-            self._history += patiently(partial(evidence.logs_of, self._store, run))
-            self._history.append(patiently(partial(evidence.observe, self._store, run, "file")))
-            patiently(partial(self._store.perform, [RemoveRun(run)]))
-        self._kept.popleft()
+        for run in self._unread_rounds[0]:
+            self._history += with_retries(partial(evidence.logs_of, self._store, run))
+            self._history.append(with_retries(partial(evidence.observe, self._store, run, "file")))
+            with_retries(partial(self._store.perform, [RemoveRun(run)]))
+        self._unread_rounds.popleft()
         is_swept = False
         while not is_swept:
-            (swept,) = patiently(partial(self._store.perform, [Sweep()]))
+            (swept,) = with_retries(partial(self._store.perform, [Sweep()]))
             assert isinstance(swept, Swept)
             is_swept = swept.is_done
 
 
-def _most(found: Iterable[str], among: tuple[str, ...], choice: int) -> str:
+def _most_frequent(found: Iterable[str], among: tuple[str, ...], choice: int) -> str:
     """The most frequent of these names; if there are several, `choice` selects one."""
     counts = Counter(name for name in found if name in among)
     best = max(counts.values(), default=0)

@@ -33,43 +33,43 @@ def _host_of(descriptor: int) -> str:
         connection.detach()  # The descriptor belongs to ZeroMQ.
 
 
-class Crowd:
+class ConnectionLimiter:
     """The accepted connections at `port`, a listening socket. Their maximum is `max_count`, plus the connections that
     the kernel had accepted before it was told to stop (its backlog)."""
 
     def __init__(self, port: socket.socket, max_count: int) -> None:
         self._port = port
         self._max_count = max_count
-        self._inside: dict[int, str] = {}
+        self._hosts: dict[int, str] = {}
         """The hosts of the open connections, by descriptor. If an end was missed, the entry is replaced when the
         descriptor number is used again."""
-        self._is_shut = False
+        self._is_full = False
 
     def __len__(self) -> int:
-        return len(self._inside)
+        return len(self._hosts)
 
-    def came(self, descriptor: int) -> bool:
+    def add(self, descriptor: int) -> bool:
         """A connection was accepted. Returns whether the limit is reached now, and was not before."""
-        self._inside[descriptor] = _host_of(descriptor)
-        return self._shut_or_open()
+        self._hosts[descriptor] = _host_of(descriptor)
+        return self._update_filter()
 
-    def went(self, descriptor: int) -> str:
+    def remove(self, descriptor: int) -> str:
         """A connection has ended. Returns its host; empty: unknown."""
-        host = self._inside.pop(descriptor, "")
-        self._shut_or_open()
+        host = self._hosts.pop(descriptor, "")
+        self._update_filter()
         return host
 
-    def all_went(self) -> None:
+    def clear(self) -> None:
         """All connections were closed."""
-        self._inside.clear()
-        self._shut_or_open()
+        self._hosts.clear()
+        self._update_filter()
 
-    def _shut_or_open(self) -> bool:
+    def _update_filter(self) -> bool:
         """Stop or continue accepting connections. Returns whether it was just stopped."""
-        is_full = len(self._inside) >= self._max_count
-        if is_full == self._is_shut:
+        is_full = len(self._hosts) >= self._max_count
+        if is_full == self._is_full:
             return False
-        self._is_shut = is_full
+        self._is_full = is_full
         if _HAS_FILTERS and is_full:
             program = struct.pack("HP", 1, _DROP_ALL.buffer_info()[0])
             self._port.setsockopt(socket.SOL_SOCKET, _ATTACH_FILTER, program)

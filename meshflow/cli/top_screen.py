@@ -16,7 +16,7 @@ from textual.containers import Vertical
 from textual.widgets import DataTable, Footer, Static
 
 from meshflow.cli.output import STATE_COLORS, cells, one_line
-from meshflow.cli.terminal import broken
+from meshflow.cli.terminal import wrap_text
 from meshflow.client.documents import Document
 from meshflow.errors import MeshflowError
 from meshflow.labels import label_of
@@ -30,11 +30,11 @@ _PADDING = 2
 """Around a cell, and also the width of a scroll bar."""
 _SHARE = 6
 """On a narrow screen, a column before the last one gets at most this part of the width."""
-_LEAST_WIDTH = 13
+_MIN_WIDTH = 13
 _ROW_LINES, _REASON_LINES = 3, 5
 
 
-class Seen(NamedTuple):
+class MeshStatus(NamedTuple):
     """The mesh at one moment."""
 
     mesh: Document
@@ -42,7 +42,7 @@ class Seen(NamedTuple):
 
 
 class TopScreen(App[None]):
-    """Shows what `look` returns, every `delay_s` seconds."""
+    """Shows what `query` returns, every `delay_s` seconds."""
 
     CSS = """
     #mesh, #reason { height: auto; padding: 0 1; }
@@ -54,12 +54,12 @@ class TopScreen(App[None]):
     BINDINGS: ClassVar[list[BindingType]] = [("q", "quit", "Quit"), ("tab", "focus_next", "Runs or nodes")]
     ENABLE_COMMAND_PALETTE = False
 
-    def __init__(self, look: Callable[[], Seen], delay_s: float) -> None:
+    def __init__(self, query: Callable[[], MeshStatus], delay_s: float) -> None:
         super().__init__()
-        self._look = look
+        self._query = query
         self._delay_s = delay_s
         self._reasons: dict[str, str] = {}
-        self._seen: Seen | None = None
+        self._status: MeshStatus | None = None
 
     def compose(self) -> ComposeResult:
         """The parts of the screen, from top to bottom."""
@@ -77,8 +77,8 @@ class TopScreen(App[None]):
 
     def on_resize(self) -> None:
         """The terminal has another size."""
-        if self._seen is not None:
-            self.call_after_refresh(self._show, self._seen)
+        if self._status is not None:
+            self.call_after_refresh(self._show, self._status)
 
     def on_data_table_row_highlighted(self, event: DataTable.RowHighlighted) -> None:
         """The user has moved to another row."""
@@ -86,29 +86,30 @@ class TopScreen(App[None]):
             self._explain()
 
     def _update(self) -> None:
-        self.run_worker(self._ask, thread=True, exclusive=True, exit_on_error=False)
+        self.run_worker(self._poll, thread=True, exclusive=True, exit_on_error=False)
 
-    def _ask(self) -> None:
+    def _poll(self) -> None:
         """Ask the mesh, in a thread, because the answer may take long."""
         try:
-            seen = self._look()
+            status = self._query()
         except MeshflowError as problem:
             self.call_from_thread(self.query_one("#mesh", Static).update, str(problem))
         else:
-            self.call_from_thread(self._show, seen)
+            self.call_from_thread(self._show, status)
         self.call_from_thread(partial(self.set_timer, self._delay_s, self._update))
 
-    def _show(self, seen: Seen) -> None:
-        self._seen = seen
-        nodes, runs = seen.mesh["nodes"]["items"], seen.runs["items"]
+    def _show(self, status: MeshStatus) -> None:
+        self._status = status
+        nodes, runs = status.mesh["nodes"]["items"], status.runs["items"]
         waiting = sum(sum((node["waiting"] or {}).values()) for node in nodes)
         lines = [
-            f"mesh {seen.mesh['id']}   nodes {len(nodes)}   open runs {seen.mesh['open_runs']}   waiting jobs {waiting}"
+            f"mesh {status.mesh['id']}   nodes {len(nodes)}   open runs {status.mesh['open_runs']}   "
+            f"waiting jobs {waiting}"
         ]
-        lines += [f"! {each['text']}      {each['fix'] or ''}".rstrip() for each in seen.mesh["warnings"]]
+        lines += [f"! {each['text']}      {each['fix'] or ''}".rstrip() for each in status.mesh["warnings"]]
         lines += [
             f"calls of {each['function']}: {each['running']} running, {each['waiting']} waiting"
-            for each in seen.mesh.get("calls", {}).get("items", ())
+            for each in status.mesh.get("calls", {}).get("items", ())
         ]
         self.query_one("#mesh", Static).update("\n".join(lines))
         rows = {run["id"]: _run_cells(run, (run.get("now") or {}).get("text") or run["reason"] or "") for run in runs}
@@ -120,7 +121,7 @@ class TopScreen(App[None]):
     def _fill(self, name: str, headers: Sequence[str], rows: Mapping[str, Sequence[str]]) -> None:
         """Show other rows. The cursor stays at the same one."""
         table = self._table(name)
-        chosen, top = self._chosen(table), table.scroll_y
+        chosen, top = self._selected_key(table), table.scroll_y
         widths = _widths([headers, *rows.values()], self.size.width)
         table.clear(columns=True)
         for header, width in zip(headers, widths, strict=True):
@@ -134,7 +135,7 @@ class TopScreen(App[None]):
             table.scroll_to(y=top, animate=False)
 
     def _explain(self) -> None:
-        run = self._chosen(self._table("runs"))
+        run = self._selected_key(self._table("runs"))
         lines = _cut(f"{run}   {self._reasons.get(run, '')}", self.size.width - _PADDING, _REASON_LINES)
         text = "\n".join([*lines, f"meshflow explain {run[:_ID]}"]) if run else "no runs yet"
         self.query_one("#reason", Static).update(text)
@@ -143,7 +144,7 @@ class TopScreen(App[None]):
         return self.query_one(f"#{name}", DataTable)
 
     @staticmethod
-    def _chosen(table: "DataTable[Text]") -> str:
+    def _selected_key(table: "DataTable[Text]") -> str:
         """The key of the row with the cursor; empty: there are no rows."""
         keys = [row.key.value or "" for row in table.ordered_rows]
         return keys[table.cursor_row] if table.cursor_row < len(keys) else ""
@@ -154,15 +155,15 @@ def _widths(rows: Sequence[Sequence[str]], screen: int) -> list[int]:
     *widths, last = [max(map(cells, column)) for column in zip(*rows, strict=True)]
     room = screen - _PADDING * (len(rows[0]) + 1)
     if sum(widths) + last > room:
-        widths = [min(width, max(_LEAST_WIDTH, screen // _SHARE)) for width in widths]
-    return [*widths, min(last, max(_LEAST_WIDTH, room - sum(widths)))]
+        widths = [min(width, max(_MIN_WIDTH, screen // _SHARE)) for width in widths]
+    return [*widths, min(last, max(_MIN_WIDTH, room - sum(widths)))]
 
 
 def _cut(text: str, width: int, most: int) -> list[str]:
     """At most `most` lines of a text. A number that has no room is left out whole."""
-    lines = broken(text, width)
+    lines = wrap_text(text, width)
     if len(lines) > most:
-        lines[most - 1 :] = [broken(lines[most - 1], width - 1)[0] + "…"]
+        lines[most - 1 :] = [wrap_text(lines[most - 1], width - 1)[0] + "…"]
     return [line if cells(line) <= width else "…" for line in lines]
 
 
@@ -171,14 +172,14 @@ def _run_cells(run: Document, reason: str) -> list[str]:
     done = f"{counts['done']}/{counts['total']}"
     now = run.get("now") or {}
     end_at = now.get("likely_end_at") and datetime.fromisoformat(now["likely_end_at"]).timestamp()
-    said = "; ".join(filter(None, (time_left(end_at, time.time()), reason.partition("\n")[0])))
+    summary = "; ".join(filter(None, (time_left(end_at, time.time()), reason.partition("\n")[0])))
     return [
         run["id"][:_ID],
         run["name"],
         label_of(run.get("arguments", {}), _ARGUMENTS_CHARS),
         str(now.get("state", run["state"])),
         done,
-        said,
+        summary,
     ]
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from meshflow.errors import PeerError
 from meshflow.network.address import BadAddress
+from meshflow.network.client_connection import ClientConnection
 from meshflow.network.limits import TransportSettings
-from meshflow.network.line import Line
 from meshflow.network.problems import (
     ConnectionLost,
     MessageTooLarge,
@@ -63,7 +63,7 @@ def test_a_wrong_key_is_said_at_once_and_how_to_get_the_right_one(loopback: Loop
 def test_a_key_that_is_not_accepted_any_more_is_a_wrong_key(loopback: Loopback) -> None:
     """The node proves itself with its own key, and its list says no."""
     node = loopback.node()
-    node._door.keeper.accept(OTHER_KEY.public)
+    node._listener.zap.accept(OTHER_KEY.public)
     line = loopback.line(node.address)
     problems: list[WrongKey] = []
 
@@ -99,7 +99,7 @@ def test_a_name_that_does_not_resolve_is_said_so(loopback: Loopback) -> None:
     with pytest.raises(NobodyThere, match="cannot be resolved"):
         line.receive(PATIENCE_S)
     with pytest.raises(BadAddress, match="'nonsense' is not the address of a node"):
-        Line(node_id(1), KEY, "nonsense")
+        ClientConnection(node_id(1), KEY, "nonsense")
 
 
 def test_a_node_that_ends_is_said_after_its_last_words(loopback: Loopback) -> None:
@@ -138,7 +138,7 @@ def test_a_damaged_answer_is_a_fault_of_the_peer(loopback: Loopback) -> None:
 def test_hundreds_of_lines_share_threads_and_leave_nothing_behind(loopback: Loopback) -> None:
     node = loopback.node()
     before, threads = descriptor_count(), len(os.listdir("/proc/self/task"))
-    lines = [Line(node_id(100 + number), KEY, node.address, SETTINGS) for number in range(50)]
+    lines = [ClientConnection(node_id(100 + number), KEY, node.address, SETTINGS) for number in range(50)]
     for line in lines:
         line.send(AskStatus(1))
     loopback.expect(node, 50)
@@ -154,9 +154,9 @@ def test_without_sockets_to_spare_a_line_cannot_be_made_and_the_limit_is_named(l
     address = loopback.node().address
     few = TransportSettings(max_sockets=4, linger_s=0.1)
     before = descriptor_count()
-    line = Line(node_id(5), KEY, address, few)
+    line = ClientConnection(node_id(5), KEY, address, few)
     with pytest.raises(OutOfSockets, match="ulimit"):
-        Line(node_id(6), KEY, address, few)
+        ClientConnection(node_id(6), KEY, address, few)
     line.close()
     loopback.run(until=lambda: descriptor_count() <= before)
 
@@ -164,7 +164,7 @@ def test_without_sockets_to_spare_a_line_cannot_be_made_and_the_limit_is_named(l
 def test_what_was_sent_just_before_closing_goes_out(loopback: Loopback) -> None:
     node = loopback.node()
     loopback.expect(node, 0)
-    with closing(Line(node_id(99), KEY, node.address, LAST_WORDS)) as line:
+    with closing(ClientConnection(node_id(99), KEY, node.address, LAST_WORDS)) as line:
         line.send(AskStatus(1))
         loopback.expect(node)
         for number in range(200):
@@ -183,7 +183,7 @@ def test_a_line_made_after_a_fork_works_in_the_child(loopback: Loopback) -> None
     if child == 0:
         code = 1
         try:
-            with closing(Line(node_id(7), KEY, gone.address, SETTINGS)) as line:
+            with closing(ClientConnection(node_id(7), KEY, gone.address, SETTINGS)) as line:
                 line.receive(PATIENCE_S)
         except NobodyThere:
             code = 0

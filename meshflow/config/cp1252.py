@@ -12,7 +12,7 @@ _FIRST, _LAST = f"(?<!{_LETTER})", f"(?!{_LETTER})"
 _ACCENTED = "[À-ÖØ-öø-ÿ]"
 _VOWEL = "[aeiouyáéíóú]"
 
-_PLACES = (
+_FOREIGN_PATTERNS = (
     # Characters that these languages do not use, and bytes that Windows-1252 does not have.
     "[ƒˆ˜¤¦¨¬¯¸¶¢ÐðÞþÝýÿŸŠšŽž\udc80-\udcff]",
     # Other alphabets give words without English letters, and capitals in any place.
@@ -40,11 +40,11 @@ _PLACES = (
     # Signs that come in pairs. After a number, they are inches.
     "[„“”«»‘¿¡‹›](?<!\\d[”“])",
 )
-_FOREIGN = f"(?=[^\\0-\\x7f])(?:{'|'.join(_PLACES)})"
+_FOREIGN = f"(?=[^\\0-\\x7f])(?:{'|'.join(_FOREIGN_PATTERNS)})"
 _QUOTED = rf"{_FIRST}[„“”«»‘‚‹›¿¡]([^„“”«»‘‹›¿¡]{{1,300}}?)[“”«»’‘‹›?!]{_LAST}"
 
 
-def foreign_place(text: str) -> int | None:
+def first_foreign_index(text: str) -> int | None:
     """The position of the first character that speaks for another code page; None: there is none."""
     found = re.search(_FOREIGN, re.sub(_QUOTED, r'"\1"', text))
     return found.start() if found else None

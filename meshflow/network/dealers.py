@@ -16,7 +16,7 @@ from meshflow.network.sockets import Context, Monitor, Socket, dial
 from meshflow.protocol.structs import Struct
 
 
-class End(Struct, frozen=False, eq=False):
+class Dealer(Struct, frozen=False, eq=False):
     """A DEALER socket and its state."""
 
     key: MeshKey
@@ -32,19 +32,23 @@ class End(Struct, frozen=False, eq=False):
         self.socket.close(round(linger_s * 1000))
 
 
-def open_ends(
-    context: Context, keys: Sequence[MeshKey], settings: TransportSettings, names: Iterable[bytes], address: Address
-) -> list[End]:
-    """An end for each key. `names` provides the routing ids.
+def open_dealers(
+    context: Context,
+    keys: Sequence[MeshKey],
+    settings: TransportSettings,
+    routing_ids: Iterable[bytes],
+    address: Address,
+) -> list[Dealer]:
+    """A dealer for each key, each with the next of the `routing_ids`.
 
     Raises:
         zmq.ZMQError: there are too many sockets or descriptors; no sockets remain open.
     """
-    ends = []
+    dealers = []
     with ExitStack() as undo:
-        for key, name in zip(keys, names, strict=False):
-            socket, monitor = dial(context, key, settings, name, address)
-            ends.append(End(key, socket, monitor, Diagnosis(str(address), settings.connect_timeout_s)))
-            undo.callback(ends[-1].close)
+        for key, routing_id in zip(keys, routing_ids, strict=False):
+            socket, monitor = dial(context, key, settings, routing_id, address)
+            dealers.append(Dealer(key, socket, monitor, Diagnosis(str(address), settings.connect_timeout_s)))
+            undo.callback(dealers[-1].close)
         undo.pop_all()
-    return ends
+    return dealers

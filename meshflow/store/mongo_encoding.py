@@ -19,9 +19,9 @@ from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.protocol.requests import Pickled, UpdateRun
 from meshflow.protocol.structs import replace
 from meshflow.store.document import Path, Tree
-from meshflow.store.mongo_table import Form
-from meshflow.store.rules import LARGE_BYTES, PROGRESS, spelled_out
-from meshflow.store.values import Kept
+from meshflow.store.mongo_table import Bson
+from meshflow.store.rules import LARGE_BYTES, PROGRESS, escape_surrogates
+from meshflow.store.values import LargeValueRef
 
 PICKLE_MARK, FILE_MARK = "__meshflow_pickle__", "__meshflow_file__"
 
@@ -32,75 +32,75 @@ _ESCAPED = re.compile(r"%(25|24|2E|00|5F)")
 # --- names ---
 
 
-def escaped(name: str) -> str:
+def escape_field(name: str) -> str:
     """The field name for a key of a dict."""
     return _TO_ESCAPE.sub(lambda found: f"%{ord(found[0]):02X}", name)
 
 
-def unescaped(name: str) -> str:
+def unescape_field(name: str) -> str:
     """The key of a dict for a field name."""
     return _ESCAPED.sub(lambda found: chr(int(found[1], 16)), name) if "%" in name else name
 
 
-def place(section: str, path: Path) -> str:
+def field_path(section: str, path: Path) -> str:
     """The path of a value in the document, in the form for queries and updates."""
-    return ".".join([section, *map(escaped, path)])
+    return ".".join([section, *map(escape_field, path)])
 
 
 # --- trees ---
 
 
-def stored(tree: object, put_file: Callable[[bytes | Kept], str]) -> Any:
+def encode_tree(tree: object, put_file: Callable[[bytes | LargeValueRef], str]) -> Any:
     """The stored form of a tree. `put_file` stores a large value, or a copy of a stored one, and returns its id."""
     match tree:
         case dict():
-            return {escaped(name): stored(item, put_file) for name, item in tree.items()}
+            return {escape_field(name): encode_tree(item, put_file) for name, item in tree.items()}
         case list():
-            return [stored(item, put_file) for item in tree]
+            return [encode_tree(item, put_file) for item in tree]
         case Pickled(data) if len(data) > LARGE_BYTES:
             return {FILE_MARK: put_file(data), "holds": "pickle"}
         case Pickled(data):
             return {PICKLE_MARK: data}
         case bytes() if len(tree) > LARGE_BYTES:
             return {FILE_MARK: put_file(tree), "holds": "bytes"}
-        case Kept(is_pickled=is_pickled):
+        case LargeValueRef(is_pickled=is_pickled):
             return {FILE_MARK: put_file(tree), "holds": "pickle" if is_pickled else "bytes"}
         case _:
             return tree
 
 
-def restored(form: Any, is_reference: Callable[[Any], bool]) -> object:
-    """The tree for a stored form, with a Kept for each value in GridFS. `is_reference` recognises Lightflow's
+def decode_tree(doc: Any, is_reference: Callable[[Any], bool]) -> object:
+    """The tree for a stored form, with a LargeValueRef for each value in GridFS. `is_reference` recognises Lightflow's
     references to pickles in GridFS."""
-    match form:
+    match doc:
         case {"__meshflow_pickle__": data}:
             return Pickled(data)
         case {"__meshflow_file__": reference, "holds": holds}:
-            return Kept(reference, is_pickled=holds == "pickle")
+            return LargeValueRef(reference, is_pickled=holds == "pickle")
         case dict():
-            return {unescaped(name): restored(item, is_reference) for name, item in form.items()}
+            return {unescape_field(name): decode_tree(item, is_reference) for name, item in doc.items()}
         case list():
-            return [restored(item, is_reference) for item in form]
+            return [decode_tree(item, is_reference) for item in doc]
         case bool():
-            return form
+            return doc
         case int():
-            return int(form)  # 64-bit numbers are of a subclass.
-        case _ if is_reference(form):
-            return Kept(form, is_pickled=True)
+            return int(doc)  # 64-bit numbers are of a subclass.
+        case _ if is_reference(doc):
+            return LargeValueRef(doc, is_pickled=True)
         case _:
-            return form
+            return doc
 
 
-def section_of(document: Form, section: str, is_reference: Callable[[Any], bool]) -> Tree:
+def section_of(document: Bson, section: str, is_reference: Callable[[Any], bool]) -> Tree:
     """The tree of a section, as far as the document was read."""
-    tree = restored(document.get(section, {}), is_reference)
+    tree = decode_tree(document.get(section, {}), is_reference)
     return tree if isinstance(tree, dict) else {}
 
 
 def references_in(tree: object) -> list[object]:
-    """A query for the values in GridFS that belong to a tree."""
+    """The references to the values in GridFS that belong to a tree."""
     match tree:
-        case Kept(reference=reference):
+        case LargeValueRef(reference=reference):
             return [reference]
         case dict():
             return [reference for item in tree.values() for reference in references_in(item)]
@@ -113,13 +113,13 @@ def references_in(tree: object) -> list[object]:
 # --- queries on documents ---
 
 
-def passable(section: str, paths: Iterable[Path]) -> list[Form]:
+def path_conditions(section: str, paths: Iterable[Path]) -> list[Bson]:
     """Conditions that are true if every path leads through dicts only.
 
     Without them, an update would change lists by index and marked subdocuments by name, and fail for other values.
     """
-    levels = {place(section, path[:depth]): None for path in paths for depth in range(1, len(path))}
-    conditions: list[Form] = []
+    levels = {field_path(section, path[:depth]): None for path in paths for depth in range(1, len(path))}
+    conditions: list[Bson] = []
     for level in levels:
         conditions += [
             {"$or": [{level: {"$exists": False}}, {level: {"$type": "object"}}]},
@@ -133,26 +133,26 @@ def passable(section: str, paths: Iterable[Path]) -> list[Form]:
 # --- run records ---
 
 
-def run_form(record: RunRecord) -> Form:
+def encode_run(record: RunRecord) -> Bson:
     """The stored form of a run record: the record as it was created, encoded, and separate fields for values that
     change, are displayed, or are used in searches."""
-    form: Form = {"_id": record.run, "name": record.name, "queue": record.queue}
-    form |= {name: getattr(record, name) for name in ("workflow", "parent", "created_at", "start_at", *PROGRESS)}
-    form |= {"state": record.state.value, "stop": record.stop.value}
-    form |= {name: spelled_out(form[name]) for name in ("name", "reason", "stop_reason")}
-    return form | {"created": wire.encode(record)}
+    doc: Bson = {"_id": record.run, "name": record.name, "queue": record.queue}
+    doc |= {name: getattr(record, name) for name in ("workflow", "parent", "created_at", "start_at", *PROGRESS)}
+    doc |= {"state": record.state.value, "stop": record.stop.value}
+    doc |= {name: escape_surrogates(doc[name]) for name in ("name", "reason", "stop_reason")}
+    return doc | {"created": wire.encode(record)}
 
 
-def run_record(form: Form) -> RunRecord:
+def decode_run(doc: Bson) -> RunRecord:
     """The run record for a stored form."""
-    changes = {name: restored(form[name], lambda _: False) for name in PROGRESS}
-    changes |= {"state": State(form["state"]), "stop": Stop(form["stop"])}
-    return replace(wire.decode(RunRecord, form["created"]), **changes)
+    changes = {name: decode_tree(doc[name], lambda _: False) for name in PROGRESS}
+    changes |= {"state": State(doc["state"]), "stop": Stop(doc["stop"])}
+    return replace(wire.decode(RunRecord, doc["created"]), **changes)
 
 
-def run_changes(request: UpdateRun) -> Form:
+def run_changes(request: UpdateRun) -> Bson:
     """The fields that an update sets, except `started_at`."""
     values = {name: getattr(request, name) for name in ("epoch", "owner", "ended_at", "total", "done")}
     values["state"] = request.state and request.state.value
-    values["reason"] = request.reason and spelled_out(request.reason)
+    values["reason"] = request.reason and escape_surrogates(request.reason)
     return {name: value for name, value in values.items() if value is not None}

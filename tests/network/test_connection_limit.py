@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from meshflow.network.crowd import Crowd
+from meshflow.network.connection_limit import ConnectionLimiter
 
 
 @pytest.fixture
@@ -24,30 +24,30 @@ def is_let_in(port: socket.socket) -> bool:
 
 
 def test_who_comes_when_it_is_full_waits_outside(port: socket.socket) -> None:
-    crowd = Crowd(port, 2)
-    assert not crowd.came(10)
+    crowd = ConnectionLimiter(port, 2)
+    assert not crowd.add(10)
     assert is_let_in(port)
-    assert crowd.came(11)
+    assert crowd.add(11)
     assert not is_let_in(port)
-    crowd.went(10)
+    crowd.remove(10)
     assert is_let_in(port)
     assert len(crowd) == 1
 
 
 def test_it_is_told_once_each_time_that_it_becomes_full(port: socket.socket) -> None:
-    crowd = Crowd(port, 1)
-    assert crowd.came(10)
-    assert not crowd.came(11)
-    assert not crowd.came(11)
-    crowd.went(99)
-    crowd.went(10)
-    crowd.went(11)
-    assert crowd.came(12)
+    crowd = ConnectionLimiter(port, 1)
+    assert crowd.add(10)
+    assert not crowd.add(11)
+    assert not crowd.add(11)
+    crowd.remove(99)
+    crowd.remove(10)
+    crowd.remove(11)
+    assert crowd.add(12)
 
 
 def test_when_all_have_gone_it_is_open(port: socket.socket) -> None:
-    crowd = Crowd(port, 1)
-    crowd.came(10)
-    crowd.all_went()
+    crowd = ConnectionLimiter(port, 1)
+    crowd.add(10)
+    crowd.clear()
     assert is_let_in(port)
     assert len(crowd) == 0

@@ -1,0 +1,118 @@
+"""The tables of nodes and of runs, and the tree of reasons, which several commands print."""
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+import click
+
+from meshflow.cli.base import echo, hint
+from meshflow.cli.output import local_time, seconds, table
+from meshflow.client.documents import arguments_label
+from meshflow.core.reasons import Reason, failure_lines
+from meshflow.ids import NodeId
+from meshflow.protocol.records import RunRecord, State
+from meshflow.session.runs.summary import RunSummary, summary_of_record
+from meshflow.views.forecast import time_left
+
+if TYPE_CHECKING:
+    from meshflow.views.nodes import NodeReport
+
+
+def node_table(reports: Sequence["NodeReport"]) -> None:
+    """Print the nodes."""
+    rows = [
+        [
+            report.member.name or report.member.id,
+            report.state,
+            ",".join(report.member.queues),
+            _slots(report),
+            _count(report, "done"),
+            _count(report, "owned"),
+            seconds(report.status.uptime_s) if report.status else "",
+            report.member.address,
+        ]
+        for report in reports
+    ]
+    table(["NODE", "STATE", "QUEUES", "SLOTS", "DONE", "RUNS", "UP", "ADDRESS"], rows, has_notes=True)
+    for report in reports:
+        if report.status is not None and report.status.store_error:
+            hint(f"! {report.member.name}: {report.status.store_error}")
+
+
+def _slots(report: "NodeReport") -> str:
+    busy = len(report.status.running) if report.status else "-"
+    return f"{busy}/{report.member.slots}"
+
+
+def _count(report: "NodeReport", what: str) -> str:
+    if report.status is None:
+        return "-"
+    return str(report.status.done_count if what == "done" else len(report.status.owned))
+
+
+_ARGUMENTS_CHARS = 60
+
+
+def run_table(
+    records: Sequence[RunRecord],
+    node_name: Callable[[NodeId], str],
+    time_format: str,
+    summaries: Mapping[str, RunSummary] | None = None,
+) -> None:
+    """Print workflow runs. `summaries` are those of `Summaries.of_records`; None: only the records are known."""
+    rows, now = [], time.time()
+    for record in records:
+        summary = summaries[record.run] if summaries else summary_of_record(record)
+        text, origin = summary.text, _origin(record, time_format)
+        if summary.code in ("paused_run", "scheduled_later") and origin:
+            text = origin if record.scheduled_by is None or summary.code == "paused_run" else f"{text}, {origin}"
+        elif not record.state.is_final or not text:
+            text = "; ".join(filter(None, (time_left(summary.likely_end_at, now), text, origin)))
+        rows.append(
+            [
+                record.run,
+                record.name,
+                summary.state,
+                local_time(record.started_at or record.created_at, time_format),
+                seconds(record.ended_at - record.started_at) if record.ended_at and record.started_at else "",
+                f"{summary.counts.done}/{summary.counts.total}",
+                node_name(record.owner) if record.owner else "",
+                arguments_label(record.arguments, _ARGUMENTS_CHARS),
+                text,
+            ]
+        )
+    headers = ["RUN", "WORKFLOW", "STATE", "STARTED", "TOOK", "DONE", "OWNER", "ARGUMENTS", "REASON"]
+    if not any(record.arguments for record in records):
+        headers, rows = [*headers[:-2], headers[-1]], [[*row[:-2], row[-1]] for row in rows]
+    table(headers, rows, has_notes=len(headers) - headers.index("OWNER") - 1)
+
+
+def _origin(record: RunRecord, time_format: str) -> str:
+    """The reason why a run exists or has not started yet; empty if a user has submitted it to start at once."""
+    if record.paused_at is not None and not record.state.is_final:
+        return f"paused since {local_time(record.paused_at, time_format)}"
+    if record.scheduled_by is not None:
+        return f"by schedule {record.scheduled_by}"
+    if record.start_at is not None and record.state is State.QUEUED:
+        return f"starts {local_time(record.start_at, time_format)}"
+    if record.part_of is not None:
+        return f"part of {record.part_of}"
+    return f"a retry of {record.retry_of}" if record.retry_of else ""
+
+
+def show_reason(reason: Reason, now: float, indent: str = "", *, with_details: bool = True) -> None:
+    """Print a reason with its causes. The details are tracebacks and last output."""
+    when = ""
+    if reason.until is not None:
+        when = f"  (in {seconds(max(0.0, reason.until - now))})"
+    elif reason.since is not None:
+        word = "ago" if reason.is_over else "so far"
+        when = f"  ({seconds(max(0.0, now - reason.since))} {word})"
+    echo(f"{indent}{reason}{when}")
+    for line in failure_lines(reason.traceback, reason.last_output) if with_details else ():
+        echo(f"{indent}  {line}")
+    for each in reason.because:
+        show_reason(each, now, f"{indent}  ", with_details=with_details)
+    if reason.fix:
+        click.echo(f"{indent}  to go on: {click.style(reason.fix, bold=True)}")  # One line, to be copied.
