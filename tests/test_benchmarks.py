@@ -189,6 +189,7 @@ def test_a_question_that_a_system_cannot_answer_is_told_with_the_reason(
     )
 
 
+@pytest.mark.slow
 def test_a_system_that_returns_something_else_is_not_given_a_figure(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -229,6 +230,7 @@ def test_files_in_memory_count_once_however_many_processes_have_them() -> None:
         assert memory_bytes(process.pid) - before == pytest.approx(80e6, abs=10e6)
 
 
+@pytest.mark.slow
 def test_real_work_has_figures_only_of_systems_that_are_there_and_right(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

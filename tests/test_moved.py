@@ -20,6 +20,7 @@ EARLIER = (
 
 
 @pytest.mark.parametrize("earlier", EARLIER)
+@pytest.mark.slow
 def test_a_module_is_the_same_under_its_earlier_name(earlier):
     today = new_name(earlier)
     assert today in modules()

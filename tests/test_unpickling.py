@@ -14,6 +14,8 @@ import pytest
 
 from tests.source_tree import ROOT, Module, check, imports, modules, refuse
 
+pytestmark = pytest.mark.slow
+
 EXECUTORS = ("eval", "exec", "compile", "__import__")
 IMPORTERS = ("importlib", "runpy", "code", "codeop", "imp")
 UNPICKLERS = ("pickle", "_pickle", "cloudpickle", "dill", "marshal", "shelve", "multiprocessing", "joblib")
@@ -35,7 +37,6 @@ def loaded_by_a_node() -> list[str]:
     return done.stdout.split()
 
 
-@pytest.mark.slow
 def test_what_a_node_has_loaded_holds_nothing_of_ours_that_unpickles() -> None:
     loaded = loaded_by_a_node()
     assert "meshflow.node.serve" in loaded

@@ -120,6 +120,7 @@ def test_a_run_can_be_submitted_to_start_later(mesh: FakeMesh, client: Client, s
     assert len(client.runs()) == 1
 
 
+@pytest.mark.slow
 def test_a_decorated_workflow_can_be_submitted(mesh: FakeMesh, client: Client) -> None:
     @workflow
     def counting(count: int) -> None:

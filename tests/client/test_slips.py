@@ -74,6 +74,7 @@ def test_what_belongs_to_this_process_says_what_to_send_instead(client: Client) 
         pickle.dumps(AsyncFuture.__new__(AsyncFuture))
 
 
+@pytest.mark.slow
 def test_a_client_that_was_closed_finds_no_mesh_anew(client: Client) -> None:
     run = client.submit(counting)
     client.close()

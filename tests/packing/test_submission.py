@@ -42,6 +42,7 @@ def load(write_script: WriteScript, tmp_path: Path) -> Load:
     return loaded
 
 
+@pytest.mark.slow
 def test_a_program_brings_what_it_has_set_in_its_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BEAM", "on")  # As `load_dotenv()` does.
 

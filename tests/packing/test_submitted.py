@@ -54,6 +54,7 @@ def test_a_function_is_found_again_in_the_file_of_its_program(tmp_path: Path) ->
     assert list(pack(found, {"size": 1}).dags) == ["scan"]
 
 
+@pytest.mark.slow
 def test_a_function_of_a_prompt_came_from_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     @task
     def one() -> None: ...

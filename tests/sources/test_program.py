@@ -15,7 +15,7 @@ from meshflow.sources import program
 from meshflow.sources.program import ProgramCode, load_context
 from meshflow.sources.snapshot import Snapshot, unpack_files
 
-pytestmark = pytest.mark.usefixtures("without_suite")
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("without_suite")]
 
 NAME = "imported_a_moment_ago"
 

@@ -127,6 +127,7 @@ class DocumentContract(ContractPart):
 
     @pytest.mark.parametrize("size", [LARGE_BYTES, LARGE_BYTES + 1, 17 * 1024 * 1024])
     @pytest.mark.parametrize("kind", [Pickled, bytes])
+    @pytest.mark.slow
     def test_large_values_come_back_also_from_within(self, store: Store, kind: type, size: int) -> None:
         ask(store, create())
         value, other = kind(b"1" * size), kind(b"2" * size)

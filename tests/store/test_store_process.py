@@ -20,6 +20,8 @@ from meshflow.store.store_thread import StoreThread
 from tests.patience import PATIENCE_S
 from tests.store.contract_base import RUN, ask, create, record
 
+pytestmark = pytest.mark.slow
+
 WRITER = """
 import itertools, sys
 from meshflow.protocol.records import Batch
@@ -66,7 +68,6 @@ def suspend_in_a_write(group: int, path: Path) -> int:
     raise AssertionError("nobody writes")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("with_children", [False, True])
 def test_a_suspended_writer_blocks_nobody_and_loses_nothing(path: Path, with_children: bool) -> None:
     with closing(SqliteStore(path, busy_s=5.0)) as store, program(WRITER, path, RUN) as writer, ExitStack() as stopped:

@@ -16,6 +16,8 @@ from meshflow.tasks.step_result import StepFailed
 from tests.patience import PATIENCE_S
 from tests.skips import needs, needs_program
 
+pytestmark = pytest.mark.slow
+
 Shell = Callable[[str], tuple[int, str]]
 
 PRINTER = f"{sys.executable} -S -c 'while True: print(1)'"
