@@ -88,7 +88,8 @@ def test_each_renamed_definition_has_its_earlier_name():
 
 
 def test_a_program_imports_renamed_classes_from_moved_modules():
-    program = "from meshflow.values.parcel import Parcel; from meshflow.protocol.messages import Input; print(Parcel.__name__)"
+    program = "from meshflow.values.parcel import Parcel; from meshflow.protocol.messages import Input\n"
+    program += "print(Parcel.__name__)"
     printed = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, cwd=ROOT)
     assert printed.stdout == "MemoryFile\n"
 

@@ -60,6 +60,6 @@ class AsyncDocument(AsyncWrapper[DataStoreDocument]):
 
     extend = awaitable(DataStoreDocument.extend)
     get = awaitable(DataStoreDocument.get)
-    keep_notebook = awaitable(DataStoreDocument.save_notebook)
+    save_notebook = awaitable(DataStoreDocument.save_notebook)
     push = awaitable(DataStoreDocument.push)
     set = awaitable(DataStoreDocument.set)

@@ -68,8 +68,8 @@ def test_a_wait_is_the_same_when_another_owner_queues_its_task_again(mesh: FakeM
 
 def test_of_the_nodes_with_the_same_recipients_one_tells_of_a_wait(mesh: FakeMesh) -> None:
     mesh.store.perform([creation(UNSERVED)])
-    aides = [WaitMonitor(mesh.connect(), 600.0, recipients) for recipients in ("lab", "lab", "office")]
-    assert [len(aide.handle([RUN]).notices) for aide in aides * 2] == [1, 0, 1, 0, 0, 0]
+    monitors = [WaitMonitor(mesh.connect(), 600.0, recipients) for recipients in ("lab", "lab", "office")]
+    assert [len(monitor.run([RUN]).notices) for monitor in monitors * 2] == [1, 0, 1, 0, 0, 0]
 
 
 def test_closing_the_client_tells_of_an_end_that_is_only_in_the_log_yet(mesh: FakeMesh, client: Client) -> None:
