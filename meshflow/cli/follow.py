@@ -110,8 +110,6 @@ def show_accepted(
     if follow or wait:
         try:
             if follow:
-                pass
-
                 state = follow_run(run, output, timeout)
             else:
                 state = run.wait(timeout)

@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 import pytest
 
-from meshflow.cli import _shown
+from meshflow.cli import _encode_error
 from meshflow.cli.app import COMMANDS
 from meshflow.client.exit_codes import MEANINGS, ExitCode, exit_code_for_error, exit_code_for_state
 from meshflow.config.settings import Settings
@@ -223,7 +223,7 @@ def test_old_sections_are_noted_once(run: Run) -> None:
 
 
 def test_what_a_terminal_cannot_show_is_replaced_and_bytes_are_left() -> None:
-    codecs.register_error("shown", _shown)
+    codecs.register_error("shown", _encode_error)
     assert "50%|█| é Probe\udce4".encode("latin-1", "shown") == b"50%|?| \xe9 Probe\xe4"
     assert "█ Probe\udce4".encode("utf-8", "shown") == b"\xe2\x96\x88 Probe\xe4"
 

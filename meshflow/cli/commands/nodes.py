@@ -1,14 +1,9 @@
 """`meshflow nodes`: the nodes of the mesh."""
 
-from typing import TYPE_CHECKING
-
 from meshflow.cli.base import command, hint, mesh_options, open_client, output_option
 from meshflow.cli.listings import node_table
 from meshflow.cli.output import print_json
 from meshflow.client.documents import listing, node_document
-
-if TYPE_CHECKING:
-    pass
 
 
 @command("nodes")

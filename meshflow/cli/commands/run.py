@@ -54,9 +54,8 @@ def run(
         ctx.ensure_object(dict)["config"] = config
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
         loaded = load_config()
-        if profile := _guess_profile(
-            loaded, workflow
-        ):  # The node imports the packages at the same time as the script does.
+        # The node imports the packages at the same time as the script does.
+        if profile := _guess_profile(loaded, workflow):
             mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile)])
         submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue, may_connect=False)
         from meshflow.client.resolver import queues_of

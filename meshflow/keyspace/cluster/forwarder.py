@@ -30,10 +30,10 @@ _IN_DOUBT = "; this request was already sent there, and may have been run"
 class _Pending:
     """The requests for which a client waits."""
 
-    __slots__ = ("asked", "count", "gives_last", "is_old")
+    __slots__ = ("count", "gives_last", "is_old", "request")
 
     def __init__(self) -> None:
-        self.asked: ClientRequest | None = None
+        self.request: ClientRequest | None = None
         """The sent message; None: it has not been sent, because there is no leader."""
         self.count = 1
         """The number of requests that are answered together."""
@@ -112,9 +112,9 @@ class Forwarder:
         """Repeat the requests without an answer since the last call, because a connection may have broken. The leader
         recognizes repeated requests."""
         for pending in self._pending.values():
-            if pending.is_old and pending.asked is not None:
-                self._send(pending.asked)
-            pending.is_old = pending.asked is not None
+            if pending.is_old and pending.request is not None:
+                self._send(pending.request)
+            pending.is_old = pending.request is not None
 
     @property
     def is_waiting(self) -> bool:
@@ -140,7 +140,7 @@ class Forwarder:
         self._last_number += 1
         self._known.add(client)
         user = "" if client.user is None or client.user.is_unrestricted else client.user.describe()
-        pending.asked = ClientRequest(
+        pending.request = ClientRequest(
             client.number,
             self._last_number,
             0,
@@ -150,7 +150,7 @@ class Forwarder:
             term,
             user,
         )
-        self._send(pending.asked)
+        self._send(pending.request)
 
     def _batch(self, client: Client, first: Command) -> list[list[bytes]]:
         """The requests of a client that can be sent together. The first one is always included."""
@@ -172,9 +172,9 @@ class Forwarder:
         """Process an answer of the leader."""
         client = self._engine.clients.get(reply.session)
         pending = self._pending.get(client) if client is not None else None
-        if client is None or pending is None or pending.asked is None or pending.asked.number != reply.number:
+        if client is None or pending is None or pending.request is None or pending.request.number != reply.number:
             return
-        client.has_undelivered |= any(_removes_values(request) for request in pending.asked.requests)
+        client.has_undelivered |= any(_removes_values(request) for request in pending.request.requests)
         del self._pending[client]
         self._engine.release(client, *(reply.replies[-1:] if pending.gives_last else reply.replies))
 
@@ -186,7 +186,7 @@ class Forwarder:
         if reason:
             for client, pending in list(self._pending.items()):
                 del self._pending[client]
-                error = CommandError(reason if pending.asked is None else reason + _IN_DOUBT)
+                error = CommandError(reason if pending.request is None else reason + _IN_DOUBT)
                 self._engine.release(client, *[write(error, client.protocol)] * pending.count)
 
     def install(self, layout: Layout, *, is_member: bool) -> None:
@@ -199,13 +199,13 @@ class Forwarder:
             self._watched.clear()
             self._has_stale_watch.clear()
             for pending in self._pending.values():
-                if pending.asked is not None and self._term:
-                    self._send(pending.asked)
+                if pending.request is not None and self._term:
+                    self._send(pending.request)
         self.retry_unsent()
 
     def retry_unsent(self) -> None:
         """Try again to run the requests that had no leader."""
-        for client in [client for client, pending in self._pending.items() if pending.asked is None]:
+        for client in [client for client, pending in self._pending.items() if pending.request is None]:
             del self._pending[client]
             self._engine.release(client)
 

@@ -32,21 +32,21 @@ class Shard:
 
     def note(self, entry: Entry) -> None:
         """Store the information about clients from an entry, and advance the position."""
-        for given in entry.given:
-            if given.number:
-                self.replies[given.gateway, given.session] = given
+        for reply in entry.given:
+            if reply.number:
+                self.replies[reply.gateway, reply.session] = reply
             else:
-                self.replies.pop((given.gateway, given.session), None)
-        for handed in entry.handed:
-            self.track_delivery(handed)
+                self.replies.pop((reply.gateway, reply.session), None)
+        for delivery in entry.handed:
+            self.track_delivery(delivery)
         self.mark = Mark(self.mark.term, self.mark.position + 1)
 
-    def track_delivery(self, handed: PendingDelivery) -> None:
+    def track_delivery(self, delivery: PendingDelivery) -> None:
         """Note the values that a client was given, or that it has received them."""
-        if handed.requests:
-            self.deliveries[handed.gateway, handed.session] = handed
+        if delivery.requests:
+            self.deliveries[delivery.gateway, delivery.session] = delivery
         else:
-            self.deliveries.pop((handed.gateway, handed.session), None)
+            self.deliveries.pop((delivery.gateway, delivery.session), None)
 
 
 def move_keys(source: Keyspace, target: Keyspace) -> None:
@@ -60,10 +60,10 @@ def move_keys(source: Keyspace, target: Keyspace) -> None:
 def as_messages(shard: Shard) -> Iterable[ShardData]:
     """The complete data, for a keeper that has none."""
     parts = list(dump(shard.engine.space))
-    given, handed = tuple(shard.replies.values()), tuple(shard.deliveries.values())
+    replies, deliveries = tuple(shard.replies.values()), tuple(shard.deliveries.values())
     for index, part in enumerate(parts):
         is_last = index == len(parts) - 1
-        yield ShardData(0, shard.mark, index, is_last, part, *((given, handed) if is_last else ()))
+        yield ShardData(0, shard.mark, index, is_last, part, *((replies, deliveries) if is_last else ()))
 
 
 class ShardReceiver:
@@ -81,6 +81,6 @@ class ShardReceiver:
         load(self._shard.engine.space, message.data)
         if not message.is_last:
             return None
-        self._shard.replies = {(given.gateway, given.session): given for given in message.given}
-        self._shard.deliveries = {(handed.gateway, handed.session): handed for handed in message.handed}
+        self._shard.replies = {(reply.gateway, reply.session): given for reply in message.given}
+        self._shard.deliveries = {(delivery.gateway, delivery.session): delivery for delivery in message.handed}
         return self._shard

@@ -41,7 +41,7 @@ def cluster_shards(client: Client) -> Reply:
 
 @command("CLUSTER NODES", "", NO_KEYS)
 def cluster_nodes(client: Client) -> Reply:
-    mine = client.engine.host.name.encode()
+    own_name = client.engine.host.name.encode()
     lines = []
     for span in client.engine.host.spans(client):
         leader = span.keepers[0][0].decode()
@@ -49,7 +49,7 @@ def cluster_nodes(client: Client) -> Reply:
             is_leader = name == span.keepers[0][0]
             role, slots = ("master -", f" {span.first}-{span.last}") if is_leader else (f"slave {leader}", "")
             place = f"{name.decode()} {host.decode()}:{port}@{port}"
-            lines.append(f"{place} {'myself,' * (name == mine)}{role} 0 0 0 connected{slots}\n")
+            lines.append(f"{place} {'myself,' * (name == own_name)}{role} 0 0 0 connected{slots}\n")
     return "".join(lines).encode()
 
 

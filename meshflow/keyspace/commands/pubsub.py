@@ -16,7 +16,7 @@ class Kind(NamedTuple):
     word: bytes
     """The first word of an answer, which follows `un` when a subscription ends."""
     listeners: Listeners
-    mine: dict[bytes, None]
+    subscriptions: dict[bytes, None]
 
 
 def _kind(client: Client, word: bytes) -> Kind:
@@ -32,7 +32,7 @@ def _subscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Reply:
     kind = _kind(client, word)
     replies = []
     for channel in channels:
-        add(kind.listeners, kind.mine, channel, client)
+        add(kind.listeners, kind.subscriptions, channel, client)
         if client.engine.channels.on_listening is not None:
             client.engine.channels.on_listening(channel)
         replies.append(Push([word, channel, _count(client, word)]))
@@ -45,8 +45,8 @@ def _unsubscribe(client: Client, word: bytes, channels: Sequence[bytes]) -> Repl
     kind = _kind(client, word)
     answer = word.replace(b"sub", b"unsub")
     replies = []
-    for channel in channels or list(kind.mine):
-        remove(kind.listeners, kind.mine, channel, client)
+    for channel in channels or list(kind.subscriptions):
+        remove(kind.listeners, kind.subscriptions, channel, client)
         replies.append(Push([answer, channel, _count(client, word)]))
     client.guard()
     return Several(replies or [Push([answer, None, _count(client, word)])])

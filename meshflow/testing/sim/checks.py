@@ -188,8 +188,10 @@ def _history(cluster: Cluster, run: RunId, started: DagStarted, executions: dict
     while retried is not None:
         past += executions.get(dag_run_id(retried, started.name), [])
         retried = cluster.retries.get(retried)
-    mine = executions.get(dag_run, [])
-    return DagHistory(dag_run, dag.definition, state, batches, mine, dag.rows, dag.mapped, cluster.world.content, past)
+    current = executions.get(dag_run, [])
+    return DagHistory(
+        dag_run, dag.definition, state, batches, current, dag.rows, dag.mapped, cluster.world.content, past
+    )
 
 
 def _check_end(cluster: Cluster, run: RunId, batches: Sequence[Batch]) -> State:

@@ -50,7 +50,7 @@ class StoreFaults:
 
 
 class Commits:
-    """The connection of one node to the store. `answered` is called with each Ask and its answers."""
+    """The connection of one node to the store. `on_answers` is called with each Ask and its answers."""
 
     def __init__(
         self,
@@ -58,13 +58,13 @@ class Commits:
         faults: StoreFaults,
         node: NodeId,
         life: Lifecycle,
-        answered: Callable[[Ask, Sequence[object]], None],
+        on_answers: Callable[[Ask, Sequence[object]], None],
     ) -> None:
         self._world = world
         self._faults = faults
         self._node = node
         self._life = life
-        self._answered = answered
+        self._on_answers = on_answers
         self._asks: list[Ask] = []
         self._replies: dict[int, Reply] = {}
         """The receivers of answers that are not for the core, by token."""
@@ -141,5 +141,5 @@ class Commits:
             if ask.token in self._replies:
                 self._replies[ask.token](own_answers)
             else:
-                self._answered(ask, own_answers)
+                self._on_answers(ask, own_answers)
         self._begin()
