@@ -109,10 +109,7 @@ def show_accepted(
         click.echo(run.id)
     if follow or wait:
         try:
-            if follow:
-                state = follow_run(run, output, timeout)
-            else:
-                state = run.wait(timeout)
+            state = follow_run(run, output, timeout) if follow else run.wait(timeout)
         except KeyboardInterrupt:
             hint(f"the run continues      follow: meshflow logs -f {run.id}      end it: meshflow cancel {run.id}")
             raise

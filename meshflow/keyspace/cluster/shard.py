@@ -81,6 +81,6 @@ class ShardReceiver:
         load(self._shard.engine.space, message.data)
         if not message.is_last:
             return None
-        self._shard.replies = {(reply.gateway, reply.session): given for reply in message.given}
+        self._shard.replies = {(reply.gateway, reply.session): reply for reply in message.given}
         self._shard.deliveries = {(delivery.gateway, delivery.session): delivery for delivery in message.handed}
         return self._shard
