@@ -32,6 +32,7 @@ from meshflow.client.adapters import NamedFunction, slot_count
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import shared_client
 from meshflow.errors import PickleFailed
+from meshflow.moved import stored_as
 from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.task_slot import is_task_process
 
@@ -114,6 +115,7 @@ def _with_key(key: Any, node: GraphNode) -> GraphNode:
     return Alias(key, node.target) if isinstance(node, Alias) else node.substitute({}, key=key)
 
 
+@stored_as("meshflow.dask_get", "_place")
 def _worker_id() -> str:
     """The node and process of a task, for dask's diagnostics."""
     return f"{socket.gethostname()}/{os.getpid()}"

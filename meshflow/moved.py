@@ -228,7 +228,7 @@ _DEFINITIONS = {
         "event_document:client.documents.event_document line_document:client.documents.line_document "
         "listing:client.documents.listing node_document:client.documents.node_document plain:client.documents.plain "
         "registration_document:client.documents.registration_document run_document:client.documents.run_document "
-        "task_document:client.documents.task_document"
+        "size:client.documents.size task_document:client.documents.task_document"
     ),
     "cli.terminal": ("broken:wrap_text"),
     "cli.top_screen": ("Seen:MeshStatus"),
