@@ -39,7 +39,7 @@ ANN_NAMED = member(ANN, name="host1-7")
         (MemberLeft(ANN_NAMED), None),
     ],
 )
-def test_the_log_of_a_node_tells_what_it_believes(
+def test_benchmark_parses_events_from_node_log(
     event: Event, told: tuple[str, str] | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.INFO):
@@ -48,7 +48,7 @@ def test_the_log_of_a_node_tells_what_it_believes(
 
 
 @pytest.mark.parametrize("module", WATCHED)
-def test_what_a_trace_watches_is_there(module: str) -> None:
+def test_traced_functions_exist(module: str) -> None:
     for path in WATCHED[module]:
         assert callable(attrgetter(path)(import_module(module)))
 
@@ -84,7 +84,7 @@ def test_a_chart_of_bars_is_logarithmic_and_names_every_bar(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: path.parent.name + "/" + path.name)
-def test_tables_in_documents_are_those_that_were_measured(path: Path) -> None:
+def test_tables_in_docs_match_measured_results(path: Path) -> None:
     """If it fails: `python -m benchmarks.tables` writes them."""
     text = path.read_text(encoding="utf-8")
     assert filled(text) == text
@@ -107,7 +107,7 @@ def test_each_document_has_tables() -> None:
         assert "<!-- measured: " in path.read_text(encoding="utf-8"), path
 
 
-def test_a_table_has_a_row_for_each_system_and_says_what_is_missing() -> None:
+def test_table_has_row_per_system_and_notes_missing_measurements() -> None:
     result = {
         "figures": [
             {"name": "no-ops, each, MeshFlow", "unit": "calls/s", "median": 12_345.6},
@@ -135,7 +135,7 @@ def test_a_table_has_a_row_for_each_system_and_says_what_is_missing() -> None:
     )
 
 
-def test_a_figure_knows_its_subject_and_its_system() -> None:
+def test_figure_name_splits_into_subject_and_series() -> None:
     figure = Figure(f"{calling.CHUNKS}, RQ + Redis", "calls/s", (1.0,))
     assert (figure.subject, figure.series) == (calling.CHUNKS, "RQ + Redis")
 
@@ -153,7 +153,7 @@ def test_a_keyspace_is_compared_with_redis_round_by_round() -> None:
     }
 
 
-def test_systems_take_turns_and_one_that_cannot_be_had_is_named_and_not_tried_again() -> None:
+def test_systems_alternate_and_unavailable_one_is_reported_and_skipped() -> None:
     prepared: list[str] = []
     tried: list[str] = []
 
@@ -173,7 +173,7 @@ def test_systems_take_turns_and_one_that_cannot_be_had_is_named_and_not_tried_ag
     assert tried == ["a", "b", "c", "c", "a"]
 
 
-def test_a_question_that_a_system_cannot_answer_is_told_with_the_reason(
+def test_unsupported_measurement_is_reported_with_reason(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(value: object) -> object:
@@ -190,7 +190,7 @@ def test_a_question_that_a_system_cannot_answer_is_told_with_the_reason(
 
 
 @pytest.mark.slow
-def test_a_system_that_returns_something_else_is_not_given_a_figure(
+def test_system_returning_wrong_results_gets_no_figure(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.argv", ["peer", "0.001"])
@@ -220,7 +220,7 @@ os.write(1, b"\\n"), sys.stdin.read(), is_child or os.wait()
 """
 
 
-def test_files_in_memory_count_once_however_many_processes_have_them() -> None:
+def test_shared_memory_files_count_once_across_processes() -> None:
     with subprocess.Popen([sys.executable, "-c", SHARING], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         process.stdout.readline()
         before = memory_bytes(process.pid)
@@ -231,7 +231,7 @@ def test_files_in_memory_count_once_however_many_processes_have_them() -> None:
 
 
 @pytest.mark.slow
-def test_real_work_has_figures_only_of_systems_that_are_there_and_right(
+def test_real_work_reports_only_installed_systems_with_correct_results(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     program = tmp_path / "system.py"
@@ -264,7 +264,7 @@ def is_running(pid: int) -> bool:
         return False
 
 
-def test_daemons_that_a_command_leaves_are_ended() -> None:
+def test_daemons_left_by_command_are_killed() -> None:
     leave_one = (
         "import subprocess; print(subprocess.Popen(['sleep', '60'], start_new_session=True, stdout=-3, stderr=-3).pid)"
     )
@@ -272,7 +272,7 @@ def test_daemons_that_a_command_leaves_are_ended() -> None:
     assert not is_running(pid)
 
 
-def test_a_command_that_fails_or_takes_too_long_says_so() -> None:
+def test_failing_or_timed_out_command_raises_not_available() -> None:
     with pytest.raises(NotAvailable, match="failed with 3: no server"):
         run([sys.executable, "-c", "import sys; print('no server', file=sys.stderr); sys.exit(3)"], timeout_s=30.0)
     with pytest.raises(NotAvailable, match=r"did not end within 0\.1 s"):
@@ -281,7 +281,7 @@ def test_a_command_that_fails_or_takes_too_long_says_so() -> None:
         run(["no-such-program"], timeout_s=1.0)
 
 
-def test_a_measurement_that_is_told_to_end_ends_what_it_has_started(tmp_path: Path) -> None:
+def test_terminated_measurement_kills_its_subprocesses(tmp_path: Path) -> None:
     pid_file = tmp_path / "pid"
     measure = (
         "import sys; from benchmarks.measure import answer; from benchmarks.systems import run\n"

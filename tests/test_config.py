@@ -45,12 +45,12 @@ def test_no_file_is_needed() -> None:
     assert Config.from_file(None, strict=False).settings == Settings()
 
 
-def test_a_strict_call_wants_a_file_and_says_where_it_looked() -> None:
+def test_strict_load_without_file_raises_and_lists_searched_names() -> None:
     with pytest.raises(ConfigLoadError, match=r"looked for meshflow\.yml, meshflow\.cfg, lightflow\.cfg"):
         Config.from_file(None)
 
 
-def test_the_default_text_says_what_the_defaults_are() -> None:
+def test_default_config_text_loads_as_default_settings() -> None:
     config = loaded(Config.default())
     assert config.settings == Settings()
 
@@ -65,7 +65,9 @@ def test_files_are_looked_for_in_order(home: Path) -> None:
 
 
 @pytest.mark.parametrize("variable", ["MESHFLOW_CONFIG", "LIGHTFLOW_CONFIG"])
-def test_a_variable_names_the_file_and_must_be_right(variable: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_variable_selects_config_file_which_must_exist(
+    variable: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     Path("mine.yml").write_text("node: {slots: 3}")
     monkeypatch.setenv("WHERE", "mine.yml")
     monkeypatch.setenv(variable, "$WHERE")
@@ -80,7 +82,7 @@ def test_a_named_file_that_does_not_exist_is_an_error() -> None:
         Config.from_file("gone.yml")
 
 
-def test_paths_begin_at_the_folder_of_the_file(tmp_path: Path) -> None:
+def test_relative_paths_resolve_against_config_file_folder(tmp_path: Path) -> None:
     folder = tmp_path / "project"
     (folder / "flows").mkdir(parents=True)
     (folder / "lib").mkdir()
@@ -94,7 +96,7 @@ def test_paths_begin_at_the_folder_of_the_file(tmp_path: Path) -> None:
     assert sys.path[-2:] == [str(folder / "flows"), str(folder / "lib")]
 
 
-def test_an_old_lightflow_file_is_read_and_what_means_nothing_is_named() -> None:
+def test_lightflow_config_is_read_and_obsolete_sections_are_listed() -> None:
     Path("examples").mkdir()
     text = """
 workflows: [./examples]
@@ -114,7 +116,7 @@ cli: {time_format: '%H:%M'}
     assert store_url(config.settings.store) == "mongodb://localhost:27017/lightflow"
 
 
-def test_slots_of_our_own_go_before_those_of_celery() -> None:
+def test_node_slots_override_celery_worker_concurrency() -> None:
     assert loaded("celery: {worker_concurrency: '4'}\nnode: {name: a}").settings.node.slots == 4
     assert loaded("celery: {worker_concurrency: 4}\nnode: {slots: 2}").settings.node.slots == 2
     assert loaded("celery: {worker_concurrency: null}").settings.node.slots == 0
@@ -122,7 +124,7 @@ def test_slots_of_our_own_go_before_those_of_celery() -> None:
         loaded("celery: {worker_concurrency: many}")
 
 
-def test_what_is_part_of_a_given_value_has_its_origin(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_origin_is_tracked_for_nested_settings(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHFLOW_EXTENSIONS__REST__PORT", "80")
     config = loaded("logging:\n  version: 1\nstore:\n  host: a\n  username: null\nextensions: {rest: {host: b}}")
     assert config.origin_of("logging.version").endswith("line 1")
@@ -161,13 +163,13 @@ def test_what_is_part_of_a_given_value_has_its_origin(monkeypatch: pytest.Monkey
         ("- just\n- a list", "expected `key: value` lines, got list"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(text: str, message: str) -> None:
+def test_config_error_names_its_location(text: str, message: str) -> None:
     with pytest.raises(ConfigLoadError, match=message):
         loaded(text)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
-def test_a_file_is_read_as_it_was_saved(encoding: str) -> None:
+def test_config_file_is_read_in_common_encodings(encoding: str) -> None:
     text = "# Größe\r\nnode:\r\n  name: Prüfstand\r\n  slots: '4'\r\n  queues: task, gpu\r\n"
     Path("meshflow.yml").write_bytes(text.encode(encoding))
     node = Config.from_file("meshflow.yml").settings.node
@@ -175,18 +177,18 @@ def test_a_file_is_read_as_it_was_saved(encoding: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["meshflow.yaml", "meshflow.YML"])
-def test_the_file_may_be_called_as_windows_calls_it(name: str) -> None:
+def test_config_file_is_found_under_windows_style_names(name: str) -> None:
     Path(name).write_text("node: {name: 007}")
     assert Config.from_file(None).settings.node.name == "007"
 
 
-def test_a_file_in_no_known_encoding_is_named_with_those_that_were_tried() -> None:
+def test_unknown_encoding_error_lists_tried_encodings() -> None:
     Path("meshflow.yml").write_bytes("node:\n  name: Prüfstand\n".encode("cp850"))
     with pytest.raises(ConfigLoadError, match=r"meshflow\.yml.* on line 2 it is neither in UTF-8 nor in Windows-1252"):
         Config.from_file("meshflow.yml")
 
 
-def test_who_has_no_home_has_the_file_of_the_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_config_loads_without_home_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("HOME")
     monkeypatch.setattr("os.path.expanduser", lambda path: path)  # As for a user without an entry in /etc/passwd.
     assert Config.from_file(None, strict=False).settings == Settings()
@@ -204,7 +206,7 @@ def test_a_key_without_a_value_keeps_its_default() -> None:
 # --- variables ---
 
 
-def test_variables_go_before_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_variables_override_file(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHFLOW_NODE__SLOTS", "4")
     monkeypatch.setenv("MESHFLOW_NODE__QUEUES", "task, gpu")
     monkeypatch.setenv("MESHFLOW_MESH__TIMEOUT_S", "1.5")
@@ -220,7 +222,7 @@ def test_variables_go_before_the_file(monkeypatch: pytest.MonkeyPatch) -> None:
     assert config.origins["node.name"].endswith("meshflow.yml line 1")
 
 
-def test_one_underscore_is_understood_and_two_count_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_underscore_variable_is_accepted_and_double_takes_precedence(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHFLOW_MESH_NAME", "lab")
     monkeypatch.setenv("MESHFLOW_REDIS_SOCKET", "somewhere")
     assert Config.from_file(None, strict=False).settings.mesh.name == "lab"
@@ -233,13 +235,13 @@ def test_a_store_from_a_variable_replaces_the_one_of_the_file(monkeypatch: pytes
     assert store_url(loaded("store: {host: localhost, database: x}").settings.store) == "mongodb://lab9/runs"
 
 
-def test_a_variable_with_a_mistake_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unknown_key_error_names_environment_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHFLOW_NODE__SLOTZ", "4")
     with pytest.raises(ConfigLoadError, match=r"variable MESHFLOW_NODE__SLOTZ: unknown key 'slotz'.*'slots'"):
         Config.from_file(None, strict=False)
 
 
-def test_a_number_in_a_variable_must_be_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_number_in_environment_variable_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHFLOW_NODE__SLOTS", "-1")
     with pytest.raises(ConfigLoadError, match=r"'node\.slots' is '-1'"):
         Config.from_file(None, strict=False)
@@ -250,7 +252,7 @@ def test_settings_of_extensions_can_be_given_by_variable(monkeypatch: pytest.Mon
     assert loaded("extensions: {rest: {host: h}}").extensions == {"rest": {"host": "h", "port": "8080"}}
 
 
-def test_variables_of_other_parts_are_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unrelated_meshflow_variables_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHFLOW_RUNTIME_DIR", "/x")
     assert Config.from_file(None, strict=False).settings == Settings()
 
@@ -258,7 +260,7 @@ def test_variables_of_other_parts_are_left_alone(monkeypatch: pytest.MonkeyPatch
 # --- Lightflow's class ---
 
 
-def test_a_dictionary_can_be_loaded_and_forgotten() -> None:
+def test_config_loads_from_dict_and_resets_to_default() -> None:
     config = Config()
     config.load_from_dict({"node": {"slots": 5}, "extensions": {"rest": {"port": 1}}})
     assert config.settings.node.slots == 5
@@ -268,7 +270,7 @@ def test_a_dictionary_can_be_loaded_and_forgotten() -> None:
     assert config.settings == Settings()
 
 
-def test_a_polling_time_that_is_no_number_is_refused_when_asked_for() -> None:
+def test_non_numeric_polling_time_raises_on_access() -> None:
     config = loaded("graph: {dag_polling_time: soon}")
     assert config.workflow_polling_time == 0.0
     with pytest.raises(ConfigFieldError, match=r"'graph\.dag_polling_time' is 'soon'"):
@@ -285,7 +287,7 @@ def test_workflow_folders_are_those_of_the_current_folder_and_the_examples_come_
 # --- secrets and stores ---
 
 
-def test_what_is_shown_has_no_secrets() -> None:
+def test_shown_config_hides_secrets() -> None:
     config = loaded(
         "store: {url: 'mongodb://user:sesame@lab9/runs'}\n"
         "celery: {broker_url: 'redis://:sesame@h'}\n"
@@ -313,11 +315,11 @@ def test_what_is_shown_has_no_secrets() -> None:
         ),
     ],
 )
-def test_one_url_says_which_store(store: StoreSettings, url: str) -> None:
+def test_store_settings_combine_into_one_url(store: StoreSettings, url: str) -> None:
     assert store_url(store) == url
 
 
-def test_the_password_may_stand_in_a_file_of_its_own() -> None:
+def test_store_password_is_read_from_password_file() -> None:
     Path("secret").write_text("sesame\n")
     config = loaded("store: {url: 'mongodb://u@h/d', password_file: secret}")
     assert store_url(config.settings.store) == "mongodb://u:sesame@h/d"
@@ -338,11 +340,11 @@ def test_variables_in_paths_are_expanded_also_within_variables(monkeypatch: pyte
 # --- retention ---
 
 
-def test_nothing_is_removed_unless_somebody_says_so() -> None:
+def test_retention_is_off_by_default() -> None:
     assert node_options(Config()).retention == RetentionSettings(None, None, None)
 
 
-def test_ages_have_units_and_reach_the_node() -> None:
+def test_retention_ages_are_parsed_with_units_into_node_options() -> None:
     config = loaded("retention: {runs: 30d, output: 1.5h, keep: 10}")
     assert node_options(config).retention == RetentionSettings(30 * 86400.0, 5400.0, 10)
     assert config.to_dict()["retention"] == {"runs": "30d", "output": "1.5h", "keep": 10}
@@ -354,7 +356,7 @@ def test_an_age_can_come_from_the_environment(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("age", ["30", "'30'", "soon", "-3d", "3 months", "d", "3dd", "true", "[3d]", "nans"])
-def test_what_is_no_age_is_refused_with_its_line(age: str) -> None:
+def test_invalid_retention_age_is_rejected_with_line_number(age: str) -> None:
     """A number without a unit above all: days are not seconds, and what is removed is gone."""
     with pytest.raises(ConfigLoadError, match=r"line 2.*'retention\.runs' is .*30d, 12h"):
         loaded(f"retention:\n  runs: {age}\n")
@@ -363,7 +365,7 @@ def test_what_is_no_age_is_refused_with_its_line(age: str) -> None:
 # --- limits ---
 
 
-def test_limits_are_read_and_their_borders_are_told() -> None:
+def test_limits_are_read_and_out_of_range_values_are_rejected() -> None:
     limits = loaded("limits: {max_connections: 100, max_value_bytes: 65536}").settings.limits
     assert (limits.max_connections, limits.max_value_bytes) == (100, 65536)
     for size_bytes in (0, 2**40):
@@ -401,7 +403,7 @@ def test_the_limits_of_a_node_are_those_of_its_settings() -> None:
 @pytest.mark.parametrize(
     "text", ["a: \x05", "a: 2026-99-99", "a: !!timestamp x", "a: !!int ''", "? [a]\n: 1", "[" * 5000]
 )
-def test_what_yaml_cannot_read_is_one_sentence(text: str) -> None:
+def test_invalid_yaml_raises_config_load_error(text: str) -> None:
     with pytest.raises(ConfigLoadError, match=r"meshflow\.yml"):
         loaded(text)
 
@@ -421,12 +423,12 @@ def chain(first: str, link: str) -> str:
         ("extensions: &e\n  a: *e", "contains an alias of itself"),
     ],
 )
-def test_aliases_that_mean_billions_of_values_are_refused_at_once(text: str, problem: str) -> None:
+def test_yaml_alias_bomb_is_rejected(text: str, problem: str) -> None:
     with pytest.raises(ConfigLoadError, match=problem):
         loaded(text)
 
 
-def test_an_alias_of_something_sensible_is_fine() -> None:
+def test_ordinary_yaml_aliases_are_accepted() -> None:
     config = loaded("extensions:\n  a: &a {x: 1}\n  b: *a\n  c: {<<: *a, y: 2}")
     assert config.extensions == {"a": {"x": 1}, "b": {"x": 1}, "c": {"x": 1, "y": 2}}
 
@@ -477,7 +479,7 @@ def test_secrets_of_a_url_are_not_shown(url: str, shown: str) -> None:
         ("password: hush", "'notify.password' needs a user in 'notify.smtp'"),
     ],
 )
-def test_a_notice_that_could_never_be_sent_is_refused_without_showing_the_webhook(written: str, said: str) -> None:
+def test_invalid_notify_settings_are_rejected_without_showing_webhook(written: str, said: str) -> None:
     with pytest.raises(ConfigLoadError, match=f"meshflow.yml line 2: {said}") as refused:
         loaded(f"notify:\n  {written}\n")
     assert "hush" not in str(refused.value)

@@ -48,19 +48,17 @@ AUTUMN = second(2026, 10, 23, 12), second(2026, 10, 26, 12)
         ("0 6 * * mon-fri", AUTUMN, ["26. 06:00 CET"]),
     ],
 )
-def test_a_time_comes_once_a_day_also_when_clocks_are_changed(
-    cron: str, span: tuple[int, int], expected: list[str]
-) -> None:
+def test_daily_time_fires_once_on_dst_change(cron: str, span: tuple[int, int], expected: list[str]) -> None:
     assert times(cron, *span) == expected
 
 
-def test_what_comes_every_hour_goes_by_the_hours_that_pass() -> None:
+def test_hourly_schedule_follows_elapsed_hours_across_dst() -> None:
     assert times("30 * * * *", second(2026, 3, 29), second(2026, 3, 29, 2)) == ["29. 01:30 CET", "29. 03:30 CEST"]
     autumn = times("30 * * * *", second(2026, 10, 25), second(2026, 10, 25, 2))
     assert autumn == ["25. 02:30 CEST", "25. 02:30 CET"]
 
 
-def test_where_clocks_are_changed_by_half_an_hour_no_hour_is_left_out() -> None:
+def test_half_hour_dst_change_skips_no_hour() -> None:
     """On Lord Howe from 2:00 back to 1:30, and from 2:00 to 2:30."""
     autumn, spring = second(2026, 4, 4, 14), second(2026, 10, 3, 14)
     shown = times("30 * * * *", autumn, autumn + 2 * 3600, "Australia/Lord_Howe")
@@ -69,7 +67,7 @@ def test_where_clocks_are_changed_by_half_an_hour_no_hour_is_left_out() -> None:
     assert shown == ["04. 01:30 +1030", "04. 02:30 +11", "04. 03:30 +11"]
 
 
-def test_what_is_passed_over_at_once_comes_once() -> None:
+def test_times_skipped_by_dst_fire_once() -> None:
     assert times("0,20 2,3 * * *", *SPRING)[2:] == [
         *["28. 03:00 CET", "28. 03:20 CET", "29. 03:00 CEST", "29. 03:20 CEST"],
         *["30. 02:00 CEST", "30. 02:20 CEST", "30. 03:00 CEST", "30. 03:20 CEST"],
@@ -86,7 +84,7 @@ def test_what_is_passed_over_at_once_comes_once() -> None:
         ("Australia/Lord_Howe", second(2026, 10, 3, 15, 30)),
     ],
 )
-def test_looking_back_finds_what_looking_ahead_does(cron: str, zone: str, change: int) -> None:
+def test_last_times_agree_with_next_time(cron: str, zone: str, change: int) -> None:
     """From every ten minutes around the change."""
     since, given = change - 86400, schedule(cron, zone)
     ahead, at = list[float](), CALENDAR.next_time(given, since)
@@ -100,13 +98,13 @@ def test_looking_back_finds_what_looking_ahead_does(cron: str, zone: str, change
         assert CALENDAR.next_time(given, now) == min(at for at in ahead if at > now)
 
 
-def test_times_are_after_the_first_and_up_to_the_last_moment() -> None:
+def test_time_range_excludes_start_and_includes_end() -> None:
     noon = second(2026, 7, 1, 12)
     assert CALENDAR.next_time(schedule("0 12 * * *", "UTC"), noon) == noon + 86400
     assert CALENDAR.last_times(schedule("0 12 * * *", "UTC"), noon - 86400, noon, 5) == [noon]
 
 
-def test_a_day_that_never_comes_is_no_time() -> None:
+def test_impossible_date_has_no_next_time() -> None:
     assert CALENDAR.next_time(schedule("0 0 */8 2 MON#5"), 0) == math.inf
 
 
@@ -129,6 +127,6 @@ def test_steps_beyond_their_field_are_refused() -> None:
         ("0 6 * * *", "", "there is no time zone ''"),
     ],
 )
-def test_what_cannot_be_read_is_refused(cron: str, timezone: str, text: str) -> None:
+def test_invalid_cron_or_timezone_is_rejected(cron: str, timezone: str, text: str) -> None:
     with pytest.raises(UsageError, match=text):
         CALENDAR.next_time(schedule(cron, timezone), 0)

@@ -96,7 +96,7 @@ def test_the_protocol_names_its_version() -> None:
     require([text for text in [f"version {PROTOCOL_VERSION}"] if text not in document("PROTOCOL.md")], "PROTOCOL.md")
 
 
-def test_every_message_has_a_tag_of_its_own_kind() -> None:
+def test_every_message_tag_is_in_message_range() -> None:
     """So that the tests above leave none out."""
     tags = {cls: tag for tag, cls in TAGS.items()}
     assert all(tags[cls] in PARTS_OF_MESSAGES for cls in typing.get_args(Message))

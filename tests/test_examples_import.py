@@ -91,7 +91,7 @@ def loaded(name: str) -> Workflow:
     return workflow
 
 
-def test_no_example_is_left_out() -> None:
+def test_every_example_is_listed_in_expected_dags() -> None:
     assert sorted(path.stem for path in EXAMPLES.glob("*.py")) == sorted(DAGS)
 
 
@@ -100,7 +100,7 @@ def test_the_examples_are_part_of_the_package() -> None:
 
 
 @pytest.mark.parametrize("name", DAGS)
-def test_an_example_defines_the_dags_that_it_tells_of(name: str) -> None:
+def test_example_defines_expected_dags(name: str) -> None:
     workflow = loaded(name)
     dags = workflow.make_dags({})
     assert {dag.name: [task.name for task in dag.tasks] for dag in dags.values()} == DAGS[name]
@@ -110,7 +110,7 @@ def test_an_example_defines_the_dags_that_it_tells_of(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", DAGS)
-def test_an_example_opens_with_a_title_and_a_story_that_names_its_tasks(name: str) -> None:
+def test_example_docstring_has_title_and_names_all_tasks(name: str) -> None:
     title, blank, *story = (loaded(name).docstring or "").splitlines()
     assert title
     assert blank == ""
@@ -140,13 +140,13 @@ def test_the_example_of_parameters_asks_for_a_filepath_only() -> None:
 
 
 @pytest.mark.parametrize("name", NEEDS_NUMPY)
-def test_an_example_that_misses_numpy_says_so(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_example_reports_missing_numpy(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "numpy", None)
     with pytest.raises(WorkflowImportError, match=f"the example {name} needs numpy"):
         Workflow().load(name, directories=[EXAMPLES])
 
 
-def test_without_the_extra_the_report_of_half_life_is_a_notebook_to_run(
+def test_half_life_report_is_unexecuted_notebook_without_nbclient(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setitem(sys.modules, "nbclient", None)

@@ -50,22 +50,22 @@ class Broken:
         ([10**5000, 1], "scan=<int>"),
     ],
 )
-def test_a_row_is_named_by_what_tells_it_apart(cells: list[object], first: str) -> None:
+def test_row_label_uses_distinguishing_values(cells: list[object], first: str) -> None:
     assert labels_of({"scan": cells})[0] == first
 
 
-def test_columns_that_do_not_differ_give_way() -> None:
+def test_constant_columns_are_omitted_from_labels() -> None:
     found = labels_of({"dark": ["d.h5"] * 2, "scan": ["S41", "S42"], "kelvin": [4, 77]})
     assert found == ["scan=S41 kelvin=4", "scan=S42 kelvin=77"]
 
 
-def test_arrays_are_named_by_their_shapes_and_their_elements_as_numbers() -> None:
+def test_arrays_are_labeled_by_shape_and_numpy_scalars_as_numbers() -> None:
     numpy = pytest.importorskip("numpy")
     values = {"frame": numpy.zeros((3, 4)), "q": numpy.float32(0.1), "n": numpy.int64(3), "xy": numpy.array([1, 2])}
     assert label_of(values) == "frame=<ndarray 3x4> q=0.1 n=3 xy=[1, 2]"
 
 
-def test_arguments_without_room_are_left_out_whole() -> None:
+def test_arguments_exceeding_label_width_are_omitted_whole() -> None:
     assert label_of({"sample": "S41", "tolerance": 3.7e-9, "n": 5}, 24) == "sample=S41 n=5 …"
 
 

@@ -21,7 +21,7 @@ EARLIER = (
 
 @pytest.mark.parametrize("earlier", EARLIER)
 @pytest.mark.slow
-def test_a_module_is_the_same_under_its_earlier_name(earlier):
+def test_old_module_name_imports_same_module_with_deprecation_warning(earlier):
     today = new_name(earlier)
     assert today in modules()
     with pytest.warns(DeprecationWarning, match=r"^meshflow\.\S+ is meshflow\.\S+ now$"):
@@ -31,19 +31,19 @@ def test_a_module_is_the_same_under_its_earlier_name(earlier):
     del sys.modules[earlier]
 
 
-def test_the_decorator_of_the_first_release_is_the_standard_one():
+def test_lazy_dataclass_is_alias_of_stdlib_dataclass():
     with pytest.warns(DeprecationWarning, match="is dataclasses now"):
         assert import_module("meshflow.lazy_dataclass").dataclass is import_module("dataclasses").dataclass
     del sys.modules["meshflow.lazy_dataclass"]
 
 
-def test_each_earlier_name_leads_to_a_module_that_is_there():
+def test_every_old_module_name_maps_to_existing_module():
     from meshflow import moved
 
     assert [today for today in moved._table().values() if f"meshflow.{today}" not in modules()] == []
 
 
-def test_what_was_pickled_under_an_earlier_name_opens():
+def test_pickle_with_old_module_name_loads():
     from meshflow.protocol.records import State
 
     data = pickle.dumps(State.COMPLETED, 0).replace(b"meshflow.protocol.records", b"meshflow.core.records")
@@ -63,14 +63,14 @@ def test_what_was_pickled_under_an_earlier_name_opens():
         ("core.worker", "Worker"),
     ],
 )
-def test_a_package_has_the_names_of_the_module_that_it_was(package, name):
+def test_package_reexports_names_of_module_it_replaced(package, name):
     found = getattr(import_module(f"meshflow.{package}"), name)
     assert found.__name__ == name
     with pytest.raises(ImportError):
         exec(f"from meshflow.{package} import Nothing")
 
 
-def test_a_module_that_is_run_may_have_its_earlier_name():
+def test_python_m_accepts_old_module_name():
     command = [sys.executable, "-m", "meshflow.sim", "--help"]
     told = subprocess.run(command, capture_output=True, text=True, check=True, cwd=ROOT, timeout=PATIENCE_S).stdout
     assert "--seed" in told

@@ -103,7 +103,7 @@ def test_tokens_and_fields_of_connection_strings_are_hidden(text):
         "Bearer bonds, and f'Bearer {token}'",
     ],
 )
-def test_other_texts_stay(text):
+def test_text_without_secrets_is_unchanged(text):
     assert hide_passwords(text) == text
 
 
@@ -111,7 +111,7 @@ def test_other_texts_stay(text):
 @pytest.mark.parametrize(
     "piece", ["://", "a://a:", "a:", "a", "@", "@a.", "?a", "password=", "password='", "password={", " a:b", ",a", "1"]
 )
-def test_the_time_is_linear(piece):
+def test_hide_passwords_runs_in_linear_time(piece):
     began = time.process_time()
     for start in ("", "x://u:", "x://u:p@", "password="):
         hide_passwords(f"=@ {start}{piece * (100_000 // len(piece))}")
@@ -123,11 +123,11 @@ def test_constants_with_the_name_of_a_secret_are_hidden_in_code():
     assert hide_in_code(code.format("it's")) == code.format("***")
 
 
-def test_texts_are_hidden_at_any_depth():
+def test_passwords_are_hidden_in_nested_values():
     assert without_passwords({"a": [("x://u:p@h", 1.5)], "b": None}) == {"a": [("x://u:***@h", 1.5)], "b": None}
 
 
-def test_a_reason_has_no_password_even_where_it_is_cut():
+def test_truncated_failure_reason_leaks_no_password():
     try:
         raise ConnectionError(" ".join(["db://lab:sesame@host"] * 5000)) from OSError("db://lab:sesame@host")
     except ConnectionError as problem:
@@ -137,7 +137,7 @@ def test_a_reason_has_no_password_even_where_it_is_cut():
     assert "e@" not in reason
 
 
-def test_a_printed_line_has_no_password_even_if_it_comes_in_pieces():
+def test_password_split_across_output_chunks_is_hidden():
     pieces = [(0, b"to db://lab:ses"), (15, b"ame@host\n")]
     chunks = [WriteOutput(RunId(f"{'1' * 24}/a:1"), "fit", 1, "stdout", at, data, 1.0) for at, data in pieces]
     assert [line.text for line in LineAssembler().accept(chunks)] == ["to db://lab:***@host"]
@@ -157,12 +157,12 @@ def test_constants_are_hidden_however_they_are_written(code):
     assert hide_in_code(code.format("4711")) == code.format("***") == hide_in_code(code.format("***"))
 
 
-def test_an_address_in_several_literals_is_hidden():
+def test_url_password_split_across_string_literals_is_hidden():
     assert hide_in_code('U = ("db://lab:"\n  "sesame@host")') == 'U = ("db://lab:***@host"\n  "")'
     assert hide_in_code('U = "http://host" "/a"') == 'U = "http://host" "/a"'
 
 
-def test_a_short_key_in_an_address_is_hidden():
+def test_short_key_in_url_query_is_hidden():
     assert hide_passwords("https://h/a?key=X7f9Qa&n=1") == "https://h/a?key=***&n=1"
 
 
@@ -184,7 +184,7 @@ def test_defaults_are_listed_without_secrets(tmp_path, output):
     assert "sesame" not in shown
 
 
-def test_a_default_as_it_is_shown_stands_for_the_true_one():
+def test_submitting_masked_default_uses_real_default():
     true = {"db": "db://lab:sesame@host", "password": 4711, "mirrors": ["db://lab:sesame@b"], "stars": "*"}
     options = Parameters(Option(name, value, type=type(value)) for name, value in true.items())
     shown = {"db": "db://lab:***@host", "password": "***", "mirrors": JsonText(["db://lab:***@b"]), "stars": "***"}

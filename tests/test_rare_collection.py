@@ -20,7 +20,7 @@ def setting() -> Iterator[tuple[int, int, int]]:
     gc.set_threshold(*before)
 
 
-def test_it_looks_less_often_until_the_last_has_left() -> None:
+def test_gc_threshold_is_raised_until_outermost_exit() -> None:
     rarely = RareCollection()
     with rarely:
         with rarely:
@@ -30,20 +30,20 @@ def test_it_looks_less_often_until_the_last_has_left() -> None:
 
 
 @pytest.mark.parametrize("own", [0, 600_000])
-def test_who_has_it_look_even_less_or_never_is_left_alone(own: int) -> None:
+def test_higher_or_disabled_gc_threshold_is_unchanged(own: int) -> None:
     gc.set_threshold(own, 10, 10)
     with RareCollection():
         assert gc.get_threshold() == (own, 10, 10)
     assert gc.get_threshold() == (own, 10, 10)
 
 
-def test_what_a_script_sets_meanwhile_stays() -> None:
+def test_gc_threshold_set_inside_context_is_kept() -> None:
     with RareCollection():
         gc.set_threshold(5, 6, 7)
     assert gc.get_threshold() == (5, 6, 7)
 
 
-def test_what_is_there_before_a_script_is_not_looked_through_again() -> None:
+def test_settle_freezes_existing_objects_only_inside_context() -> None:
     rarely = RareCollection()
     count = gc.get_freeze_count()
     try:

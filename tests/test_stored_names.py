@@ -78,7 +78,7 @@ def texts_in(pickled):
             yield argument
 
 
-def test_modules_named_in_a_bundle_with_each_kind_of_task(workflow):
+def test_module_names_in_bundles_are_stable(workflow):
     payloads = [each for dag in pack(workflow).dags.values() for each in dag.payloads.values()]
     named = {text for each in payloads for text in texts_in(each) if re.fullmatch(r"meshflow(\.\w+){2,}", text)}
     assert {name.removeprefix("meshflow.") for name in named} == {
@@ -90,12 +90,12 @@ def test_modules_named_in_a_bundle_with_each_kind_of_task(workflow):
 
 
 @of_one_python
-def test_the_fingerprints_of_tasks():
+def test_task_fingerprints_are_stable():
     tasks = BashTask("count", "wc -l"), PythonTask("show", lambda data, *_: print(data["value"]))
     assert [Fingerprints().of(each)[0] for each in tasks] == ["faab04136af439ae55446de1", "e89ace56ed33c34f50e2c6fd"]
 
 
-def test_the_digest_of_the_inputs_in_a_cache_key():
+def test_cache_key_input_digest_is_stable():
     assert (
         digest_of(("fingerprint", {"gain": 1.5, "channels": {3, 1}}, sorted))
         == "56621b2785ecdd06ecacbb0382cd644e9b9fce16c9a36a1d"
@@ -103,7 +103,7 @@ def test_the_digest_of_the_inputs_in_a_cache_key():
 
 
 @of_one_python
-def test_the_content_key_of_a_flow():
+def test_flow_content_key_is_stable():
     workflow = Workflow()
     workflow.load(str(EXAMPLES / "simple.py"))
     assert (

@@ -40,7 +40,7 @@ def through(value: object) -> Any:
 
 @settings(derandomize=True, deadline=None, database=None, max_examples=150)
 @given(VALUES, st.booleans(), st.booleans())
-def test_plain_values_are_valid_and_come_back_the_same(value: object, indent: bool, ascii_only: bool) -> None:
+def test_plain_values_round_trip_as_valid_json(value: object, indent: bool, ascii_only: bool) -> None:
     large = {"arguments": value, "tasks": [{"name": "a"}]}
     for sent, text in (
         (value, dumps(value, indent=indent, ascii_only=ascii_only)),
@@ -51,7 +51,7 @@ def test_plain_values_are_valid_and_come_back_the_same(value: object, indent: bo
         assert text.isascii() or not ascii_only
 
 
-def test_other_parsers_get_words_for_the_numbers_and_texts_as_they_are() -> None:
+def test_nan_and_infinity_are_encoded_as_strings() -> None:
     assert through([math.nan, math.inf, -math.inf, "NaN", -1]) == ["NaN", "Infinity", "-Infinity", "NaN", -1]
 
 
@@ -92,12 +92,12 @@ class Broken:
     ],
     ids=lambda _: "",
 )
-def test_nothing_of_a_value_is_lost(value: object, expected: object) -> None:
+def test_values_are_encoded_without_loss(value: object, expected: object) -> None:
     assert through(value) == expected
     assert strictly(dumps({"value": value}, indent=True)) == {"value": expected}
 
 
-def test_a_circle_is_named_and_an_abyss_is_refused() -> None:
+def test_cycle_gets_placeholder_and_excessive_nesting_is_rejected() -> None:
     circle: list[object] = [1]
     circle.append(circle)
     assert strictly(dumps(circle)) == [1, "<the list that contains this>"]
@@ -122,6 +122,6 @@ def test_tables_of_pandas_keep_their_index() -> None:
 
 
 @pytest.mark.parametrize(("library", "maker"), [("polars", "DataFrame"), ("pyarrow", "table")])
-def test_other_tables_are_rows(library: str, maker: str) -> None:
+def test_non_pandas_tables_are_encoded_as_rows(library: str, maker: str) -> None:
     table = getattr(pytest.importorskip(library), maker)({"x": [math.inf, None]})
     assert (through(table), through(table["x"])) == ([{"x": "Infinity"}, {"x": None}], ["Infinity", None])

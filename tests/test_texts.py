@@ -22,7 +22,7 @@ TEXT = "Größe: 5 µm\nname: Prüfung\n"
 
 @pytest.mark.parametrize("ends", ["\n", "\r\n", "\r"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
-def test_a_text_is_read_as_it_was_saved(tmp_path: Path, encoding: str, ends: str) -> None:
+def test_text_is_read_in_common_encodings_and_line_endings(tmp_path: Path, encoding: str, ends: str) -> None:
     path = tmp_path / "SURVEY.YAML"
     path.write_bytes(TEXT.replace("\n", ends).encode(encoding))
     assert read_text(path) == TEXT
@@ -38,18 +38,18 @@ def test_a_text_is_read_as_it_was_saved(tmp_path: Path, encoding: str, ends: str
         (b"\xff\xfea\0b", "on line 1 it is not in UTF-16, as the rest; save it as UTF-8"),
     ],
 )
-def test_what_is_no_text_is_named_with_the_encodings_that_were_tried(tmp_path: Path, data: bytes, reason: str) -> None:
+def test_undecodable_file_error_lists_tried_encodings(tmp_path: Path, data: bytes, reason: str) -> None:
     (tmp_path / "a.yaml").write_bytes(data)
     with pytest.raises(BadText, match=f"a.yaml' cannot be read: {reason}"):
         read_document(tmp_path / "a.yaml")
 
 
-def test_letters_that_somebody_lists_are_no_other_encoding(tmp_path: Path) -> None:
+def test_run_of_umlauts_is_not_mistaken_for_other_encoding(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("name: ÄÖÜäöüß", encoding="cp1252")
     assert read_text(tmp_path / "a") == "name: ÄÖÜäöüß"
 
 
-def test_a_key_that_is_there_twice_is_refused_wherever_it_is() -> None:
+def test_duplicate_yaml_key_is_rejected_at_any_depth() -> None:
     with pytest.raises(BadDocument, match="the text, line 3: 'a' was set on line 2 already"):
         parse_yaml("- x:\n    a: 1\n    a: 2\n", "the text")
     with pytest.raises(BadDocument, match="the text, line 1: 'a' was set on line 1 already"):
@@ -58,21 +58,21 @@ def test_a_key_that_is_there_twice_is_refused_wherever_it_is() -> None:
     assert parse_yaml(merged, "the text") == {"base": {"a": 1}, "own": {"a": 2}, "same": {"a": 1}}
 
 
-def test_blanks_that_were_copied_from_a_web_page_are_blanks() -> None:
+def test_non_breaking_spaces_count_as_yaml_whitespace() -> None:
     assert parse_yaml("a:\n\xa0\xa0b:\xa0c\xa0d", "the text") == {"a": {"b": "c\xa0d"}}
 
 
-def test_signs_that_nobody_sees_belong_to_no_key_and_no_value() -> None:
+def test_zero_width_characters_are_stripped_around_keys_and_values() -> None:
     text = "\u200ba: \u200bb\ufeff\n'c\u200b'\u200b: d\u200be\n\ufefff\u200b: [1]\u200b"
     assert parse_yaml(text, "the text") == {"a": "b", "c": "d\u200be", "f": [1]}
 
 
-def test_numbers_in_yaml_are_those_that_people_mean() -> None:
+def test_yaml_parses_exponents_but_not_octal_or_sexagesimal() -> None:
     text = "[1e3, -2.5E-3, 007, 12:30, 1_000, 0, 0.5, '1e3']"
     assert parse_yaml(text, "the text") == [1000.0, -0.0025, "007", "12:30", 1000, 0, 0.5, "1e3"]
 
 
-def test_digits_in_other_groups_than_thousands_are_a_name() -> None:
+def test_underscored_digits_are_number_only_in_groups_of_three() -> None:
     assert parse_yaml("[2026_03_01, 1_2, 12_000_000, 1_000.5]", "it") == ["2026_03_01", "1_2", 12_000_000, 1000.5]
 
 
@@ -83,7 +83,7 @@ def test_aliases_are_limited_in_every_form(form: Form) -> None:
         parse_yaml("\n".join(["- &a0 x", *levels]), "a.yaml", form)
 
 
-def test_values_that_are_written_out_do_not_count_as_aliases(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_literal_values_do_not_count_toward_alias_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meshflow.config.document.MAX_VALUES", 5)
     assert parse_yaml(str([*range(20)]), "it") == [*range(20)]
     with pytest.raises(BadDocument, match="aliases"):
@@ -158,7 +158,7 @@ def test_what_was_saved_here_is_read_exactly(kind: str, text: str) -> None:
     assert loaded(file.getvalue(), kind) == text
 
 
-def test_a_refusal_of_data_names_the_line_and_the_word() -> None:
+def test_decode_error_names_line_and_word() -> None:
     with pytest.raises(BadText, match=r"on line 3 .* to judge by 'R\ufffdga'"):
         loaded("a\nb\n1,Rīga,2".encode("cp1257"))
 
@@ -166,7 +166,7 @@ def test_a_refusal_of_data_names_the_line_and_the_word() -> None:
 @pytest.mark.parametrize(
     "value", ['"db://lab:sesame@host/a', '"db://lab:sesame@host" b', "*sesame", "!sesame", "2026-13-45"]
 )
-def test_an_error_of_yaml_names_the_line_and_does_not_quote_it(value: str) -> None:
+def test_yaml_error_names_line_without_quoting_it(value: str) -> None:
     with pytest.raises(BadDocument, match=r"a\.yaml is not valid YAML: .*line 2") as refused:
         parse_yaml(f"a: 1\npassword: {value}", "a.yaml")
     assert "sesame" not in "".join(traceback.format_exception(refused.value))

@@ -119,7 +119,7 @@ def own_imports(module: Module) -> Iterator[tuple[ast.stmt, Module]]:
     return ((node, modules()[found]) for node, target, *_ in imports(module) if (found := module_of(target)))
 
 
-def test_every_part_imports_only_what_lies_below_it() -> None:
+def test_every_module_imports_only_own_or_lower_layers() -> None:
     def rule(module: Module) -> Iterator[str]:
         layer = layer_of(module)
         for node, imported in own_imports(module):
@@ -138,7 +138,7 @@ def test_the_simulator_imports_only_the_core_and_the_store_in_memory() -> None:
     check(rule)
 
 
-def test_the_core_imports_only_the_protocol_and_what_lies_below_it() -> None:
+def test_core_imports_only_protocol_and_lower_layers() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node, imported in own_imports(module):
             if imported.part != "core" and layer_of(imported) > LAYERS.index("protocol/"):
@@ -147,7 +147,7 @@ def test_the_core_imports_only_the_protocol_and_what_lies_below_it() -> None:
     check(rule, part="core")
 
 
-def test_imports_by_text_are_known() -> None:
+def test_dynamic_imports_match_allowlist() -> None:
     """The rules above cannot see them. Lightflow has `DataStore` and its document in one module, and the ids of classes
     are digests of their pickles."""
     found = {
@@ -164,7 +164,7 @@ def test_imports_by_text_are_known() -> None:
     }
 
 
-def test_no_module_leads_back_to_itself() -> None:
+def test_no_import_cycles() -> None:
     """Neither by what it imports at once nor by what it imports later."""
     arrows = networkx.DiGraph(
         (name, found)
@@ -176,7 +176,7 @@ def test_no_module_leads_back_to_itself() -> None:
     refuse(" -> ".join(start for start, _ in networkx.find_cycle(arrows.subgraph(circle))) for circle in circles)
 
 
-def test_each_third_party_library_is_imported_in_its_one_place() -> None:
+def test_third_party_libraries_are_imported_only_in_allowed_modules() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node, target, *_ in imports(module):
             library = target.partition(".")[0]
@@ -192,7 +192,7 @@ def test_each_third_party_library_is_imported_in_its_one_place() -> None:
 # --- the core is pure ---
 
 
-def test_the_core_imports_nothing_that_could_do_io_or_tell_the_time() -> None:
+def test_core_imports_no_io_or_clock_modules() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node, target, *_ in imports(module):
             top = target.partition(".")[0]
@@ -264,7 +264,7 @@ def test_only_the_pickler_can_unpickle() -> None:
     check(rule)
 
 
-def test_nothing_that_a_node_runs_leads_to_the_pickler() -> None:
+def test_node_modules_never_import_pickler_transitively() -> None:
     """Neither by itself nor through what it imports; a package's `__init__` counts with what it imports at once."""
     came_from: dict[str, str] = {}
     waiting = [
@@ -297,7 +297,7 @@ OF_SOME_BUILDS = (
 """Python has these names only if it was built with recent headers, which that of conda-forge was not."""
 
 
-def test_names_that_some_builds_of_python_lack_are_used_in_one_place() -> None:
+def test_build_dependent_stdlib_names_are_used_only_in_linux_module() -> None:
     def rule(module: Module) -> Iterator[str]:
         for node in module.nodes if module.inside != "system/linux.py" else ():
             is_named = isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name)
@@ -383,7 +383,7 @@ def is_exception(name: str) -> bool:
     return isinstance(found, type) and issubclass(found, BaseException)
 
 
-def test_no_file_is_a_drawer_for_odds_and_ends() -> None:
+def test_no_module_has_catch_all_name() -> None:
     refuse(
         f"{module.inside}: name it after its one idea"
         for module in modules().values()

@@ -1,4 +1,4 @@
-"""Nothing in a node process can turn bytes into code. `tests/system/test_doors.py` tries it on real nodes.
+"""Nothing in a node process can turn bytes into code. `tests/system/test_untrusted_messages.py` tries it on real nodes.
 
 `pickle` itself is in `sys.modules` of every program that uses pyzmq or asyncio. What can be proven is that no module of
 ours that a node has loaded uses it, and that those that do are not loaded.
@@ -37,7 +37,7 @@ def loaded_by_a_node() -> list[str]:
     return done.stdout.split()
 
 
-def test_what_a_node_has_loaded_holds_nothing_of_ours_that_unpickles() -> None:
+def test_node_loads_no_module_that_unpickles() -> None:
     loaded = loaded_by_a_node()
     assert "meshflow.node.serve" in loaded
     assert [name for name in ("cloudpickle", "dill", "shelve", "joblib") if name in loaded] == []
@@ -51,7 +51,7 @@ def test_what_a_node_has_loaded_holds_nothing_of_ours_that_unpickles() -> None:
     )
 
 
-def test_no_part_of_a_node_runs_text_or_imports_by_name() -> None:
+def test_node_modules_use_no_eval_or_dynamic_import() -> None:
     loaded = loaded_by_a_node()
 
     def rule(module: Module) -> Iterator[str]:

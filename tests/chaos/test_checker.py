@@ -104,7 +104,7 @@ def _is(event: Event, kind: type[Event], fields: dict[str, object]) -> bool:
     return isinstance(event, kind) and all(getattr(event, name) == value for name, value in fields.items())
 
 
-def test_nothing_is_found_in_a_good_history() -> None:
+def test_valid_history_has_no_findings() -> None:
     assert check(good()) == []
 
 
@@ -140,11 +140,11 @@ def test_nothing_is_found_in_a_good_history() -> None:
         (Finding.UNPROVED, changed(Proved, {"is_applied": False})),
     ],
 )
-def test_damage_is_found(finding: Finding, damage: Damage) -> None:
+def test_each_kind_of_damaged_history_is_detected(finding: Finding, damage: Damage) -> None:
     assert finding in kinds(damage(good()))
 
 
-def test_a_task_that_ran_twice_is_no_finding_if_it_may() -> None:
+def test_repeated_execution_of_at_least_once_task_is_no_finding() -> None:
     """At least once is what is promised; the log has one result."""
     again: list[Event] = [Started(1.2, RUN, FIRST, "again", "worker2"), Completed(2.9, RUN, FIRST, "again", "worker2")]
     assert check([*good(), *again]) == []
@@ -193,12 +193,12 @@ def test_an_at_most_once_task_may_be_lost_if_a_fault_can_have_been_the_cause(dam
         ("no fault had hit worker1", without(Applied)),
     ],
 )
-def test_an_at_most_once_task_that_no_fault_can_have_cost_is_lost(why: str, damage: Damage) -> None:
+def test_at_most_once_task_lost_without_explaining_fault_is_reported(why: str, damage: Damage) -> None:
     found = [problem for problem in check(damage(once_lost())) if problem.finding is Finding.LOST]
     assert any(why in problem.text for problem in found), found
 
 
-def test_the_loss_of_an_at_most_once_task_excuses_no_run_that_has_none() -> None:
+def test_at_most_once_excuse_is_rejected_for_run_without_such_task() -> None:
     history = changed(Observed, {"state": "failed", "reason": "it may run at most once"})(good())
     history = changed(Submitted, {"plan": replace(PLAN, once=())})(history)
     assert Finding.LOST in kinds(history)
@@ -209,11 +209,11 @@ def test_an_accepted_run_that_the_store_does_not_have_is_lost() -> None:
     assert Finding.LOST in kinds(history)
 
 
-def test_a_refused_run_need_not_be_there() -> None:
+def test_refused_run_may_be_missing_from_store() -> None:
     assert check([Submitted(0.0, 1, 1, "once", PLAN), Refused(0.1, 1, "no mesh")]) == []
 
 
-def test_a_refused_run_that_is_there_nevertheless_is_held_to_the_same() -> None:
+def test_refused_run_found_in_store_is_checked_like_accepted_one() -> None:
     refused: list[Event] = [
         Refused(0.1, 1, "the client died") if isinstance(event, Accepted) else event for event in good()
     ]
@@ -221,7 +221,7 @@ def test_a_refused_run_that_is_there_nevertheless_is_held_to_the_same() -> None:
     assert Finding.LOST in kinds(changed(Observed, {"answer": "41"})(refused))
 
 
-def test_what_a_game_that_was_broken_off_was_yet_to_see_is_not_missed() -> None:
+def test_observations_missing_from_aborted_chaos_test_are_no_findings() -> None:
     """Neither the end and the logs of the runs of its last round, nor the logs of others that it names."""
     submitted: list[Event] = [Submitted(0.0, 1, 1, "once", PLAN), Accepted(0.1, 1, RUN)]
     applied = Applied(0.5, 1, "kill", "worker", ("worker1",))
@@ -246,5 +246,5 @@ def test_what_a_game_that_was_broken_off_was_yet_to_see_is_not_missed() -> None:
         twice(LoggedRunEnd, run=RUN),
     ],
 )
-def test_what_a_game_saw_before_it_was_broken_off_is_judged(damage: Damage) -> None:
+def test_history_before_chaos_test_abort_is_still_checked(damage: Damage) -> None:
     assert kinds([*damage(good()), BrokenOff(10.0, 1, "no disk", (RUN,))]) != []

@@ -13,7 +13,7 @@ from meshflow.testing.chaos.history import BrokenOff, read
 from meshflow.testing.chaos.schedule import Fault, Victim, rounds
 
 
-def test_a_game_that_cannot_begin_has_a_history_that_says_why(tmp_path: Path) -> None:
+def test_chaos_test_that_cannot_start_records_reason_in_history(tmp_path: Path) -> None:
     (tmp_path / "hosts").write_text("in the way")
     told: list[str] = []
     history = run_experiment(tmp_path, rounds(1, [(Fault.NONE, Victim.ALL)]), in_sandbox=False, report=told.append)
@@ -26,7 +26,7 @@ def test_a_game_that_cannot_begin_has_a_history_that_says_why(tmp_path: Path) ->
     assert read(tmp_path / HISTORY) == history
 
 
-def test_a_game_whose_process_is_killed_is_told_of(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_killed_chaos_test_process_is_reported_with_exit_code(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox, "run_here", lambda work: 247)
     done = CliRunner().invoke(chaos, ["--here", "--keep", str(tmp_path / "kept")])
     assert done.exit_code == 247

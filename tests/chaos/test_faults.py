@@ -41,7 +41,7 @@ def until(event: int, host: Host) -> None:
     os.waitid(os.P_PID, host.pid, event)
 
 
-def test_a_paused_node_is_stopped_with_what_it_has_started(host: Host) -> None:
+def test_pause_fault_stops_node_and_its_children(host: Host) -> None:
     assert host.node is not None
     assert host.node.stdout is not None
     host.node.stdout.readline()
@@ -57,7 +57,7 @@ def test_a_paused_node_is_stopped_with_what_it_has_started(host: Host) -> None:
     assert not injury.prove()[0], "a proof can fail"
 
 
-def test_a_slow_node_is_stopped_again_and_again_and_runs_in_the_end(host: Host) -> None:
+def test_slow_fault_stops_node_repeatedly_until_healed(host: Host) -> None:
     injury = apply(Fault.SLOW, [host], 0, probe)
     for _ in range(3):  # the third time, it has been looked at after two
         until(os.WSTOPPED, host)
@@ -74,7 +74,7 @@ def test_a_killed_node_is_gone(host: Host) -> None:
     assert state_of(pid) == ""
 
 
-def test_a_store_that_is_away_cannot_be_read_and_is_the_same_file_afterwards(host: Host) -> None:
+def test_outage_fault_hides_store_file_and_restores_same_file(host: Host) -> None:
     host.store_path.parent.mkdir(parents=True)
     host.store_path.touch()
     inode = os.stat(host.store_path).st_ino
@@ -90,7 +90,7 @@ def test_a_store_that_is_away_cannot_be_read_and_is_the_same_file_afterwards(hos
     assert os.stat(host.store_path).st_ino == inode
 
 
-def test_without_a_sandbox_it_is_said_which_faults_there_cannot_be_and_why() -> None:
+def test_faults_unavailable_without_sandbox_are_listed_with_reasons() -> None:
     assert impossible(in_sandbox=True) == {}
     skipped = impossible(in_sandbox=False)
     assert all(skipped.values())

@@ -8,14 +8,14 @@ from meshflow.testing.chaos.history import Applied, BrokenOff, Event, from_line,
 from tests.chaos.test_checker import good
 
 
-def test_every_event_comes_back_equal(tmp_path: Path) -> None:
+def test_every_event_round_trips_through_history_file(tmp_path: Path) -> None:
     broken_off = BrokenOff(2.0, 2, "no disk", ("a" * 24,))
     events: list[Event] = [*good(), Applied(1.0, 2, "loss", "store", ("store",)), broken_off]
     write(tmp_path / "history.jsonl", events)
     assert read(tmp_path / "history.jsonl") == events
 
 
-def test_a_line_of_another_kind_is_refused() -> None:
+def test_history_line_of_unknown_kind_raises() -> None:
     line = to_line(good()[0]).replace('"submit"', '"sumbit"')
     with pytest.raises(KeyError, match="sumbit"):
         from_line(line)

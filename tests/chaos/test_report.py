@@ -22,12 +22,12 @@ def test_a_row_counts_what_happened_in_the_rounds_of_its_cell() -> None:
     assert len(cells_of(row)) == len(HEADS)
 
 
-def test_runs_of_a_round_that_was_broken_off_before_its_fault_have_a_row() -> None:
+def test_round_aborted_before_its_fault_gets_a_report_row() -> None:
     history: list[Event] = [Submitted(0.0, 1, 1, "once", PLAN), Accepted(0.1, 1, RUN), BrokenOff(1.0, 1, "no disk", ())]
     assert rows(history, []) == [Row("not applied", "-", 1, 1, 0, 0, 0, 0, 0.0)]
 
 
-def test_a_game_without_a_round_has_no_row() -> None:
+def test_empty_history_has_no_rows() -> None:
     assert rows([], []) == []
 
 
@@ -42,7 +42,7 @@ def test_a_game_without_a_round_has_no_row() -> None:
         ([Finding.UNPROVED, Finding.ORDER], True, ExitCode.RUN_FAILED),
     ],
 )
-def test_a_broken_promise_and_a_game_that_failed_exit_differently(
+def test_violated_guarantee_and_aborted_test_have_different_exit_codes(
     findings: list[Finding], is_broken_off: bool, code: ExitCode
 ) -> None:
     problems = [Problem(finding, 1, RUN, "") for finding in findings]

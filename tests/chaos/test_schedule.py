@@ -22,7 +22,7 @@ def test_every_cell_is_visited_before_any_is_visited_again() -> None:
     assert [each.visit for each in played] == [1] * len(chosen) + [2] * len(chosen)
 
 
-def test_a_cell_alone_is_played_as_in_the_whole_game() -> None:
+def test_single_cell_gets_same_rounds_as_in_full_schedule() -> None:
     """But for its number."""
     of_cell = [each for each in islice(rounds(3, cells()), 200) if each.fault is Fault.KILL]
     of_cell = [each for each in of_cell if each.victim is Victim.OWNER]
@@ -30,7 +30,7 @@ def test_a_cell_alone_is_played_as_in_the_whole_game() -> None:
     assert [replace(each, number=0) for each in alone] == [replace(each, number=0) for each in of_cell]
 
 
-def test_cells_are_chosen_by_fault_and_victim_and_without_what_cannot_be_had() -> None:
+def test_cells_are_filtered_by_fault_victim_and_availability() -> None:
     assert set(cells()) == {(fault, victim) for fault, victims in CELLS.items() for victim in victims}
     assert cells([Fault.KILL, Fault.OUTAGE], [Victim.STORE]) == [
         (Fault.KILL, Victim.STORE),
@@ -44,7 +44,7 @@ def test_without_cells_there_are_no_rounds() -> None:
     assert list(rounds(1, [])) == []
 
 
-def test_every_kind_of_run_has_a_plan_whose_tasks_come_after_tasks_it_has() -> None:
+def test_every_run_plan_refers_only_to_its_own_tasks() -> None:
     for kind in KINDS:
         plan = plan_of(kind, 5)
         named = [other for others in (*plan.after.values(), *plan.joins.values(), plan.once) for other in others]

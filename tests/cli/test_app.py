@@ -32,7 +32,7 @@ from tests.client.fake_mesh import FakeMesh
 from tests.patience import PATIENCE_S
 
 
-def test_help_shows_every_command_in_its_section_but_lightflows_spellings(run: Run) -> None:
+def test_help_lists_all_commands_except_lightflow_aliases(run: Run) -> None:
     result = run("--help")
     assert result.exit_code == 0
     for name, entry in COMMANDS.items():
@@ -48,7 +48,7 @@ def test_every_command_has_help(run: Run, name: str) -> None:
 
 
 @pytest.mark.parametrize("module", ["meshflow.cli.app", "meshflow.cli.commands.status"])
-def test_ctrl_c_while_a_command_is_imported_ends_it_without_a_traceback(module: str) -> None:
+def test_ctrl_c_during_command_import_exits_without_traceback(module: str) -> None:
     script = (
         "import os, signal, sys\n"
         "signal.signal(signal.SIGINT, signal.default_int_handler)\n"  # Who runs the tests may ignore it.
@@ -76,7 +76,7 @@ def test_help_imports_nothing_but_click() -> None:
     assert result.stderr.strip() == "[]"
 
 
-def test_submit_imports_neither_flows_nor_what_only_nodes_need(tmp_path: Path) -> None:
+def test_submit_does_not_import_flows_or_node_only_modules(tmp_path: Path) -> None:
     """The same, up to where it talks to a node; here it finds none at the address."""
     heavy = ("asyncio", "ssl", "yaml", "msgpack", "pymongo", "networkx", "multiprocessing", "meshflow.flows")
     script = (
@@ -99,7 +99,7 @@ def test_submit_imports_neither_flows_nor_what_only_nodes_need(tmp_path: Path) -
     assert result.stdout == f"{ExitCode.NO_MESH:d}\n[] True\n", result.stderr
 
 
-def test_a_mistyped_command_is_answered_with_the_one_meant(run: Run) -> None:
+def test_mistyped_command_suggests_closest_match(run: Run) -> None:
     result = run("staus")
     assert result.exit_code == ExitCode.USAGE
     assert "did you mean 'status'?" in result.stderr
@@ -119,7 +119,7 @@ def test_errors_are_one_sentence_on_stderr_with_the_next_step(run: Run, mesh: Fa
     assert "meshflow node" in second
 
 
-def test_with_json_errors_are_json_too(run: Run, mesh: FakeMesh) -> None:
+def test_errors_are_json_with_json_output(run: Run, mesh: FakeMesh) -> None:
     mesh.nodes.clear()
     result = run("nodes", "-o", "json")
     problem = json.loads(result.stderr)
@@ -173,7 +173,7 @@ def test_help_on_an_unknown_topic_is_a_usage_error(run: Run) -> None:
     assert run("help", "moon").exit_code == ExitCode.USAGE
 
 
-def test_the_version_is_told(run: Run) -> None:
+def test_version_option_and_command_print_version(run: Run) -> None:
     assert run("--version").stdout.startswith("MeshFlow, version ")
     assert run("version").stdout.startswith("MeshFlow, version ")
     assert json.loads(run("version", "-o", "json").stdout)["kind"] == "version"
@@ -186,7 +186,7 @@ def test_global_options_are_accepted_before_and_after_the_command(run: Run) -> N
         assert "'gone.yml' cannot be read" in result.stderr
 
 
-def test_the_node_to_talk_to_can_be_named_anywhere(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_option_is_accepted_at_any_position(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[str] = []
 
     def open_mesh(settings: Settings, connect: str | None) -> Mesh:
@@ -203,7 +203,7 @@ def test_the_node_to_talk_to_can_be_named_anywhere(run: Run, monkeypatch: pytest
     assert asked == ["a:1"] * 3
 
 
-def test_an_extension_may_bring_a_command(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_extension_can_add_command(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     @click.command()
     def greet() -> None:
         click.echo("hello")
@@ -213,7 +213,7 @@ def test_an_extension_may_bring_a_command(run: Run, monkeypatch: pytest.MonkeyPa
     assert run("greet").stdout == "hello\n"
 
 
-def test_old_sections_are_noted_once(run: Run) -> None:
+def test_obsolete_config_sections_warn_once(run: Run) -> None:
     from pathlib import Path
 
     Path("lightflow.cfg").write_text("celery: {x: 1}\nsignal: {y: 1}\n")
@@ -222,13 +222,13 @@ def test_old_sections_are_noted_once(run: Run) -> None:
     assert result.stderr.count("celery, signal have no effect here") == 1
 
 
-def test_what_a_terminal_cannot_show_is_replaced_and_bytes_are_left() -> None:
+def test_unencodable_characters_are_replaced_and_raw_bytes_kept() -> None:
     codecs.register_error("shown", _encode_error)
     assert "50%|█| é Probe\udce4".encode("latin-1", "shown") == b"50%|?| \xe9 Probe\xe4"
     assert "█ Probe\udce4".encode("utf-8", "shown") == b"\xe2\x96\x88 Probe\xe4"
 
 
-def test_a_full_disk_is_one_sentence() -> None:
+def test_full_disk_is_reported_in_one_line() -> None:
     with open("/dev/full", "w") as full:
         command = [sys.executable, "-m", "meshflow", "version"]
         told = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=PATIENCE_S)

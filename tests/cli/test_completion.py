@@ -14,7 +14,7 @@ PARAMETER = click.Argument(["run"])
 
 
 @pytest.mark.usefixtures("run")
-def test_runs_their_tasks_and_nodes_are_offered(mesh: FakeMesh) -> None:
+def test_completion_offers_runs_tasks_and_nodes(mesh: FakeMesh) -> None:
     mesh.store.perform(whole_run())
     with click.Context(click.Command("x")) as ctx:
         assert [item.value for item in runs(ctx, PARAMETER, "")] == ["@last", "simple", RUN[:8]]
@@ -23,12 +23,12 @@ def test_runs_their_tasks_and_nodes_are_offered(mesh: FakeMesh) -> None:
         assert runs(ctx, PARAMETER, "nix/") == []
 
 
-def test_a_shell_can_ask(run: Run) -> None:
+def test_bash_completion_script_is_generated(run: Run) -> None:
     told = run("", env={"_MESHFLOW_COMPLETE": "bash_source"})
     assert "_MESHFLOW_COMPLETE=bash_complete" in told.stdout
 
 
-def test_workflows_are_offered_without_running_them_and_otherwise_files(run: Run) -> None:
+def test_completion_offers_workflows_without_running_them_and_falls_back_to_files(run: Run) -> None:
     Path("scan.py").write_text("raise SystemExit\nDag('d')")
     Path("scratch.py").write_text("print(1)")
 

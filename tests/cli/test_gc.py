@@ -68,13 +68,13 @@ def _stored(mesh: FakeMesh) -> None:
     ],
     ids=" ".join,
 )
-def test_the_options_say_which_runs_go(run: Run, mesh: FakeMesh, arguments: list[str], kept: str) -> None:
+def test_options_select_runs_to_remove(run: Run, mesh: FakeMesh, arguments: list[str], kept: str) -> None:
     result = run("gc", *arguments)
     assert result.exit_code == 0
     assert left(mesh.store) == kept
 
 
-def test_it_says_what_was_removed(run: Run) -> None:
+def test_gc_reports_removed_runs_rows_and_bytes(run: Run) -> None:
     assert run("gc", "--older-than", "10d").stdout == "removed 2 runs: 2 rows, 14 bytes\n"
     assert run("gc", "--older-than", "10d").stdout == "removed 0 runs: 0 rows, 0 bytes\n"
 
@@ -85,7 +85,7 @@ def test_a_dry_run_lists_the_runs(run: Run) -> None:
     assert result.stderr == "would remove 2 runs\n"
 
 
-def test_as_json(run: Run) -> None:
+def test_gc_reports_as_json(run: Run) -> None:
     content = document(run("gc", "--keep", "0", "--older-than", "30d", "-o", "json"))
     assert content["kind"] == "cleaning"
     assert (content["run_count"], content["row_count"], content["size_bytes"]) == (1, 1, 7)
@@ -93,7 +93,7 @@ def test_as_json(run: Run) -> None:
     assert [each["id"] for each in content["runs"]["items"]] == ["0" * 24]
 
 
-def test_the_output_alone_can_go(run: Run, mesh: FakeMesh) -> None:
+def test_output_only_removes_output_and_keeps_run(run: Run, mesh: FakeMesh) -> None:
     result = run("gc", "--older-than", "30d", "--output-only")
     assert result.stdout == "removed the output of 1 run: 1 rows, 7 bytes\n"
     assert mesh.store.perform([ReadOutput(RunId("0" * 24))]) == [()]
@@ -104,7 +104,7 @@ def test_the_output_alone_can_go(run: Run, mesh: FakeMesh) -> None:
     ("size_bytes", "text"),
     [(1023, "1023 bytes"), (1024, "1.0 KiB"), (5 * 1024**2, "5.0 MiB"), (3000 * 1024**3, "3000.0 GiB")],
 )
-def test_sizes_are_told_in_units(size_bytes: int, text: str) -> None:
+def test_sizes_are_formatted_with_units(size_bytes: int, text: str) -> None:
     assert size(size_bytes) == text
 
 
@@ -121,7 +121,9 @@ def test_sizes_are_told_in_units(size_bytes: int, text: str) -> None:
     ],
     ids=" ".join,
 )
-def test_what_makes_no_sense_removes_nothing(run: Run, mesh: FakeMesh, arguments: list[str], complaint: str) -> None:
+def test_invalid_options_are_rejected_and_remove_nothing(
+    run: Run, mesh: FakeMesh, arguments: list[str], complaint: str
+) -> None:
     result = run("gc", *arguments)
     assert result.exit_code == 2
     assert complaint in result.stderr
@@ -131,7 +133,7 @@ def test_what_makes_no_sense_removes_nothing(run: Run, mesh: FakeMesh, arguments
 # --- without nodes ---
 
 
-def test_without_nodes_the_store_is_opened(run: Run, mesh: FakeMesh, tmp_path: Path) -> None:
+def test_gc_without_nodes_opens_store_directly(run: Run, mesh: FakeMesh, tmp_path: Path) -> None:
     for node in mesh.nodes.values():
         node.is_silent = True
     path = tmp_path / "runs.sqlite"
@@ -143,7 +145,7 @@ def test_without_nodes_the_store_is_opened(run: Run, mesh: FakeMesh, tmp_path: P
     store.close()
 
 
-def test_without_nodes_a_store_is_not_made(run: Run, mesh: FakeMesh, tmp_path: Path) -> None:
+def test_gc_without_nodes_does_not_create_store(run: Run, mesh: FakeMesh, tmp_path: Path) -> None:
     for node in mesh.nodes.values():
         node.is_silent = True
     state = tmp_path / "state"
@@ -152,7 +154,9 @@ def test_without_nodes_a_store_is_not_made(run: Run, mesh: FakeMesh, tmp_path: P
     assert not state.exists()
 
 
-def test_who_asks_for_a_certain_node_gets_no_other_store(run: Run, mesh: FakeMesh, tmp_path: Path) -> None:
+def test_gc_with_unreachable_connect_address_does_not_fall_back_to_local_store(
+    run: Run, mesh: FakeMesh, tmp_path: Path
+) -> None:
     for node in mesh.nodes.values():
         node.is_silent = True
     path = tmp_path / "runs.sqlite"

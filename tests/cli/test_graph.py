@@ -12,17 +12,17 @@ SPEC = dag("a b", "a>b")
 DRAWINGS = {'my "dag" <1>': draw_dag(SPEC, [TaskView("a"), TaskView('b"<&')])}
 
 
-def test_a_workflow_is_shown_with_what_waits_for_what(run: Run) -> None:
+def test_graph_lists_tasks_with_their_dependencies(run: Run) -> None:
     assert run("graph", "simple").stdout == "main_dag\n  put_task\n  print_task  after put_task\n"
 
 
-def test_names_stay_text_in_every_form() -> None:
+def test_names_are_escaped_in_dot_mermaid_and_svg() -> None:
     assert as_dot(DRAWINGS).splitlines()[3] == '  subgraph cluster_0 { label="my \\"dag\\" <1>"'
     assert 'd0["my #34;dag#34; #60;1#62;"]' in as_mermaid(DRAWINGS)
     texts = [each.text for each in ElementTree.fromstring(as_svg(DRAWINGS)).iter("{http://www.w3.org/2000/svg}text")]
     assert texts == ['my "dag" <1>', "a", "b"]
 
 
-def test_arrows_go_from_what_is_waited_for() -> None:
+def test_edges_point_from_parent_to_child() -> None:
     assert "    d0n0 -> d0n1" in as_dot(DRAWINGS).splitlines()
     assert "    d0n0 --> d0n1" in as_mermaid(DRAWINGS).splitlines()

@@ -6,7 +6,7 @@ from pathlib import Path
 from tests.cli.conftest import Run
 
 
-def test_an_error_is_a_line_of_the_log(run: Run, tmp_path: Path) -> None:
+def test_startup_error_is_logged_as_json_line(run: Run, tmp_path: Path) -> None:
     (tmp_path / "meshflow.yml").write_text("node: {slotz: 1}")
     result = run("node", "--log-format", "json")
     line = json.loads(result.stderr)

@@ -79,7 +79,7 @@ def await_nothing(folder: Path) -> None:
     eventually(lambda: not list(folder.iterdir()), "the folder is empty")
 
 
-def test_run_shows_a_workflow_and_leaves_nothing_behind(folder: Path) -> None:
+def test_run_prints_workflow_output_and_leaves_no_files(folder: Path) -> None:
     result = meshflow("run", "simple")
     assert result.returncode == 0, result.stderr
     assert "print_task | The value is: 5\n" in result.stdout
@@ -116,7 +116,7 @@ def setting_up():
 """
 
 
-def test_tasks_find_what_their_script_has_set_when_it_was_imported(folder: Path) -> None:
+def test_tasks_see_process_settings_made_at_script_import(folder: Path) -> None:
     """The node is started before that."""
     Path("setting_up.py").write_text(SETTING_UP)
     result = meshflow("run", "setting_up.py")
@@ -125,7 +125,7 @@ def test_tasks_find_what_their_script_has_set_when_it_was_imported(folder: Path)
     assert list(folder.iterdir()) == []
 
 
-def test_a_workflow_that_is_not_there_leaves_neither_files_nor_processes_behind(folder: Path) -> None:
+def test_missing_workflow_leaves_no_files_or_processes(folder: Path) -> None:
     result = meshflow("run", "nothing")
     assert result.returncode == 4, result.stderr
     assert list(folder.iterdir()) == []
@@ -135,7 +135,7 @@ def test_a_workflow_that_is_not_there_leaves_neither_files_nor_processes_behind(
         time.sleep(0.01)
 
 
-def test_nothing_is_left_behind_where_the_command_is_killed(folder: Path) -> None:
+def test_killed_command_leaves_no_files_or_processes(folder: Path) -> None:
     Path("long.py").write_text(FAILING.replace('raise ValueError("boom")', "import time; print(1); time.sleep(600)"))
     command = [sys.executable, "-m", "meshflow", "run", "long.py"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "PYTHONPATH": PACKAGE}) as running:
@@ -145,7 +145,7 @@ def test_nothing_is_left_behind_where_the_command_is_killed(folder: Path) -> Non
     await_nothing(folder)
 
 
-def test_a_mesh_ends_with_its_program_although_a_process_that_this_has_forked_goes_on(folder: Path) -> None:
+def test_mesh_shuts_down_with_its_program_even_if_forked_child_survives(folder: Path) -> None:
     """Such as one of a pool."""
     command = [sys.executable, "-c", FORKING]
     with subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "PYTHONPATH": PACKAGE}) as running:
@@ -158,7 +158,7 @@ def test_a_mesh_ends_with_its_program_although_a_process_that_this_has_forked_go
             os.kill(forked, signal.SIGKILL)
 
 
-def test_a_workflow_named_like_a_module_of_python_does_not_hurt(folder: Path) -> None:
+def test_workflow_named_like_stdlib_module_runs(folder: Path) -> None:
     Path("copy.py").write_text(FAILING.replace('raise ValueError("boom")', 'print("fine")'))
     result = meshflow("run", "copy.py")
     assert result.returncode == 0, result.stderr
@@ -174,7 +174,7 @@ def test_the_demo_runs_simple_on_three_nodes(folder: Path) -> None:
     assert list(folder.iterdir()) == []
 
 
-def test_a_node_that_does_not_start_is_told_with_its_last_words(folder: Path) -> None:
+def test_node_startup_failure_is_reported_with_its_last_output(folder: Path) -> None:
     mesh = PrivateMesh(Config(), [NodePlan("a", ())])
     with pytest.raises(NodeDidNotStart, match=r"(?s)node 'a' ended at once.*names no queue"), mesh:
         pass

@@ -78,7 +78,7 @@ FOR_A_SLOT = "waits for a slot: all 1 for queue 'task' are busy with scan on bob
 END = TaskEnded(0, 1, State.COMPLETED, started_at=1.0, ended_at=1.25, node="bob")
 
 
-def test_each_start_and_end_of_a_task_is_a_line_with_the_count(watching: Watching) -> None:
+def test_task_start_and_end_print_line_with_progress_count(watching: Watching) -> None:
     watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER)), 0.2)
     watching.happen(batch(DAG, 2, END), 0.5)
     assert watching.err.getvalue() == (
@@ -86,19 +86,19 @@ def test_each_start_and_end_of_a_task_is_a_line_with_the_count(watching: Watchin
     )
 
 
-def test_a_task_that_runs_again_as_its_value_was_lost_is_counted_once(watching: Watching) -> None:
+def test_task_rerun_for_lost_value_is_counted_once(watching: Watching) -> None:
     watching.happen(batch(DAG, 1, TaskStarted(0, 1, 1, WORKER), END), 0.2)
     watching.happen(batch(DAG, 2, ValuesLost((0,)), TaskStarted(0, 2, 1, WORKER), replace(END, attempt=2)), 0.3)
     assert [line[-5:] for line in watching.err.getvalue().splitlines() if " completed " in line] == ["[1/2]"] * 2
 
 
-def test_the_count_is_that_of_the_event_even_if_the_run_is_ahead(watching: Watching) -> None:
+def test_progress_count_is_per_event_within_one_batch(watching: Watching) -> None:
     other = TaskEnded(1, 1, State.COMPLETED, started_at=1.0, ended_at=2.0, node="bob")
     watching.happen(batch(DAG, 1, END, other), 0.5)
     assert [line[-5:] for line in watching.err.getvalue().splitlines()] == ["[1/2]", "[2/2]"]
 
 
-def test_a_failure_says_why_and_whether_it_is_tried_again(watching: Watching) -> None:
+def test_failure_line_shows_reason_and_pending_retry(watching: Watching) -> None:
     failure = TaskEnded(0, 2, State.FAILED, reason="boom", started_at=1.0, ended_at=2.0, node="bob", retry=True)
     watching.happen(batch(DAG, 1, failure), 0.5)
     line = watching.err.getvalue()
@@ -106,19 +106,19 @@ def test_a_failure_says_why_and_whether_it_is_tried_again(watching: Watching) ->
     assert "[" not in line
 
 
-def test_what_tasks_print_goes_to_its_own_stream(watching: Watching) -> None:
+def test_task_output_goes_to_stdout_not_progress_stream(watching: Watching) -> None:
     watching.progress.show(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
     assert watching.out.getvalue() == "put | hello\n"
     assert watching.err.getvalue() == ""
 
 
-def test_with_several_dag_runs_lines_name_theirs(watching: Watching) -> None:
+def test_output_lines_are_prefixed_with_dag_run_if_there_are_several(watching: Watching) -> None:
     watching.view.dags["sub:1"] = watching.view.dags["main_dag:1"]
     watching.progress.show(Line("main_dag:1", "put", 1, "stdout", "hello", 1.0), 0.5)
     assert watching.out.getvalue() == "main_dag:1/put | hello\n"
 
 
-def test_a_long_wait_is_explained_ever_less_often(watching: Watching) -> None:
+def test_long_wait_is_reported_with_exponential_backoff(watching: Watching) -> None:
     for second in range(30):
         watching.progress.tick(float(second))
     lines = watching.err.getvalue().splitlines()
@@ -126,7 +126,7 @@ def test_a_long_wait_is_explained_ever_less_often(watching: Watching) -> None:
     assert [line.split()[0] for line in lines] == ["2.000", "6.000", "14.000"]
 
 
-def test_what_a_task_waits_for_is_told_as_it_is(watching: Watching) -> None:
+def test_summary_shows_current_wait_reason(watching: Watching) -> None:
     (task, _) = watching.view.tasks
     assert watching.progress.summary(1.0).endswith(f"  task 'put' {FOR_A_SLOT}")
     watching.nodes = [Node("bob", ("gpu",), 1, ())]
@@ -137,40 +137,40 @@ def test_what_a_task_waits_for_is_told_as_it_is(watching: Watching) -> None:
     assert watching.progress.summary(1.0).endswith("  run of 'simple' is paused")
 
 
-def test_a_store_that_does_not_answer_is_told_as_in_other_views(watching: Watching) -> None:
+def test_unreachable_store_is_reported_as_paused_run(watching: Watching) -> None:
     watching.progress.show_problem("disk full", 1.0)
     assert watching.err.getvalue() == "   1.000 s  run of 'simple' pauses: the store does not answer: disk full\n"
 
 
-def test_a_progress_bar_is_told_ever_less_often_too(watching: Watching) -> None:
+def test_task_progress_bar_is_printed_with_exponential_backoff(watching: Watching) -> None:
     for second in range(30):
         watching.progress.tick(float(second), [Line("main_dag:1", "put", 1, "stderr", f"{second}%", 1.0)])
     assert watching.err.getvalue().splitlines() == [f"put | {at}%" for at in (0, 1, 2, 4, 8, 16)]
 
 
-def test_on_a_terminal_a_progress_bar_moves_in_the_line_at_the_bottom() -> None:
+def test_task_progress_bar_is_redrawn_in_place_on_terminal() -> None:
     watching = Watching(Terminal())
     for percent in (1, 2):
         watching.progress.tick(float(percent), [Line("main_dag:1", "put", 1, "stderr", f"{percent}%", 1.0)])
     assert watching.err.getvalue() == "put | 1%\r\x1b[2Kput | 2%"
 
 
-def test_a_run_that_nobody_claims_says_on_which_queue_it_waits() -> None:
+def test_unclaimed_run_reports_its_unserved_queue() -> None:
     assert "run of 'simple' waits: no node serves queue 'workflow'" in Watching(io.StringIO()).progress.summary(1.0)
 
 
-def test_a_take_over_is_told(watching: Watching) -> None:
+def test_takeover_is_reported(watching: Watching) -> None:
     watching.happen(batch(DAG, 1, Claimed(WORKER, 2)), 0.5)
     assert "dag main_dag:1 lost on alice: node bob manages it from now on" in watching.err.getvalue()
 
 
-def test_the_end_is_told_with_its_reason(watching: Watching) -> None:
+def test_run_end_is_reported_with_reason(watching: Watching) -> None:
     watching.happen(batch(RUN, 1, RunEnded(State.FAILED, "task 'put' failed: boom")), 2.0)
     watching.progress.finish(2.5)
     assert watching.err.getvalue().endswith("simple failed in 2.500 s, 0/2 tasks done: task 'put' failed: boom\n")
 
 
-def test_a_mesh_that_does_not_answer_is_told(watching: Watching) -> None:
+def test_mesh_outage_and_recovery_are_reported(watching: Watching) -> None:
     watching.nodes = []
     watching.progress.show_problem("no node answers", 1.0)
     watching.progress.show_problem("", 2.0)
@@ -205,7 +205,7 @@ def test_on_a_terminal_the_last_lines_are_redrawn_and_kept_within_its_width(monk
     assert f"{erased}   1.000 s  main_dag:1/put" in shown.err.getvalue()
 
 
-def test_of_many_tasks_some_are_named_and_the_rest_counted(watching: Watching) -> None:
+def test_summary_names_first_tasks_and_counts_the_rest(watching: Watching) -> None:
     dag = watching.view.dags["main_dag:1"]
     dag.tasks = dag.tasks[:1] * 5
     assert "each of 5 tasks (put, put, put and 2 more) waits for a slot" in watching.progress.summary(1.0)

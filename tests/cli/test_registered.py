@@ -65,7 +65,7 @@ def test_a_registered_workflow_is_scheduled_by_its_name(run: Run, mesh: FakeMesh
     assert (plan["workflow"], plan["arguments"]) == ("survey", {"acquire-count": 7})
 
 
-def test_a_script_that_is_there_goes_first(run: Run, mesh: FakeMesh) -> None:
+def test_local_script_takes_precedence_over_registered_workflow(run: Run, mesh: FakeMesh) -> None:
     Path("acquire.py").write_text(SCRIPT.replace("= 2", "= 4"))
     assert run("submit", "acquire").exit_code == 0
     assert submitted(mesh).arguments == {"count": 4}
@@ -80,13 +80,13 @@ def test_a_script_that_is_there_goes_first(run: Run, mesh: FakeMesh) -> None:
         (["survey", "count=3"], 8, "no parameter 'count'; it has acquire-count"),
     ],
 )
-def test_what_cannot_be_submitted_is_told(run: Run, arguments: list[str], code: int, text: str) -> None:
+def test_invalid_submission_reports_error_and_exit_code(run: Run, arguments: list[str], code: int, text: str) -> None:
     result = run("submit", *arguments)
     assert result.exit_code == code
     assert text in result.stderr
 
 
-def test_without_a_mesh_only_the_script_is_missed(run: Run, mesh: FakeMesh) -> None:
+def test_submit_without_mesh_reports_missing_script_and_unreachable_registry(run: Run, mesh: FakeMesh) -> None:
     mesh.nodes.clear()
     result = run("submit", "acquire")
     assert result.exit_code == 4
@@ -94,7 +94,7 @@ def test_without_a_mesh_only_the_script_is_missed(run: Run, mesh: FakeMesh) -> N
     assert "whether one is registered cannot be asked: no" in result.stderr
 
 
-def test_a_flow_of_flows_in_a_file_is_submitted_too(run: Run, mesh: FakeMesh) -> None:
+def test_flow_of_flows_is_submitted_from_yaml_file(run: Run, mesh: FakeMesh) -> None:
     Path("acquire.py").write_text(SCRIPT)
     Path("other.yaml").write_text("name: other\ncomposing_flows:\n- name: acquire\n")
     assert run("submit", "other.yaml", "acquire-count=7", "-q", "main").exit_code == 0
@@ -104,7 +104,7 @@ def test_a_flow_of_flows_in_a_file_is_submitted_too(run: Run, mesh: FakeMesh) ->
     assert "'gone.yaml'" in run("submit", "gone.yaml").stderr
 
 
-def test_python_finds_the_same_as_the_command_line(run: Run, mesh: FakeMesh) -> None:
+def test_client_resolves_registered_names_like_cli(run: Run, mesh: FakeMesh) -> None:
     with Client(mesh=mesh.connect()) as client:
         assert client.submit("acquire", {"count": 5}).record.arguments == {"count": 5}
         assert client.submit("acquire@1", queue="main").record.queue == "main"
@@ -116,7 +116,7 @@ def test_python_finds_the_same_as_the_command_line(run: Run, mesh: FakeMesh) -> 
     assert run("schedule", "add", "0 6 * * *", "acquire").exit_code == 0
 
 
-def test_what_is_registered_is_listed(run: Run) -> None:
+def test_workflows_registered_lists_versions_and_parameters(run: Run) -> None:
     rows = [line.split()[:2] for line in run("workflows", "--registered").stdout.splitlines()]
     assert rows == [["NAME", "VERSION"], ["acquire", "1"], ["acquire", "2"], ["survey", "1"]]
     content = document(run("workflows", "--registered", "-o", "json"))
@@ -128,7 +128,7 @@ def test_what_is_registered_is_listed(run: Run) -> None:
     assert (parameter["name"], parameter["default"]) == ("count", 2)
 
 
-def test_what_is_registered_can_be_removed(run: Run) -> None:
+def test_unregister_removes_one_or_all_versions(run: Run) -> None:
     assert run("unregister", "acquire@1").stdout == "acquire@1\n"
     assert run("submit", "acquire@1").exit_code == 4
     assert run("submit", "acquire").exit_code == 0

@@ -35,12 +35,12 @@ class Table:
         (None, "None"),
     ],
 )
-def test_a_result_is_printed_for_people(value: object, text: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_result_is_printed_human_readable(value: object, text: str, capsys: pytest.CaptureFixture[str]) -> None:
     print_result(value)
     assert capsys.readouterr().out == f"{text}\n"
 
 
-def test_a_result_is_json_as_far_as_json_goes() -> None:
+def test_jsonable_converts_values_and_falls_back_to_text() -> None:
     assert jsonable({"a": (1, 2), 3: {"x"}}) == {"a": [1, 2], "3": ["x"]}
     assert jsonable(Table()) == [{"x": 1}]
     assert jsonable([object]) == ["<class 'object'>"]
@@ -49,7 +49,7 @@ def test_a_result_is_json_as_far_as_json_goes() -> None:
 SPANS = [Span("d:1", "a", 1, "lab1", "failed", 100.0, 101.0), Span("d:1", "a", 2, "lab2", "succeeded", 101.0, 104.0)]
 
 
-def test_bars_begin_and_end_when_the_attempts_did() -> None:
+def test_timeline_bars_span_attempt_start_to_end() -> None:
     first, second = map(click.unstyle, bars(SPANS, 100.0, 71))
     assert first == f"a              lab1  {'█' * 8}{' ' * 24}  1.000 s  failed"
     assert second == f"a (attempt 2)  lab2  {' ' * 8}{'█' * 24}  3.000 s"

@@ -28,7 +28,7 @@ def add(run: Run, *options: str) -> str:
     return result.stdout.strip()
 
 
-def test_a_schedule_has_all_that_its_runs_need(run: Run, mesh: FakeMesh) -> None:
+def test_schedule_add_stores_options_code_and_arguments(run: Run, mesh: FakeMesh) -> None:
     arguments = ["filepath=/a", "--missed", "all", "--no-overlap", "-q", "main"]
     assert run("schedule", "add", "0 6 * * *", "parameters", *arguments, "-z", "UTC").exit_code == 0
     (record,) = kept(mesh)
@@ -42,14 +42,14 @@ def test_a_schedule_has_all_that_its_runs_need(run: Run, mesh: FakeMesh) -> None
     assert mesh.store.perform([GetField(record.run, "data", "filepath")]) == [(True, "/a")]
 
 
-def test_the_id_is_printed_and_the_next_time_told(run: Run, mesh: FakeMesh) -> None:
+def test_schedule_add_prints_id_and_next_run_time(run: Run, mesh: FakeMesh) -> None:
     result = run("schedule", "add", "0 6 1 7 *", "simple", "-z", "Europe/Berlin")
     assert result.stdout == f"{kept(mesh)[0].run}\n"
     assert "simple will run next at 2" in result.stderr
     assert "-07-01 06:00:00 CEST" in result.stderr
 
 
-def test_the_list_has_the_next_time_and_the_last_run(run: Run, mesh: FakeMesh) -> None:
+def test_schedule_list_shows_next_time_and_last_run(run: Run, mesh: FakeMesh) -> None:
     assert "there is no schedule" in run("schedule", "list").stderr
     id_ = add(run)
     (record,) = kept(mesh)
@@ -65,7 +65,7 @@ def test_the_list_has_the_next_time_and_the_last_run(run: Run, mesh: FakeMesh) -
     assert f"by schedule {id_}" in run("status").stdout
 
 
-def test_it_is_paused_resumed_and_removed_by_id_or_workflow(run: Run, mesh: FakeMesh) -> None:
+def test_schedule_is_paused_resumed_and_removed_by_id_or_workflow(run: Run, mesh: FakeMesh) -> None:
     id_ = add(run)
     assert run("schedule", "pause", "simple").stdout == f"{id_}\n"
     assert "paused" in run("schedule", "list").stdout
@@ -75,7 +75,7 @@ def test_it_is_paused_resumed_and_removed_by_id_or_workflow(run: Run, mesh: Fake
     assert kept(mesh) == []
 
 
-def test_what_could_mean_two_schedules_means_none(run: Run, mesh: FakeMesh) -> None:
+def test_ambiguous_schedule_reference_is_rejected(run: Run, mesh: FakeMesh) -> None:
     ids = {add(run), add(run)}
     result = run("schedule", "remove", "simple")
     assert result.exit_code == 2
@@ -83,7 +83,7 @@ def test_what_could_mean_two_schedules_means_none(run: Run, mesh: FakeMesh) -> N
     assert len(kept(mesh)) == 2
 
 
-def test_a_schedule_is_no_run(run: Run, mesh: FakeMesh) -> None:
+def test_schedule_is_not_listed_as_run(run: Run, mesh: FakeMesh) -> None:
     assert run("status", add(run)).exit_code == 4
     assert document(run("status", "-o", "json"))["runs"]["items"] == []
 
@@ -112,13 +112,13 @@ def test_bad_input_is_refused_and_changes_nothing(
     assert kept(mesh) == []
 
 
-def test_the_time_zone_of_the_host_is_known_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_local_timezone_is_read_from_tz_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TZ", ":Europe/Berlin")
     assert local_timezone() == "Europe/Berlin"
 
 
 @pytest.mark.parametrize("overlaps", [False, True])
-def test_a_schedule_that_waits_for_its_last_run_says_so(
+def test_schedule_blocked_by_previous_run_is_explained(
     run: Run, mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch, overlaps: bool
 ) -> None:
     monkeypatch.setattr(time, "time", lambda: 6030.0)
@@ -140,7 +140,7 @@ def test_a_schedule_that_waits_for_its_last_run_says_so(
     assert "no run" in run("explain", "unknown").stderr
 
 
-def test_a_schedule_shows_no_password_and_keeps_it(run: Run, mesh: FakeMesh) -> None:
+def test_schedule_masks_password_in_output_but_stores_it(run: Run, mesh: FakeMesh) -> None:
     add(run, "db=db://me:hush@host")
     assert document(run("schedule", "list", "-o", "json"))["items"][0]["arguments"] == {"db": "db://me:***@host"}
     assert kept(mesh)[0].arguments == {"db": "db://me:hush@host"}

@@ -8,7 +8,7 @@ from tests.cli.conftest import Run
 from tests.client.fake_mesh import FakeMesh
 
 
-def test_status_lists_the_nodes_and_says_that_runs_pause(mesh: FakeMesh, run: Run) -> None:
+def test_status_lists_nodes_and_reports_paused_runs(mesh: FakeMesh, run: Run) -> None:
     mesh.alice.store_error = mesh.bob.store_error = "disk full"
     result = run("status")
     assert result.exit_code == 0
@@ -20,7 +20,7 @@ def test_status_lists_the_nodes_and_says_that_runs_pause(mesh: FakeMesh, run: Ru
     assert len(told["nodes"]["items"]) == 2
 
 
-def test_status_says_so_where_the_nodes_have_not_noticed_yet(mesh: FakeMesh, run: Run) -> None:
+def test_status_reports_store_outage_before_nodes_detect_it(mesh: FakeMesh, run: Run) -> None:
     """The host of the store has just been suspended: whoever is asked for runs says nothing."""
     mesh.alice.is_silent, mesh.bob.store_free_at = True, float("inf")
     result = run("status")
@@ -30,7 +30,7 @@ def test_status_says_so_where_the_nodes_have_not_noticed_yet(mesh: FakeMesh, run
     assert "no node of the mesh" not in result.stdout
 
 
-def test_status_does_not_wait_for_a_store_whose_host_says_nothing(mesh: FakeMesh, run: Run) -> None:
+def test_status_does_not_query_store_on_unresponsive_host(mesh: FakeMesh, run: Run) -> None:
     mesh.alice.is_silent = True
     mesh.bob.member = replace(mesh.bob.member, has_store=False)
     result = run("status")

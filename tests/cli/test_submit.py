@@ -57,7 +57,7 @@ def let_it_end(mesh: FakeMesh, state: State, reason: str = "") -> None:
     mesh.story.append(happen)
 
 
-def test_submit_prints_the_id_and_says_how_to_go_on(run: Run, mesh: FakeMesh) -> None:
+def test_submit_prints_run_id_and_follow_hint(run: Run, mesh: FakeMesh) -> None:
     result = run("submit", "simple", "-q", "main")
     assert result.exit_code == 0
     record = only_run(mesh)
@@ -80,7 +80,7 @@ def test_arguments_are_given_bare_or_with_an_option(run: Run, mesh: FakeMesh) ->
     assert only_run(mesh).arguments["iterations"] == 3
 
 
-def test_a_template_is_submitted_as_it_is(run: Run, mesh: FakeMesh) -> None:
+def test_flowserv_template_is_submitted_directly(run: Run, mesh: FakeMesh) -> None:
     steps = "steps: [{name: hello, action: {environment: busybox, commands: [echo $x]}}]"
     parameters = "parameters: [{name: x, dtype: float}]"
     Path("Hello.YAML").write_text(f"workflow: {{parameters: {{x: '$[[x]]'}}, {steps}}}\n{parameters}\n")
@@ -89,7 +89,7 @@ def test_a_template_is_submitted_as_it_is(run: Run, mesh: FakeMesh) -> None:
     assert "has no parameter 'y'" in run("submit", "Hello.YAML", "y=4").stderr
 
 
-def test_an_argument_that_is_not_declared_is_noted(run: Run, mesh: FakeMesh) -> None:
+def test_undeclared_argument_warns_with_suggestion(run: Run, mesh: FakeMesh) -> None:
     result = run("submit", "parameters", "filepath=/a", "iteration=3")
     assert result.exit_code == 0
     assert "declares no parameter 'iteration'; did you mean 'iterations'?" in result.stderr
@@ -157,13 +157,15 @@ def test_waiting_as_json_prints_one_document(run: Run, mesh: FakeMesh) -> None:
     assert document(run("submit", "simple", "-w", "-o", "json"))["state"] == "completed"
 
 
-def test_waiting_may_run_out_and_the_run_goes_on(run: Run, mesh: FakeMesh) -> None:
+def test_wait_timeout_exits_and_leaves_run_running(run: Run, mesh: FakeMesh) -> None:
     result = run("submit", "simple", "-w", "--timeout", "2")
     assert result.exit_code == 6
     assert "it continues" in result.stderr
 
 
-def test_interrupting_leaves_the_run(run: Run, mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_while_following_leaves_run_running(
+    run: Run, mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def interrupt() -> None:
         raise KeyboardInterrupt
 
@@ -173,14 +175,14 @@ def test_interrupting_leaves_the_run(run: Run, mesh: FakeMesh, monkeypatch: pyte
     assert "the run continues" in result.stderr
 
 
-def test_pairs_are_split_at_the_first_sign_and_the_last_of_a_name_counts() -> None:
+def test_pairs_split_at_first_equals_sign_and_last_duplicate_wins() -> None:
     assert parse_pairs(["a=1=2", "b=", "a=3"]) == {"a": "3", "b": ""}
     for wrong in ("a", "=1"):
         with pytest.raises(click.UsageError):
             parse_pairs([wrong])
 
 
-def test_a_run_may_start_later(run: Run, mesh: FakeMesh) -> None:
+def test_submit_in_delays_run_start(run: Run, mesh: FakeMesh) -> None:
     before = time.time()
     result = run("submit", "simple", "--in", "10m")
     record = only_run(mesh)
@@ -193,7 +195,7 @@ def test_a_run_may_start_later(run: Run, mesh: FakeMesh) -> None:
     assert document(run("status", record.run, "-o", "json"))["start_at"].endswith("Z")
 
 
-def test_a_run_may_start_at_a_moment(run: Run, mesh: FakeMesh) -> None:
+def test_submit_at_sets_run_start_time(run: Run, mesh: FakeMesh) -> None:
     content = document(run("submit", "simple", "--at", "2100-12-24T18:00+01:00", "-o", "json"))
     assert content["start_at"] == "2100-12-24T17:00:00.000Z"
 
@@ -209,7 +211,7 @@ def test_a_run_may_start_at_a_moment(run: Run, mesh: FakeMesh) -> None:
         (["--in", "10m", "--at", "2100-01-01T00:00"], "give --in or --at, not both"),
     ],
 )
-def test_a_start_that_cannot_be_is_refused(run: Run, mesh: FakeMesh, arguments: list[str], text: str) -> None:
+def test_invalid_start_time_is_rejected(run: Run, mesh: FakeMesh, arguments: list[str], text: str) -> None:
     result = run("submit", "simple", *arguments)
     assert result.exit_code == 2
     assert text in result.stderr

@@ -20,7 +20,7 @@ ROWS = [["测量", "failed", "[red]no :x:\x1b[2J\rmore\nlines"], ["a", "queued",
 
 
 @pytest.mark.parametrize("width", [float("inf"), 80])
-def test_each_row_is_a_line_wide_characters_align_and_texts_stay_texts(
+def test_table_has_one_line_per_row_aligns_wide_characters_and_ignores_markup(
     width: float, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshflow.cli.output.terminal_width", lambda: width)
@@ -29,7 +29,9 @@ def test_each_row_is_a_line_wide_characters_align_and_texts_stay_texts(
     assert lines == ["TASK  STATE   REASON", "测量  failed  [red]no :x:", "a     queued"]
 
 
-def test_a_narrow_terminal_loses_no_text(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_narrow_terminal_wraps_cells_without_truncating(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("meshflow.cli.output.terminal_width", lambda: 20)
     table(HEADERS, [["测" * 8, "failed", "the lamp is cold again"], ["a", "queued", ""]], has_notes=True)
     lines = [line.rstrip() for line in capsys.readouterr().out.splitlines()]
@@ -53,13 +55,13 @@ def test_rich_is_not_imported_unless_something_is_drawn() -> None:
 
 
 @pytest.mark.parametrize("value", [[], {}, [1e-07, 10**30, {"é": None}]])
-def test_json_is_indented_as_python_does_it(value: object, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_indentation_matches_json_dumps(value: object, capsys: pytest.CaptureFixture[str]) -> None:
     print_json({"value": value})
     assert capsys.readouterr().out == json.dumps({"value": value}, indent=2, ensure_ascii=False) + "\n"
 
 
 @pytest.mark.parametrize("argument", ["é", float("nan"), "\udcff"])
-def test_a_large_run_is_the_same_json_as_a_small_one_would_be(argument, monkeypatch) -> None:
+def test_json_of_large_run_equals_its_view_document(argument, monkeypatch) -> None:
     view = RunView(RunId("0" * 24))
     view.arguments = {"sample": argument}
     tasks = [TaskView(f"tâche_{number}", started_at=1.0005, ended_at=2.0 + number) for number in range(1000)]

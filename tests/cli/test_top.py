@@ -27,7 +27,7 @@ def told(screen: TopScreen, name: str) -> str:
     return str(screen.query_one(name, Static).render())
 
 
-def test_the_cursor_stays_at_its_run_while_others_come_and_users_texts_stay_as_they_are() -> None:
+def test_cursor_stays_on_its_run_when_rows_are_added_and_markup_is_ignored() -> None:
     def looks() -> Iterator[MeshStatus]:
         yield seen(run(1, now={"text": "each slot is busy"}), run(2, state="failed", reason="ValueError: [b]no\nmore"))
         while True:
@@ -66,7 +66,7 @@ def test_the_cursor_stays_at_its_run_while_others_come_and_users_texts_stay_as_t
     asyncio.run(use())
 
 
-def test_a_mesh_that_does_not_answer_is_told_and_asked_again() -> None:
+def test_unreachable_mesh_is_polled_again() -> None:
     def look() -> MeshStatus:
         asked.append(1)
         if len(asked) == 1:
@@ -85,7 +85,7 @@ def test_a_mesh_that_does_not_answer_is_told_and_asked_again() -> None:
     assert len(asked) > 1
 
 
-def test_the_likely_end_and_the_reason_can_be_read_on_a_small_screen() -> None:
+def test_time_estimate_and_reason_fit_small_screen() -> None:
     end_at = datetime.fromtimestamp(time.time() + 3 * 3600, UTC).isoformat()
     now = {"text": "task 'fit[17]' runs on lab1 " + "and so on " * 9 + "to its end", "likely_end_at": end_at}
     arguments = {"n": 10, "pause": 1.0, "width": 1.0, "sample": "LaB6"}

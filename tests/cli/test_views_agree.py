@@ -142,7 +142,7 @@ def test_all_views_have_the_same_state_reason_and_counts(
     assert {each["id"]: each["attempts"] for each in api.get(f"runs/{RUN}/slots").json()["by_task"]}["fit"] == 3
 
 
-def test_a_failed_run_that_an_earlier_build_has_counted_as_done_is_counted_again(mesh: FakeMesh) -> None:
+def test_task_counts_of_failed_run_from_older_version_are_recomputed(mesh: FakeMesh) -> None:
     store(mesh, FAILED)
     [record] = mesh.store.perform([LoadRun(RUN)])
     with Client(Config(), mesh=mesh.connect()) as client:
@@ -160,7 +160,7 @@ def test_an_attempt_that_was_returned_unstarted_does_not_count(run: Run, mesh: F
     assert "| begins" in run("explain", f"{RUN}/fit").stdout
 
 
-def test_the_critical_path_has_the_wait_between_attempts(mesh: FakeMesh, api: TestClient) -> None:
+def test_critical_path_includes_wait_between_attempts(mesh: FakeMesh, api: TestClient) -> None:
     store(mesh, [*RETRYING, ended(4, 2), ended(1, at=1)])
     assert [*dict.fromkeys(each["task"] for each in api.get(f"runs/{RUN}/slots").json()["critical"])] == [
         "fit[2]",
@@ -168,7 +168,7 @@ def test_the_critical_path_has_the_wait_between_attempts(mesh: FakeMesh, api: Te
     ]
 
 
-def test_a_name_in_several_dag_runs_is_answered_for_all(run: Run, mesh: FakeMesh) -> None:
+def test_explain_covers_all_dag_runs_containing_task_name(run: Run, mesh: FakeMesh) -> None:
     store(mesh, COMPLETED, FAILED)
     assert "(scan=S43) of main_dag:2 failed" in run("explain", RUN).stdout
     first, second, *_ = run("explain", f"{RUN}/fit[2]").stdout.splitlines()
@@ -177,7 +177,9 @@ def test_a_name_in_several_dag_runs_is_answered_for_all(run: Run, mesh: FakeMesh
     assert "of main_dag:1 has completed" in run("explain", f"{RUN}/main_dag:1/fit[2]").stdout
 
 
-def test_odd_names_can_be_asked_for_and_pasted(run: Run, mesh: FakeMesh, client: Client, api: TestClient) -> None:
+def test_task_names_with_special_characters_resolve_and_fix_is_shell_quoted(
+    run: Run, mesh: FakeMesh, client: Client, api: TestClient
+) -> None:
     store(mesh, UNSERVED, output=(printed("I/I0", "ratio\n"),))
     for name in ("I/I0", "main_dag:1/I/I0"):
         assert shlex.split(document(run("explain", f"{RUN}/{name}", "-o", "json"))["fix"])[-1] == "big $(memory)"
@@ -185,7 +187,7 @@ def test_odd_names_can_be_asked_for_and_pasted(run: Run, mesh: FakeMesh, client:
         assert api.get(f"runs/{RUN}/task", params={"task": name}).json()["name"] == "I/I0"
 
 
-def test_the_last_output_is_shown_also_if_it_was_read_after_the_crash(mesh: FakeMesh, client: Client) -> None:
+def test_last_output_includes_lines_read_after_crash(mesh: FakeMesh, client: Client) -> None:
     dump = 'Fatal Python error: Aborted\n\nThread 0x01 (most recent call first):\n  File "a.py", line 1 in f\n'
     crash = replace(printed("fit[2]", dump), stream="stderr")
     store(mesh, FAILED, output=(crash, replace(printed("fit[2]", "\x1b[1mreading\x1b[0m S43\n"), at=105.0)))
@@ -203,7 +205,7 @@ def test_a_notebook_shows_an_explanation_as_sentences(mesh: FakeMesh, client: Cl
     ]
 
 
-def test_a_run_whose_log_is_damaged_does_not_spoil_lists(run: Run, mesh: FakeMesh, api: TestClient) -> None:
+def test_run_with_corrupt_log_does_not_break_run_lists(run: Run, mesh: FakeMesh, api: TestClient) -> None:
     store(mesh, RETRYING)
     mesh.store.perform([Append(batch(dag_run_id(RUN, "main_dag:1"), 1, TasksQueued((99,))))])
     assert [each["id"] for each in api.get("runs").json()["items"]] == [RUN]
@@ -227,7 +229,7 @@ def test_an_instance_that_stops_itself_does_not_stop_its_mapped_task(
     assert state in str(handle.explain("fit"))
 
 
-def test_a_mapped_task_of_a_retry_takes_the_time_of_the_instances_that_ran_again() -> None:
+def test_mapped_task_in_retry_is_timed_by_rerun_instances_only() -> None:
     view, dag = RunView(RUN), dag_run_id(RUN, "main_dag:1")
     view.apply(batch(RUN, 0, DagStarted("main_dag:1", "main_dag", "a"), Claimed(OWNER, 1)))
     view.dags["main_dag:1"].define(SPEC)
@@ -241,7 +243,7 @@ NUMBERS = [f"{each}.2345678901234567e-05" for each in range(1, 7)]
 
 
 @pytest.mark.parametrize("command", ["status RUN", "explain RUN", "logs RUN --errors", "logs RUN", "events RUN"])
-def test_no_line_is_left_for_the_terminal_to_break(
+def test_output_is_wrapped_to_terminal_width(
     run: Run, mesh: FakeMesh, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     error = "ValueError: " + " at ".join(f"chi2={each}" for each in NUMBERS)
@@ -255,7 +257,7 @@ def test_no_line_is_left_for_the_terminal_to_break(
     assert len({shown.count(each) for each in NUMBERS} | {shown.count("ValueError")}) == 1
 
 
-def test_commands_and_links_stay_whole_in_a_terminal() -> None:
+def test_commands_and_links_are_not_wrapped() -> None:
     command, link = f"meshflow retry {RUN}", "the page: http://127.0.0.1:8420/?token=" + "ab" * 32
     assert wrap_line(f"after you have fixed the cause, run the other tasks: {command}", 80).endswith(f"\n    {command}")
     assert wrap_line(link, 80) == link
@@ -267,6 +269,6 @@ def test_a_timeline_names_dag_runs_and_failed_attempts(run: Run, mesh: FakeMesh)
     assert (ends["main_dag:1/fit[2]"], ends["main_dag:2/fit[2]"]) == ("s", "failed")
 
 
-def test_graph_takes_a_short_beginning_of_an_id(run: Run, mesh: FakeMesh) -> None:
+def test_graph_accepts_short_run_id_prefix(run: Run, mesh: FakeMesh) -> None:
     store(mesh, FAILED)
     assert "1 failed" in run("graph", RUN[:2]).stdout

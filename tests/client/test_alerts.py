@@ -28,7 +28,7 @@ def numbered(number: int, state: State = State.FAILED, name: str = "simple") -> 
     return replace(RECORD, run=RunId(f"{number:024x}"), name=name, workflow=name, state=state, created_at=float(number))
 
 
-def test_each_new_end_is_found_once_however_many_come_between_two_looks(mesh: FakeMesh) -> None:
+def test_each_run_end_is_reported_once_however_many_end_between_polls(mesh: FakeMesh) -> None:
     old = numbered(1, State.RUNNING)
     mesh.store.perform([creation(old), *(creation(numbered(each)) for each in range(2, 50))])
     outlook = RunPoller(mesh.connect(), Notices())
@@ -41,7 +41,7 @@ def test_each_new_end_is_found_once_however_many_come_between_two_looks(mesh: Fa
     assert outlook.ends() == [], "old runs are among the newest again"
 
 
-def test_an_end_is_found_after_the_store_was_away(mesh: FakeMesh) -> None:
+def test_run_end_is_reported_after_store_outage(mesh: FakeMesh) -> None:
     outlook = RunPoller(mesh.connect(), Notices())
     mesh.store.perform([creation(numbered(1))])
     mesh.alice.store_error = mesh.bob.store_error = "away"
@@ -51,13 +51,13 @@ def test_an_end_is_found_after_the_store_was_away(mesh: FakeMesh) -> None:
     assert [notice.state for notice in outlook.ends()] == ["failed"]
 
 
-def test_a_wait_is_found_once(mesh: FakeMesh) -> None:
+def test_long_wait_is_reported_once(mesh: FakeMesh) -> None:
     mesh.store.perform([creation(UNSERVED)])
     outlook = RunPoller(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
     assert [len(outlook.waits(now)) for now in (700.0, 701.0, 9000.0)] == [0, 1, 0]
 
 
-def test_a_wait_is_the_same_when_another_owner_queues_its_task_again(mesh: FakeMesh) -> None:
+def test_wait_is_not_reported_again_after_new_owner_requeues_task(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, queues=("other",))
     mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
     outlook = RunPoller(mesh.connect(), Notices(("waiting",), longer_than_s=600.0))
@@ -66,13 +66,13 @@ def test_a_wait_is_the_same_when_another_owner_queues_its_task_again(mesh: FakeM
     assert outlook.waits(9000.0) == []
 
 
-def test_of_the_nodes_with_the_same_recipients_one_tells_of_a_wait(mesh: FakeMesh) -> None:
+def test_only_one_node_per_recipient_set_reports_wait(mesh: FakeMesh) -> None:
     mesh.store.perform([creation(UNSERVED)])
     monitors = [WaitMonitor(mesh.connect(), 600.0, recipients) for recipients in ("lab", "lab", "office")]
     assert [len(monitor.run([RUN]).notices) for monitor in monitors * 2] == [1, 0, 1, 0, 0, 0]
 
 
-def test_closing_the_client_tells_of_an_end_that_is_only_in_the_log_yet(mesh: FakeMesh, client: Client) -> None:
+def test_client_close_fires_alert_for_end_recorded_only_in_log(mesh: FakeMesh, client: Client) -> None:
     ended: list[Notice] = []
     failed: list[Notice] = []
     other: list[Notice] = []
@@ -86,7 +86,7 @@ def test_closing_the_client_tells_of_an_end_that_is_only_in_the_log_yet(mesh: Fa
     assert ([str(notice) for notice in ended], failed, other, taken_back) == (["simple completed"], [], [], [])
 
 
-def test_an_alert_for_one_run_tells_of_it_even_if_it_has_ended_before(mesh: FakeMesh, client: Client) -> None:
+def test_alert_for_one_run_fires_even_if_run_already_ended(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform([creation(numbered(1)), creation(numbered(2))])
     told: list[Notice] = []
     with client.on("failed", told.append, run=numbered(1).run) as alert:
@@ -94,7 +94,7 @@ def test_an_alert_for_one_run_tells_of_it_even_if_it_has_ended_before(mesh: Fake
     assert ([notice.run for notice in told], alert.is_active) == ([numbered(1).run], False)
 
 
-def test_a_function_that_fails_is_in_the_log(mesh: FakeMesh, client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_alert_callback_is_logged(mesh: FakeMesh, client: Client, caplog: pytest.LogCaptureFixture) -> None:
     with client.on("waiting", lambda notice: 1 / 0, longer_than=timedelta(minutes=10)):
         mesh.store.perform([creation(UNSERVED)])
     assert caplog.messages == [f"the function that tells of run {RUN} has failed: ZeroDivisionError: division by zero"]
@@ -115,7 +115,7 @@ def test_a_function_that_fails_is_in_the_log(mesh: FakeMesh, client: Client, cap
         (("failed",), {"mail": "me@lab.example"}, "no option 'mail'"),
     ],
 )
-def test_mistakes_are_refused_at_once(
+def test_invalid_alert_arguments_raise_immediately(
     client: Client, arguments: tuple[Any, ...], options: dict[str, Any], said: str
 ) -> None:
     with pytest.raises(UsageError, match=said):
@@ -123,7 +123,7 @@ def test_mistakes_are_refused_at_once(
 
 
 @pytest.mark.slow
-def test_without_traces_and_alerts_nothing_is_loaded_for_them() -> None:
+def test_tracing_and_alert_modules_are_not_imported_when_unused() -> None:
     program = """\
 import sys, meshflow.client.client, meshflow.session.runs.creation
 assert not meshflow.session.runs.creation.current_traceparent()
@@ -134,7 +134,7 @@ assert not [name for name in sys.modules if name.startswith(("opentelemetry", "s
     subprocess.run([sys.executable, "-c", program], check=True, env={"PYTHONPATH": ":".join(sys.path)})
 
 
-def test_the_aide_of_a_node_loads_nothing_of_ours_that_unpickles() -> None:
+def test_monitor_service_does_not_import_pickler() -> None:
     program = """\
 import sys, meshflow.services.monitor
 assert not {"meshflow.pickling.pickler", "cloudpickle"} & set(sys.modules)

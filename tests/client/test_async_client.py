@@ -83,7 +83,7 @@ async def free_loop() -> AsyncIterator[None]:
     assert max(after - before for before, after in pairwise(turns)) < promised(0.4)
 
 
-def test_calls_are_awaited(run: Run) -> None:
+def test_submit_map_and_gather_are_awaitable(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         assert await client.submit(pow, 2, 10) == 1024
         assert await client.submit(add, 1, y=2) == 3
@@ -93,7 +93,7 @@ def test_calls_are_awaited(run: Run) -> None:
     run(act)
 
 
-def test_clients_and_futures_show_what_they_do(run: Run) -> None:
+def test_repr_shows_state_of_clients_and_futures(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         assert repr(client).startswith("<AsyncClient: 3 slots on ")
         assert repr(AsyncClient()) == "<AsyncClient: not open>"
@@ -134,7 +134,7 @@ def test_a_notebook_shows_clients_futures_and_runs_until_they_end(run: Run, monk
     ]
 
 
-def test_calls_take_what_others_return(run: Run) -> None:
+def test_futures_can_be_passed_as_arguments(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         first = client.submit(pow, 2, 3)
         assert await client.submit(sum, [first, client.submit(abs, -1)]) == 9
@@ -150,7 +150,7 @@ def test_calls_take_what_others_return(run: Run) -> None:
     run(act)
 
 
-def test_calls_that_go_on_without_the_client_have_their_results_in_the_run(run: Run) -> None:
+def test_map_durable_results_are_read_from_run(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         started = await client.map_durable(pow, range(3), [2] * 3, name="squares")
         assert (started.name, await started.results(PATIENCE_S)) == ("squares", [0, 1, 4])
@@ -171,7 +171,7 @@ def test_an_error_is_raised_where_it_is_awaited(run: Run) -> None:
     run(act)
 
 
-def test_futures_are_told_of_as_they_end(run: Run, tmp_path: Path) -> None:
+def test_as_completed_yields_futures_in_completion_order(run: Run, tmp_path: Path) -> None:
     pipes = [tmp_path / name for name in "abc"]
     for pipe in pipes:
         os.mkfifo(pipe)
@@ -195,7 +195,7 @@ def test_futures_are_told_of_as_they_end(run: Run, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("way", ["future", "task", "timeout", "client", "gather"])
-def test_who_gives_up_a_call_ends_it(run: Run, tmp_path: Path, way: str) -> None:
+def test_abandoning_future_cancels_call_and_kills_its_process(run: Run, tmp_path: Path, way: str) -> None:
     """Its process is ended, however long it would have gone on."""
     begun = tmp_path / "begun"
     os.mkfifo(begun)
@@ -236,7 +236,7 @@ def test_who_gives_up_a_call_ends_it(run: Run, tmp_path: Path, way: str) -> None
     run(act)
 
 
-def test_the_loop_is_not_held_up_by_many_calls(run: Run) -> None:
+def test_many_calls_do_not_block_event_loop(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         await client.submit(abs, 1)
         async with free_loop():
@@ -255,7 +255,7 @@ def squaring(number: int) -> None:
     square(number)
 
 
-def test_many_may_follow_runs_without_threads_of_their_own(run: Run) -> None:
+def test_concurrent_run_followers_start_no_threads(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         handle = await client.submit(EXAMPLES / "simple.py")
 
@@ -296,7 +296,7 @@ def test_a_workflow_is_submitted_awaited_and_read(run: Run) -> None:
     run(act)
 
 
-def test_the_events_of_all_runs(run: Run) -> None:
+def test_events_streams_events_of_all_runs(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         told = client.events()
         first = asyncio.ensure_future(anext(told))
@@ -310,7 +310,7 @@ def test_the_events_of_all_runs(run: Run) -> None:
     run(act)
 
 
-def test_a_run_that_takes_longer_than_one_wants_to_wait_goes_on_and_is_cancelled(run: Run, tmp_path: Path) -> None:
+def test_run_survives_wait_timeout_and_can_be_cancelled(run: Run, tmp_path: Path) -> None:
     script = tmp_path / "long.py"
     script.write_text(
         "import time\nfrom meshflow.models import Dag\nfrom meshflow.tasks import PythonTask\n"
@@ -412,14 +412,14 @@ def test_an_async_client_takes_a_connection(client: Client) -> None:
     asyncio.run(act())
 
 
-def test_nodes(run: Run) -> None:
+def test_nodes_returns_node_reports(run: Run) -> None:
     async def act(client: AsyncClient) -> None:
         assert [report.state for report in await client.nodes()] == ["alive"]
 
     run(act)
 
 
-def test_it_may_be_awaited_and_closed_by_hand_and_is_of_no_use_before_and_after(client: Client) -> None:
+def test_client_opens_by_await_and_raises_before_open_and_after_close(client: Client) -> None:
     async def act() -> None:
         complaints: list[object] = []
         asyncio.get_running_loop().set_exception_handler(lambda _, context: complaints.append(context))
@@ -445,7 +445,7 @@ def test_it_may_be_awaited_and_closed_by_hand_and_is_of_no_use_before_and_after(
     asyncio.run(act())
 
 
-def test_without_a_mesh_it_cannot_be_opened() -> None:
+def test_opening_without_mesh_raises_no_mesh() -> None:
     async def act() -> None:
         async with AsyncClient(connect="127.0.0.1:1"):
             pass

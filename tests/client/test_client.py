@@ -91,14 +91,12 @@ def test_a_submitted_run_is_stored_whole_before_submit_returns(mesh: FakeMesh, c
     assert len(run.id) == 24
 
 
-def test_a_node_is_told_of_a_new_run(mesh: FakeMesh, client: Client, script: Path) -> None:
+def test_submit_notifies_node_of_new_run(mesh: FakeMesh, client: Client, script: Path) -> None:
     run = client.submit(script)
     assert mesh.alice.heard[-1] == RunOpen(run.id)
 
 
-def test_what_is_wrong_with_a_workflow_is_found_before_anything_is_stored(
-    mesh: FakeMesh, client: Client, script: Path
-) -> None:
+def test_invalid_workflow_raises_before_anything_is_stored(mesh: FakeMesh, client: Client, script: Path) -> None:
     with pytest.raises(WorkflowNotFound, match="did you mean 'simple'"):
         client.submit("simpel")
     with pytest.raises(WorkflowArgumentError, match="'count'"):
@@ -137,7 +135,9 @@ def abs_of(number: int) -> int:
     return abs(number)
 
 
-def test_large_payloads_go_ahead_of_the_run_one_by_one(script: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_payloads_are_stored_separately_before_run_is_created(
+    script: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     workflow = Workflow()
     workflow.load(str(script))
     submission = pack(workflow)
@@ -146,13 +146,13 @@ def test_large_payloads_go_ahead_of_the_run_one_by_one(script: Path, monkeypatch
     assert [type(request).__name__ for request in requests] == ["PutBlob", "CreateRun"]
 
 
-def test_every_queue_of_a_workflow_is_known(script: Path) -> None:
+def test_queues_of_lists_all_queues_of_workflow(script: Path) -> None:
     workflow = Workflow(queue="main")
     workflow.load(str(script))
     assert queues_of(pack(workflow)) == ("main", "dag", "special")
 
 
-def test_the_examples_can_be_submitted_from_anywhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_examples_are_found_from_any_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     found, problems = find_workflows(Config())
     assert "simple" in [workflow.name for workflow, _ in found]
@@ -207,7 +207,7 @@ def told_live(mesh: FakeMesh, *, is_pushed: bool) -> None:
 
 
 @pytest.mark.parametrize("is_pushed", [True, False])
-def test_a_run_is_waited_for(mesh: FakeMesh, client: Client, is_pushed: bool) -> None:
+def test_wait_returns_final_state(mesh: FakeMesh, client: Client, is_pushed: bool) -> None:
     mesh.store.perform([stored()])
     told_live(mesh, is_pushed=is_pushed)
     run = client.run(RUN)
@@ -215,7 +215,7 @@ def test_a_run_is_waited_for(mesh: FakeMesh, client: Client, is_pushed: bool) ->
     assert (run.state, run.record.done, run.record.total) == (State.COMPLETED, 2, 2)
 
 
-def test_who_waits_is_pushed_nothing_but_the_log_of_the_workflow_run(mesh: FakeMesh, client: Client) -> None:
+def test_wait_subscribes_only_to_workflow_run_log(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform([stored()])
     told_live(mesh, is_pushed=True)
     run = client.run(RUN)
@@ -224,7 +224,7 @@ def test_who_waits_is_pushed_nothing_but_the_log_of_the_workflow_run(mesh: FakeM
     assert (run.record.started_at, run.record.ended_at) == (101.0, 106.0)
 
 
-def test_who_waits_for_a_run_that_is_not_there_is_told(mesh: FakeMesh, client: Client) -> None:
+def test_wait_for_removed_run_raises_not_found(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform([stored()])
     run = client.run(RUN)
     mesh.store.perform([UpdateRun(RUN, 9, State.COMPLETED), RemoveRun(RUN)])
@@ -232,18 +232,18 @@ def test_who_waits_for_a_run_that_is_not_there_is_told(mesh: FakeMesh, client: C
         run.wait()
 
 
-def test_waiting_ends_with_the_time_given_and_the_run_goes_on(mesh: FakeMesh, client: Client) -> None:
+def test_wait_raises_wait_timeout_after_given_time(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform([stored()])
     with pytest.raises(WaitTimeout, match="did not end within 3 s"):
         client.run(RUN).wait(3.0)
 
 
-def test_a_run_that_has_ended_needs_no_time_to_be_waited_for(mesh: FakeMesh, client: Client) -> None:
+def test_wait_with_zero_timeout_returns_state_of_finished_run(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform(whole_run())
     assert client.run(RUN).wait(0.0) is State.COMPLETED
 
 
-def test_a_watch_is_asked_for_anew_at_the_next_node(mesh: FakeMesh, client: Client) -> None:
+def test_watch_resubscribes_at_next_node_after_connection_loss(mesh: FakeMesh, client: Client) -> None:
     from meshflow.network.problems import ConnectionLost
 
     mesh.store.perform([stored()])
@@ -257,7 +257,7 @@ def test_a_watch_is_asked_for_anew_at_the_next_node(mesh: FakeMesh, client: Clie
     assert any(isinstance(message, Watch) for message in mesh.bob.heard)
 
 
-def test_a_mesh_that_comes_back_is_waited_for(mesh: FakeMesh, client: Client) -> None:
+def test_follow_resumes_after_all_nodes_die_and_one_restarts(mesh: FakeMesh, client: Client) -> None:
     """Every node dies, and one is started again."""
     mesh.store.perform([stored()])
     following = client.run(RUN).follow()
@@ -273,21 +273,21 @@ def test_a_mesh_that_comes_back_is_waited_for(mesh: FakeMesh, client: Client) ->
     assert following.problem == ""
 
 
-def test_events_of_a_finished_run_are_told_in_order_of_time(mesh: FakeMesh, client: Client) -> None:
+def test_events_of_finished_run_are_chronological(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform(whole_run())
     events = list(client.run(RUN).events(follow=False))
     assert [event.word for event in events][:4] == ["queued", "started", "queued", "started"]
     assert events[-1].name == "simple"
 
 
-def test_logs_can_be_of_one_task(mesh: FakeMesh, client: Client) -> None:
+def test_logs_can_be_filtered_by_task(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform([*whole_run(), printed("put", "hello")])
     assert [line.text for line in client.run(RUN).logs()] == ["The value is: 5", "hello"]
     assert [line.text for line in client.run(RUN).logs(task="put")] == ["hello"]
     assert [line.text for line in client.run(RUN).logs(follow=True, task="print")] == ["The value is: 5"]
 
 
-def test_who_follows_a_run_of_flows_does_not_wait_for_one_that_outlives_it(mesh: FakeMesh, client: Client) -> None:
+def test_following_flow_of_flows_does_not_wait_for_orphaned_flow(mesh: FakeMesh, client: Client) -> None:
     """As the process was killed that waited for it."""
     flow = flow_run_id(RUN, "print")
     mesh.store.perform([stored(replace(RECORD, has_parts=True)), *whole_run()[1:]])
@@ -315,7 +315,7 @@ def test_output_that_is_too_large_for_a_message_is_read_task_by_task(mesh: FakeM
     assert client.run(RUN).wait() is State.COMPLETED
 
 
-def test_the_state_is_known_when_following_ends_though_the_record_lags(mesh: FakeMesh, client: Client) -> None:
+def test_state_is_final_after_following_even_if_record_lags(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform(whole_run())
     run = client.run(RUN)
     assert client.load(RUN).state is State.QUEUED
@@ -333,7 +333,7 @@ def test_the_view_has_dags_tasks_and_nodes(mesh: FakeMesh, client: Client) -> No
     assert view.owner == "alice"
 
 
-def test_all_runs_are_followed_from_now_on(mesh: FakeMesh, client: Client) -> None:
+def test_events_of_all_runs_skip_past_events(mesh: FakeMesh, client: Client) -> None:
     """What happened before is not told; a run that begins later is, from its beginning."""
     old = RunId("0" * 24)
     mesh.store.perform([stored(RunRecord(old, "old", "old", "workflow", created_at=1.0))])
@@ -350,7 +350,7 @@ def test_all_runs_are_followed_from_now_on(mesh: FakeMesh, client: Client) -> No
 # --- ending ---
 
 
-def test_stop_is_noted_in_the_store_and_hinted_to_a_node(mesh: FakeMesh, client: Client) -> None:
+def test_stop_is_written_to_store_and_node_is_notified(mesh: FakeMesh, client: Client) -> None:
     mesh.store.perform([stored()])
     assert client.run(RUN).stop("enough")
     record = client.load(RUN)
@@ -370,7 +370,7 @@ def test_a_node_is_drained_by_its_name(mesh: FakeMesh, client: Client) -> None:
     assert mesh.bob.member.is_draining
 
 
-def test_a_refused_submission_says_why(mesh: FakeMesh, client: Client, script: Path) -> None:
+def test_rejected_submission_raises_with_reason(mesh: FakeMesh, client: Client, script: Path) -> None:
     mesh.store = RefusingStore()
     with pytest.raises(UsageError, match="'counting' cannot be submitted: a key is too long"):
         client.submit(script)
@@ -382,12 +382,12 @@ def test_the_document_of_a_run_can_be_read(mesh: FakeMesh, client: Client, scrip
 
 
 @pytest.mark.parametrize("options", [{"queue": 5}, {"queue": ""}, {"priority": "high"}, {"timeout_s": 0}])
-def test_options_of_calls_that_make_no_sense_are_refused(options: dict[str, Any]) -> None:
+def test_invalid_call_options_are_rejected(options: dict[str, Any]) -> None:
     with pytest.raises(UsageError, match=f"^{next(iter(options))} must be "):
         CallOptions(**options)
 
 
-def test_a_function_that_uses_a_client_is_told_to_make_its_own(client: Client) -> None:
+def test_pickling_function_that_captures_client_raises_with_hint(client: Client) -> None:
     def nested() -> object:
         return client.runs()
 

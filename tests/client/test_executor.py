@@ -62,7 +62,7 @@ def client(nothing_runs_here: None) -> Iterator[Client]:
         yield client
 
 
-def test_without_any_mesh_a_local_one_lives_as_long_as_the_executor() -> None:
+def test_executor_without_mesh_starts_local_mesh_for_its_lifetime() -> None:
     with Executor(2) as executor:
         pids = set(executor.map(pid_after, [0.05] * 8))
         assert 1 <= len(pids) <= 2
@@ -71,12 +71,12 @@ def test_without_any_mesh_a_local_one_lives_as_long_as_the_executor() -> None:
         executor.submit(abs, -1)
 
 
-def test_a_mesh_that_was_asked_for_and_is_not_there_is_not_replaced_by_a_local_one() -> None:
+def test_unreachable_connect_address_raises_instead_of_starting_local_mesh() -> None:
     with pytest.raises(NoMesh):
         Executor(connect="127.0.0.1:1")
 
 
-def test_a_given_client_stays_open(client: Client) -> None:
+def test_given_client_stays_open_after_shutdown(client: Client) -> None:
     with Executor(client=client) as executor:
         assert executor.submit(abs, -1).result() == 1
         assert executor._max_workers == 3
@@ -98,7 +98,7 @@ def test_no_more_calls_run_at_a_time_than_max_workers(client: Client, tmp_path: 
         assert list(executor.map(meet, [tmp_path / name for name in "abc"])) == [True] * 3
 
 
-def test_a_call_that_ends_its_process_fails_and_nothing_else_does(client: Client) -> None:
+def test_call_that_exits_its_process_fails_without_affecting_others(client: Client) -> None:
     with Executor(client=client) as executor:
         others = [executor.submit(time.sleep, 0.1) for _ in range(4)]
         with pytest.raises(BrokenProcessPool, match="exited with code 7"):
@@ -107,14 +107,14 @@ def test_a_call_that_ends_its_process_fails_and_nothing_else_does(client: Client
         assert executor.submit(abs, -1).result() == 1
 
 
-def test_the_traceback_of_the_task_process_is_the_cause_of_an_error(client: Client) -> None:
+def test_remote_traceback_is_cause_of_exception(client: Client) -> None:
     with Executor(client=client) as executor:
         error = executor.submit(lambda: 1 // 0).exception()  # here
     assert isinstance(error, ZeroDivisionError)
     assert "1 // 0" in str(error.__cause__)
 
 
-def test_what_cannot_be_pickled_is_the_error_of_submit_s_future_and_of_map_at_once(client: Client) -> None:
+def test_unpicklable_argument_fails_submit_future_and_raises_in_map(client: Client) -> None:
     lock = threading.Lock()
     with Executor(client=client) as executor:
         assert isinstance(executor.submit(id, lock).exception(), PickleFailed)
@@ -141,9 +141,7 @@ def test_an_initializer_runs_once_in_each_process_and_its_globals_are_seen(clien
     assert sorted(pids) == sorted({str(pid) for _, pid in found})
 
 
-def test_what_an_initializer_does_to_its_process_holds_for_all_calls_and_for_no_others(
-    client: Client, tmp_path: Path
-) -> None:
+def test_initializer_side_effects_apply_only_to_its_executors_calls(client: Client, tmp_path: Path) -> None:
     def ready() -> None:
         os.environ["STATE"] = "ready"
         os.environ.pop("HOME", None)
@@ -159,7 +157,7 @@ def test_what_an_initializer_does_to_its_process_holds_for_all_calls_and_for_no_
     assert client.submit(get).result()[0] is None
 
 
-def test_two_executors_have_an_initializer_each(client: Client) -> None:
+def test_initializers_of_two_executors_are_isolated(client: Client) -> None:
     def ready(state: str) -> None:
         global STATE
         STATE = state
@@ -193,9 +191,7 @@ def test_an_initializer_that_fails_breaks_the_executor(client: Client, tmp_path:
     assert client.submit(abs, -1).result() == 1
 
 
-def test_results_of_map_come_as_they_are_asked_for_and_closing_it_cancels_the_rest(
-    client: Client, tmp_path: Path
-) -> None:
+def test_closing_map_iterator_cancels_remaining_calls(client: Client, tmp_path: Path) -> None:
     def leave_mark(number: int) -> int:
         time.sleep(0.02)  # Shorter calls are sent in batches, and what was sent cannot be cancelled.
         while number and not (tmp_path / "go on").exists():
@@ -210,7 +206,7 @@ def test_results_of_map_come_as_they_are_asked_for_and_closing_it_cancels_the_re
     assert len(list(tmp_path.iterdir())) < 10
 
 
-def test_endless_input_is_read_as_results_are_taken(client: Client) -> None:
+def test_map_with_buffersize_reads_infinite_input_lazily(client: Client) -> None:
     numbers = itertools.count()
     with Executor(client=client) as executor:
         results = executor.map(abs, numbers, itertools.repeat("more"), buffersize=3)
@@ -222,7 +218,7 @@ def test_endless_input_is_read_as_results_are_taken(client: Client) -> None:
     assert list(itertools.islice(results, 50)) == list(range(100, 50, -1))
 
 
-def test_a_result_of_map_that_is_late_is_a_timeout(client: Client, tmp_path: Path) -> None:
+def test_late_map_result_raises_timeout_error(client: Client, tmp_path: Path) -> None:
     is_late = tmp_path / "is late"
 
     def wait_for(path: Path) -> None:
@@ -236,7 +232,7 @@ def test_a_result_of_map_that_is_late_is_a_timeout(client: Client, tmp_path: Pat
         is_late.touch()
 
 
-def test_an_executor_that_is_forgotten_does_what_it_was_given() -> None:
+def test_garbage_collected_executor_finishes_submitted_calls() -> None:
     executor = Executor(1)
     outcome = executor.submit(pid_after, 0.2)
     forgotten = weakref.ref(executor)
@@ -248,7 +244,7 @@ def test_an_executor_that_is_forgotten_does_what_it_was_given() -> None:
             thread.join()
 
 
-def test_calls_are_made_in_the_folder_that_the_program_is_in_when_it_submits_them(
+def test_calls_run_in_working_directory_at_submit_time(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folders = [tmp_path / os.fsdecode(name) for name in (b"one", b"t\xff two")]
@@ -263,7 +259,7 @@ def test_calls_are_made_in_the_folder_that_the_program_is_in_when_it_submits_the
             assert {future.result() for future in read} == {ascii(folder.name)}
 
 
-def test_a_value_that_is_kept_is_given_to_calls(client: Client) -> None:
+def test_kept_value_can_be_passed_to_calls(client: Client) -> None:
     values = [1, 2]
     kept = client.keep(values)
     values.append(3)
@@ -274,7 +270,7 @@ def test_a_value_that_is_kept_is_given_to_calls(client: Client) -> None:
     assert re.fullmatch(r"<Client: 3 slots on local; \d calls run, \d wait>", repr(client))
 
 
-def test_calls_take_what_others_return(client: Client) -> None:
+def test_futures_can_be_passed_as_arguments(client: Client) -> None:
     with Executor(client=client) as executor:
         first = executor.submit(pid_after, 0.1)
         last = executor.submit(sum, [first, executor.submit(abs, -1)])
@@ -286,7 +282,7 @@ def test_calls_take_what_others_return(client: Client) -> None:
     assert waits.result() > 0, "it was made although the executor had been shut down meanwhile"
 
 
-def test_shutdown_without_waiting_ends_when_the_calls_have_ended(client: Client) -> None:
+def test_shutdown_without_wait_lets_pending_calls_finish(client: Client) -> None:
     executor = Executor(client=client)
     results = executor.map(abs, range(-5, 5))
     executor.shutdown(wait=False)
@@ -294,7 +290,7 @@ def test_shutdown_without_waiting_ends_when_the_calls_have_ended(client: Client)
     executor.shutdown()
 
 
-def test_an_interrupted_program_ends_its_calls(client: Client) -> None:
+def test_keyboard_interrupt_cancels_running_calls(client: Client) -> None:
     outcomes = []
 
     def work() -> None:
@@ -309,7 +305,7 @@ def test_an_interrupted_program_ends_its_calls(client: Client) -> None:
     assert outcomes[0].cancelled()
 
 
-def test_a_fork_can_neither_use_nor_close_it(client: Client) -> None:
+def test_forked_child_can_neither_use_nor_close_executor(client: Client) -> None:
     with Executor(client=client) as executor:
         outcome = executor.submit(time.sleep, 0.3)
         if not (child := os.fork()):
@@ -324,7 +320,7 @@ def test_a_fork_can_neither_use_nor_close_it(client: Client) -> None:
         assert outcome.result() is None
 
 
-def test_processes_that_a_call_starts_end_as_anywhere(client: Client) -> None:
+def test_subprocess_of_call_can_be_terminated_with_sigterm(client: Client) -> None:
     def work() -> int | None:
         here, there = multiprocessing.Pipe()
 
@@ -342,7 +338,7 @@ def test_processes_that_a_call_starts_end_as_anywhere(client: Client) -> None:
     assert client.submit(work).result(PATIENCE_S) == -signal.SIGTERM
 
 
-def test_asyncio_runs_functions_in_it(client: Client) -> None:
+def test_executor_works_with_asyncio_run_in_executor(client: Client) -> None:
     async def run() -> int:
         with Executor(client=client) as executor:
             return await asyncio.get_running_loop().run_in_executor(executor, pow, 2, 10)
@@ -360,12 +356,12 @@ raise KeyboardInterrupt
 """
 
 
-def test_a_program_that_is_interrupted_does_not_wait_though_nobody_has_shut_down_its_executor() -> None:
+def test_interrupted_program_exits_promptly_without_executor_shutdown() -> None:
     ended = subprocess.run([sys.executable, "-c", INTERRUPTED], stderr=subprocess.PIPE, text=True, timeout=PATIENCE_S)
     assert ended.stderr.endswith("KeyboardInterrupt\n")
 
 
-def test_arguments_that_make_no_sense_are_refused(client: Client) -> None:
+def test_invalid_arguments_are_rejected(client: Client) -> None:
     with pytest.raises(TypeError, match="initializer"):
         Executor(client=client, initializer="ready")  # type: ignore[arg-type]
     with Executor(client=client) as executor, pytest.raises(ValueError, match="chunksize"):

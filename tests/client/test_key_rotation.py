@@ -111,7 +111,7 @@ def test_a_rotation_takes_every_node_through_every_step(way: FakeWay) -> None:
     assert list(ring.keys) == [new]
 
 
-def test_answers_that_are_lost_are_asked_for_again(way: FakeWay) -> None:
+def test_requests_are_retried_after_lost_replies(way: FakeWay) -> None:
     for node in way.nodes_there:
         node.lost = 2
     changing, ring = change(way)
@@ -120,7 +120,7 @@ def test_answers_that_are_lost_are_asked_for_again(way: FakeWay) -> None:
     assert all(node.ring.keys == ring.keys == (new,) for node in way.nodes_there)
 
 
-def test_the_new_key_can_be_revoked_instead(way: FakeWay) -> None:
+def test_revoking_new_key_rolls_rotation_back(way: FakeWay) -> None:
     changing, ring = change(way)
     new, _ = changing.add()
     changing.revoke(new.fingerprint)
@@ -136,7 +136,7 @@ def test_a_node_that_joins_with_the_old_key_before_it_is_revoked_is_given_the_ne
     assert late.ring.keys == (new,)
 
 
-def test_an_interrupted_rotation_is_completed_from_where_it_was(way: FakeWay) -> None:
+def test_interrupted_rotation_can_be_resumed(way: FakeWay) -> None:
     changing, ring = change(way)
     new, _ = changing.add()
     way.nodes_there[1].ring.replace((new, OLD))
@@ -167,7 +167,7 @@ def test_nothing_changes_if_one_node_cannot_take_part(
     assert all(each.ring.keys == (OLD,) for each in way.nodes_there if each is not node)
 
 
-def test_what_was_handed_out_is_taken_back_if_a_node_fails_after_all(way: FakeWay) -> None:
+def test_new_key_is_rolled_back_if_one_node_fails_to_store_it(way: FakeWay) -> None:
     def refuse(keys: tuple[MeshKey, ...]) -> None:
         raise OSError(28, "No space left on device")
 
@@ -179,7 +179,7 @@ def test_what_was_handed_out_is_taken_back_if_a_node_fails_after_all(way: FakeWa
 
 
 @pytest.mark.slow
-def test_a_node_that_never_confirms_stops_the_change_before_anything_is_cut(way: FakeWay) -> None:
+def test_unconfirmed_node_aborts_revocation_before_old_key_is_removed(way: FakeWay) -> None:
     changing, ring = change(way)
     new, _ = changing.add()
     way.nodes_there[0].lost = 10_000
@@ -190,7 +190,7 @@ def test_a_node_that_never_confirms_stops_the_change_before_anything_is_cut(way:
     assert all(OLD in each.ring.keys for each in way.nodes_there)
 
 
-def test_only_a_key_that_is_there_beside_another_can_be_revoked(way: FakeWay) -> None:
+def test_revoking_unknown_or_only_key_is_rejected(way: FakeWay) -> None:
     changing, _ = change(way)
     with pytest.raises(KeyChangeRefused, match="has no key 'deadbeef'"):
         changing.revoke("deadbeef")
@@ -198,7 +198,7 @@ def test_only_a_key_that_is_there_beside_another_can_be_revoked(way: FakeWay) ->
         changing.revoke(OLD.fingerprint)
 
 
-def test_dead_nodes_do_not_hinder_and_are_named(way: FakeWay) -> None:
+def test_dead_nodes_do_not_block_rotation_and_are_reported(way: FakeWay) -> None:
     dead = way.nodes_there.pop()
     way.nodes_there.append(FakeNode(Member(dead.member.id, "tcp://192.0.2.9:1", status=Status.DEAD), dead.ring, True))
     changing, _ = change(way)

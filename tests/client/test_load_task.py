@@ -65,7 +65,7 @@ def test_of_several_attempts_only_the_first_one_defines_the_run(tmp_path: Path, 
     assert [record.run for record in client.runs()] == [run]
 
 
-def test_a_script_that_makes_other_dags_than_before_fails(tmp_path: Path, client: Session) -> None:
+def test_load_fails_if_script_now_defines_different_dags(tmp_path: Path, client: Session) -> None:
     scheduled = with_loader(pack(loaded(tmp_path)), {})
     run = client.submit_packed(scheduled).id
     other = pack(loaded(tmp_path, SCRIPT.replace("def stamp", "def other")))
@@ -78,7 +78,9 @@ def test_the_function_of_a_registered_flow_is_called_again(tmp_path: Path) -> No
     assert loader._pack().dags != loader._pack().dags
 
 
-def test_only_variables_that_the_script_asks_for_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_environment_variables_read_by_script_are_recorded(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for name in ("BEAM", "SAMPLE", "SECRET"):
         monkeypatch.setenv(name, name.lower())
     plain = type(os.environ).__getitem__

@@ -18,25 +18,25 @@ def _restored() -> Iterator[None]:
     root.handlers, root.level = handlers, level
 
 
-def test_a_logger_is_pythons_own() -> None:
+def test_get_logger_returns_stdlib_logger() -> None:
     assert get_logger("a.b") is logging.getLogger("a.b")
 
 
-def test_without_settings_messages_go_to_the_terminal_from_a_level_on() -> None:
+def test_default_logging_installs_one_handler_at_given_level() -> None:
     logging.getLogger().handlers = []  # pytest has put its own there
     install({}, logging.WARNING)
     assert logging.getLogger().level == logging.WARNING
     assert len(logging.getLogger().handlers) == 1
 
 
-def test_settings_are_in_the_form_of_dict_config() -> None:
+def test_logging_settings_use_dict_config_format() -> None:
     install({"version": 1, "loggers": {"mine": {"level": "DEBUG"}}})
     assert logging.getLogger("mine").level == logging.DEBUG
     with pytest.raises(ValueError, match="version"):
         install({"version": 7})
 
 
-def test_lightflows_own_section_works_without_colorlog(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lightflow_logging_section_works_without_colorlog(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meshflow.logger.find_spec", lambda name: None)
     colored = {"()": "colorlog.ColoredFormatter", "format": "%(log_color)s[%(levelname)s] %(message)s%(reset)s"}
     handler = {"class": "logging.StreamHandler", "formatter": "simple"}
@@ -48,7 +48,7 @@ def test_lightflows_own_section_works_without_colorlog(monkeypatch: pytest.Monke
     assert formatter._fmt == "[%(levelname)s] %(message)s"
 
 
-def test_a_log_can_be_lines_of_json(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_format_logs_one_line_per_record(capsys: pytest.CaptureFixture[str]) -> None:
     logging.getLogger().handlers = []
     install({}, form="json")
     try:

@@ -39,7 +39,7 @@ def test_functions_of_a_test_file_run_on_the_mesh_of_the_fixture(start: pytest.P
     start.runpytest_subprocess("-q").assert_outcomes(passed=3)
 
 
-def test_they_need_no_name_that_others_can_import(start: pytest.Pytester) -> None:
+def test_mesh_fixture_works_with_importlib_import_mode(start: pytest.Pytester) -> None:
     start.makepyfile(TESTS.replace("{slots}", "2"))
     start.runpytest_subprocess("-q", "--import-mode=importlib").assert_outcomes(passed=2)
 
@@ -57,12 +57,12 @@ def test_the_number_of_slots_can_be_set(start: pytest.Pytester, way: str) -> Non
     start.runpytest_subprocess("-q", *options).assert_outcomes(passed=2)
 
 
-def test_a_number_that_makes_no_mesh_is_refused(start: pytest.Pytester) -> None:
+def test_zero_mesh_slots_is_rejected(start: pytest.Pytester) -> None:
     start.makepyfile("def test(mesh):\n    pass\n")
     result = start.runpytest_subprocess("-q", "--mesh-slots=0")
     result.stdout.fnmatch_lines(["*a mesh needs at least one slot*"])
 
 
-def test_a_test_that_does_not_ask_for_a_mesh_has_none(start: pytest.Pytester) -> None:
+def test_test_without_mesh_fixture_does_not_import_client(start: pytest.Pytester) -> None:
     start.makepyfile("import sys\ndef test():\n    assert 'meshflow.client.client' not in sys.modules\n")
     start.runpytest_subprocess("-q").assert_outcomes(passed=1)

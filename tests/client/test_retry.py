@@ -45,7 +45,7 @@ def retries(mesh: FakeMesh) -> list[RunRecord]:
 
 
 @pytest.mark.parametrize("by", ["id", "beginning", "name", "handle", "itself"])
-def test_a_run_is_retried_however_it_is_named(mesh: FakeMesh, client: Client, by: str) -> None:
+def test_retry_accepts_id_prefix_name_or_handle(mesh: FakeMesh, client: Client, by: str) -> None:
     given = {"id": RUN, "beginning": RUN[:6], "name": "simple"}.get(by)
     handle = client.run(RUN)
     retry = client.retry(given or handle) if by != "itself" else handle.retry()
@@ -55,7 +55,7 @@ def test_a_run_is_retried_however_it_is_named(mesh: FakeMesh, client: Client, by
     assert [task.is_reused for task in retry.view().tasks] == [True, False]
 
 
-def test_a_run_that_is_not_there_cannot_be_retried(client: Client) -> None:
+def test_retry_of_unknown_run_raises_not_found(client: Client) -> None:
     with pytest.raises(NotFound):
         client.retry("0" * 24)
 
@@ -80,7 +80,7 @@ class SilencingStore(MemoryStore):
 
 
 @pytest.mark.parametrize("number", range(1, 18))
-def test_a_reply_that_is_lost_changes_nothing(mesh: FakeMesh, client: Client, number: int) -> None:
+def test_lost_reply_creates_only_one_retry(mesh: FakeMesh, client: Client, number: int) -> None:
     mesh.store = SilencingStore(mesh, number + 1, "alice")
     mesh.store.perform(failed_run())
     retry = client.retry(RUN)
@@ -88,14 +88,14 @@ def test_a_reply_that_is_lost_changes_nothing(mesh: FakeMesh, client: Client, nu
     assert [task.state for task in retry.view().tasks] == [State.COMPLETED, State.WAITING]
 
 
-def test_a_retry_that_no_node_answers_says_which_run_it_may_have_made(mesh: FakeMesh, client: Client) -> None:
+def test_unanswered_retry_reports_id_of_possibly_created_run(mesh: FakeMesh, client: Client) -> None:
     mesh.store = SilencingStore(mesh, 15, "alice", "bob")
     mesh.store.perform(failed_run())
     with pytest.raises(MeshflowError, match=r"may have been accepted.*meshflow status [0-9a-f]{24}"):
         client.retry(RUN)
 
 
-def test_the_command_prints_the_id_and_says_what_is_reused(mesh: FakeMesh, run: Run) -> None:
+def test_retry_command_prints_id_and_reused_task_count(mesh: FakeMesh, run: Run) -> None:
     result = run("retry", RUN)
     (record,) = retries(mesh)
     assert result.stdout == f"{record.run}\n"
@@ -104,14 +104,14 @@ def test_the_command_prints_the_id_and_says_what_is_reused(mesh: FakeMesh, run: 
     assert f"a retry of {RUN}" in run("status").stdout
 
 
-def test_the_command_tells_all_as_json(mesh: FakeMesh, run: Run) -> None:
+def test_retry_command_prints_json(mesh: FakeMesh, run: Run) -> None:
     told = document(run("retry", "@last", "-o", "json"))
     assert (told["kind"], told["retry_of"], told["counts"]["reused"]) == ("run", RUN, 1)
     detail = json.loads(run("status", told["id"], "-o", "json").stdout)
     assert (detail["retry_of"], detail["counts"]) == (RUN, {"total": 2, "done": 1, "reused": 1})
 
 
-def test_what_cannot_be_retried_is_an_error_of_use(mesh: FakeMesh, client: Client, run: Run) -> None:
+def test_retry_of_unfinished_run_is_usage_error(mesh: FakeMesh, client: Client, run: Run) -> None:
     retry = client.retry(RUN)
     with pytest.raises(NotRetryable):
         retry.retry()
@@ -138,7 +138,7 @@ def main():
 """
 
 
-def test_what_keeps_its_result_is_told_with_the_versions_it_was_made_with(
+def test_retry_plan_reports_package_and_python_version_changes(
     mesh: FakeMesh, client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (path := tmp_path / "flow.py").write_text(SCRIPT)

@@ -29,11 +29,11 @@ from tests.client.run_stories import RECORD, creation
         ("pg://ann:sesame@db/x", ["pg://ann:*@db/x"], ["*sesame*"]),
     ],
 )
-def test_what_fits_a_value(value, fitting, others):
+def test_search_value_matches_expected_arguments(value, fitting, others):
     assert [each for each in fitting + others if value_matches(each, value)] == fitting
 
 
-def test_a_state_is_the_word_that_lists_show():
+def test_state_filter_uses_displayed_state():
     mesh = FakeMesh()
     paused = replace(RECORD, run=RunId("1" * 24), paused_at=1.0)
     mesh.store.perform([creation(RECORD), creation(paused)])
@@ -44,7 +44,7 @@ def test_a_state_is_the_word_that_lists_show():
     assert found == [[RECORD], [paused]]
 
 
-def test_runs_of_one_instant_are_each_listed_once():
+def test_paging_lists_runs_with_equal_timestamps_once():
     mesh = FakeMesh()
     records = [replace(RECORD, run=RunId(f"{number:024}"), created_at=1.0 + number // 150) for number in range(400)]
     mesh.store.perform([creation(record) for record in records])

@@ -15,7 +15,7 @@ from tests.patience import PATIENCE_S
 COUNT = 50
 
 
-def test_threads_that_ask_share_some_connections():
+def test_concurrent_requests_share_bounded_connection_pool():
     fake = FakeMesh()
     together = threading.Barrier(COUNT)
     with meshflow.Client(mesh=fake.connect()) as client, ThreadPoolExecutor(COUNT) as pool:
@@ -45,7 +45,7 @@ def descriptor_count():
 
 
 @pytest.mark.system
-def test_threads_that_wait_for_runs_leave_it_to_one():
+def test_threads_waiting_for_run_do_not_each_open_connection():
     with meshflow.local(2) as client, ThreadPoolExecutor(COUNT) as pool:
         before = descriptor_count()
         run = client.submit(short)

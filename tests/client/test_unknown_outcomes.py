@@ -65,7 +65,7 @@ def stop(run: RunHandle) -> object:
 
 
 @pytest.mark.parametrize("write", [push, set_, stop])
-def test_the_next_node_is_asked_and_nothing_is_doubled(
+def test_write_with_lost_reply_is_retried_on_next_node_and_applied_once(
     mesh: FakeMesh, run: RunHandle, write: Callable[[RunHandle], object]
 ) -> None:
     assert isinstance(mesh.store, SilencingStore)
@@ -79,9 +79,7 @@ def test_the_next_node_is_asked_and_nothing_is_doubled(
     assert records[0].stop is (Stop.STOP if write is stop else Stop.NONE)
 
 
-def test_a_submission_is_accepted_once_though_the_first_node_does_not_say_so(
-    mesh: FakeMesh, client: Client, tmp_path: Path
-) -> None:
+def test_submission_with_lost_reply_creates_one_run(mesh: FakeMesh, client: Client, tmp_path: Path) -> None:
     mesh.store = SilencingStore(mesh, ["alice"])
     path = tmp_path / "simple.py"
     path.write_text(SCRIPT)
@@ -91,7 +89,7 @@ def test_a_submission_is_accepted_once_though_the_first_node_does_not_say_so(
     assert [record.run for record in records] == [run.id]
 
 
-def test_a_submission_that_no_node_answers_says_that_it_may_have_been_accepted(
+def test_unanswered_submission_reports_it_may_have_been_accepted(
     mesh: FakeMesh, client: Client, tmp_path: Path
 ) -> None:
     path = tmp_path / "simple.py"

@@ -78,7 +78,7 @@ def test_without_names_all_workers_are_drained(config: Config, mesh: FakeMesh) -
     assert mesh.bob.member.is_draining
 
 
-def test_a_node_is_what_the_configuration_says_unless_it_is_told_otherwise() -> None:
+def test_node_options_default_to_config_unless_overridden() -> None:
     config = Config()
     config.load_from_dict({"node": {"queues": ["gpu"], "slots": 3}, "mesh": {"preset": "wan"}})
     options = workers.node_options(config, queues=(), slots=None, name="mine")
@@ -99,13 +99,13 @@ def test_celery_arguments_are_ignored_with_a_warning(config: Config, monkeypatch
     assert len(served) == 1
 
 
-def test_the_name_of_a_worker_may_have_the_hosts_in_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_name_expands_hostname_placeholders(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: "b1.lab.org")
     assert workers.full_name("w%i@%h") == "w0@b1.lab.org"
     assert workers.full_name("%n-%d-100%%-%x%I") == "b1-lab.org-100%-%x"
 
 
-def test_a_mongodb_that_is_not_there_need_not_be(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_mongodb_error_suggests_removing_store_section(monkeypatch: pytest.MonkeyPatch) -> None:
     def serve(options: object) -> int:
         raise StoreUnavailable("mongodb://localhost cannot be reached")
 
@@ -149,7 +149,7 @@ def test_a_workflow_is_started_and_stopped_by_name_or_id(config: Config, mesh: F
     assert workflows.stop_workflow(config, names=["nobody"]) == ([], [])
 
 
-def test_no_folders_have_no_workflows() -> None:
+def test_empty_workflow_path_lists_no_workflows() -> None:
     config = Config()
     config.load_from_dict({"workflows": []})
     assert workflows.list_workflows(config) == []
@@ -166,7 +166,7 @@ def test_workflows_are_listed_by_name(config: Config, tmp_path: Path, monkeypatc
         workflows.list_workflows(config)
 
 
-def test_running_jobs_are_listed_with_their_place(config: Config, mesh: FakeMesh) -> None:
+def test_running_jobs_are_listed_with_their_worker(config: Config, mesh: FakeMesh) -> None:
     dag = RunRecord(DAG, "main_dag:1", "simple", "dag", parent=RUN, state=State.RUNNING)
     running = replace(RECORD, state=State.RUNNING, started_at=100.0, arguments={"x": 1})
     mesh.store.perform([stored(running), CreateRun(dag, {})])
@@ -201,18 +201,18 @@ def happen(mesh: FakeMesh) -> None:
     mesh.store.perform(whole_run())
 
 
-def test_events_of_all_runs_come_from_now_on(config: Config, mesh: FakeMesh) -> None:
+def test_events_streams_new_events_of_all_runs(config: Config, mesh: FakeMesh) -> None:
     mesh.story.append(lambda: happen(mesh))
     assert next(workflows.events(config)).event == JobEventName.Queued
 
 
-def test_the_plain_stream_can_be_filtered(client: Client, mesh: FakeMesh) -> None:
+def test_event_stream_filters_by_prefix(client: Client, mesh: FakeMesh) -> None:
     mesh.story.append(lambda: happen(mesh))
     event = next(event_stream(client, filter_by_prefix="task-lightflow-succ"))
     assert (event["type"], event["name"]) == ("task-lightflow-succeeded", "put")
 
 
-def test_stats_are_made_as_lightflow_makes_them() -> None:
+def test_job_stats_accept_lightflow_constructor_arguments() -> None:
     documented = {
         "name": "simple",
         "job_id": "j",
@@ -236,7 +236,7 @@ def test_stats_are_made_as_lightflow_makes_them() -> None:
         JobStats("simple", job="j")
 
 
-def test_stats_are_read_from_what_celery_tells() -> None:
+def test_stats_are_parsed_from_celery_dicts() -> None:
     broker = {"hostname": "h", "port": 6379, "transport": "redis", "virtual_host": "0", "more": 1}
     pool = {"processes": [2, 3], "max-concurrency": 2, "writes": {"total": 5}}
     queue = QueueStats.from_celery({"name": "task", "routing_key": "task", "alias": None})
@@ -253,7 +253,7 @@ def test_stats_are_read_from_what_celery_tells() -> None:
         JobStats.from_celery("w", {}, app)
 
 
-def test_plain_events_become_their_classes() -> None:
+def test_event_dicts_convert_to_event_classes() -> None:
     plain: dict[str, object] = {
         "type": "task-lightflow-succeeded",
         "uuid": "u",
@@ -281,6 +281,6 @@ def test_plain_events_become_their_classes() -> None:
         ("moon", EventTypeUnknown),
     ],
 )
-def test_an_event_of_another_kind_is_refused(kind: str, error: type[Exception]) -> None:
+def test_unknown_event_type_is_rejected(kind: str, error: type[Exception]) -> None:
     with pytest.raises(error, match=kind):
         create_event_model({"type": kind})

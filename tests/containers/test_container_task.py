@@ -79,13 +79,13 @@ def test_24_the_command_runs_in_the_named_image(contain: Contain, node: Node, da
 
 
 @pytest.mark.usefixtures("limits")
-def test_24_the_memory_limit_ends_it_with_that_reason(contain: Contain) -> None:
+def test_24_exceeding_memory_limit_fails_with_that_reason(contain: Contain) -> None:
     with pytest.raises(WorkflowError, match="memory limit"):
         contain(HUNGRY, memory="32m")
 
 
 @pytest.mark.usefixtures("limits")
-def test_24_a_shell_that_goes_on_without_what_was_killed_has_failed_too(contain: Contain, node: Node) -> None:
+def test_24_task_fails_if_subprocess_is_oom_killed_and_shell_continues(contain: Contain, node: Node) -> None:
     if node.runtime == "apptainer":
         pytest.skip("apptainer keeps no record that could tell")
     with pytest.raises(StepFailed, match="a part of it, at its memory limit") as caught:
@@ -93,14 +93,14 @@ def test_24_a_shell_that_goes_on_without_what_was_killed_has_failed_too(contain:
     assert caught.value.code == 137
 
 
-def test_24_the_time_limit_ends_it_with_that_reason(contain: Contain, node: Node) -> None:
+def test_24_exceeding_time_limit_fails_with_that_reason(contain: Contain, node: Node) -> None:
     with pytest.raises(StepFailed, match="ended at its time limit of 1 s") as caught:
         contain("sleep 600; true", time_limit=1)
     assert caught.value.code == 124
     assert node.container_count() == 0
 
 
-def test_a_container_of_podman_3_ends_at_the_time_limit_too(
+def test_time_limit_is_enforced_on_podman_3(
     contain: Contain, node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if node.is_real or node.runtime != "podman":
@@ -114,7 +114,7 @@ def test_a_container_of_podman_3_ends_at_the_time_limit_too(
     assert (tmp_path / "alive").stat().st_size == size
 
 
-def test_a_container_that_is_not_removed_is_told(
+def test_failed_container_removal_is_reported(
     contain: Contain, node: Node, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     if node.is_real or node.runtime == "apptainer":
@@ -125,15 +125,13 @@ def test_a_container_that_is_not_removed_is_told(
     assert f"{node.runtime}: container {name.name} could not be removed, and may still run" in capfd.readouterr().err
 
 
-def test_24_without_a_runtime_it_fails_with_that_reason_and_does_not_run_on_the_host(
-    run: Run, bare_path: Path, tmp_path: Path
-) -> None:
+def test_24_missing_runtime_fails_task_instead_of_running_on_host(run: Run, bare_path: Path, tmp_path: Path) -> None:
     with pytest.raises(WorkflowError, match=r"no container runtime \(looked for podman, docker, apptainer\)"):
         run(ContainerTask("task", "box", ["echo > ran"], workspace=tmp_path))
     assert not (tmp_path / "ran").exists()
 
 
-def test_the_first_runtime_that_the_node_has_is_taken(
+def test_first_available_runtime_is_used(
     run: Run, bare_path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("STAND_IN_RECORDS", str(tmp_path))
@@ -147,7 +145,7 @@ def test_the_first_runtime_that_the_node_has_is_taken(
         run(ContainerTask("task", "box", [["true"]], runtime="rocket"))
 
 
-def test_the_first_command_that_fails_is_the_last_one(contain: Contain, tmp_path: Path, node: Node) -> None:
+def test_first_failing_command_skips_the_rest(contain: Contain, tmp_path: Path, node: Node) -> None:
     commands = ("echo 1 >> log; echo good >&2", "echo 2 >> log; echo bad >&2; exit 7", "echo 3 >> log")
     with pytest.raises(StepFailed, match=r"bad\n.*the command ended with exit code 7") as caught:
         contain(*commands, workspace=tmp_path)
@@ -157,20 +155,20 @@ def test_the_first_command_that_fails_is_the_last_one(contain: Contain, tmp_path
     assert node.container_count() == 0
 
 
-def test_an_exit_code_that_the_runtime_uses_too_is_told_apart(contain: Contain, node: Node) -> None:
+def test_command_exit_code_125_is_not_mistaken_for_runtime_error(contain: Contain, node: Node) -> None:
     if node.runtime == "apptainer":
         pytest.skip("apptainer keeps no record that could tell")
     with pytest.raises(WorkflowError, match="the command ended with exit code 125"):
         contain("exit 125")
 
 
-def test_a_program_that_the_image_lacks_is_told(contain: Contain, node: Node) -> None:
+def test_program_missing_from_image_is_reported(contain: Contain, node: Node) -> None:
     code = 255 if node.runtime == "apptainer" else 127
     with pytest.raises(WorkflowError, match=f"exit code {code}"):
         contain(["no-such-program"])
 
 
-def test_the_environment_is_what_was_given(
+def test_container_gets_only_given_environment(
     contain: Contain, data: MultiTaskData, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OF_THE_NODE", "secret")
@@ -179,14 +177,12 @@ def test_the_environment_is_what_was_given(
     assert data["text"] == '3|a, "b"=c\n d|/tmp|mine||'
 
 
-def test_arguments_of_a_list_arrive_as_they_are(contain: Contain, data: MultiTaskData) -> None:
+def test_list_arguments_are_passed_verbatim(contain: Contain, data: MultiTaskData) -> None:
     contain(["printf", "%s;", "a b", "$$HOME", "'", ""], arg="text")
     assert data["text"] == "a b;$HOME;';;"
 
 
-def test_a_folder_of_the_node_can_be_seen_but_not_changed(
-    contain: Contain, node: Node, tmp_path: Path, data: MultiTaskData
-) -> None:
+def test_mounted_host_folder_is_read_only(contain: Contain, node: Node, tmp_path: Path, data: MultiTaskData) -> None:
     if not node.is_real:
         pytest.skip("the stand-in mounts nothing but the workspace")
     (tmp_path / "file").write_text("content")
@@ -195,7 +191,7 @@ def test_a_folder_of_the_node_can_be_seen_but_not_changed(
     assert not (tmp_path / "new").exists()
 
 
-def test_values_of_the_executor_and_of_the_data_arrive_as_one_argument(contain: Contain, data: MultiTaskData) -> None:
+def test_executor_and_data_values_are_each_passed_as_one_argument(contain: Contain, data: MultiTaskData) -> None:
     data["title"] = "it's; echo $HOME"
     executor = Executor("box", "docker", env={"A": 1, "B": 2}, vars={"value": "fixed"})
     contain('printf "%s|" $title $value $$A $$B', env={"B": 3}, executor=executor, arg="text")
@@ -208,7 +204,7 @@ def test_a_stop_lets_the_container_finish(contain: Contain, owner: FakeRun, data
     assert data["text"] == "done"
 
 
-def test_a_pipe_fails_with_its_first_program(contain: Contain) -> None:
+def test_pipeline_fails_if_its_first_program_fails(contain: Contain) -> None:
     with pytest.raises(StepFailed, match=r"(?s)ended with code 1.*its part 1 \(cat\)"):
         contain("yes | head -n 1; cat missing | sort")
 
@@ -234,7 +230,7 @@ def test_an_abort_ends_the_container_within_five_seconds(
     assert node.container_count() == 0
 
 
-def test_two_tasks_at_once_have_a_workspace_each(node: Node) -> None:
+def test_concurrent_tasks_get_separate_workspaces(node: Node) -> None:
     texts: dict[int, str] = {}
 
     def work(number: int) -> None:
@@ -264,19 +260,19 @@ def test_two_tasks_at_once_have_a_workspace_each(node: Node) -> None:
         ({"executor": Executor("local", "subprocess")}, "cannot run on executor 'local'"),
     ],
 )
-def test_a_wrong_option_is_told_when_the_task_is_described(options: dict[str, Any], told: str) -> None:
+def test_invalid_option_raises_at_task_definition(options: dict[str, Any], told: str) -> None:
     given: dict[str, Any] = {"image": "box", "commands": "true"} | options
     with pytest.raises(UsageError, match=told):
         ContainerTask("task", **given)
 
 
-def test_a_mount_needs_paths_that_every_runtime_can_be_told() -> None:
+def test_mount_rejects_relative_paths_colons_and_commas() -> None:
     for path in ("here", "/a:b", "/a,b"):
         with pytest.raises(UsageError, match="cannot mount"):
             Mount(path, "/there")
 
 
-def test_nothing_runs_without_the_workspace_or_a_value(run: Run, bare_path: Path) -> None:
+def test_missing_workspace_or_placeholder_value_raises(run: Run, bare_path: Path) -> None:
     put_stand_in(bare_path, "podman")
     with pytest.raises(WorkflowError, match="the workspace '/no/such' of task 'task' is not a folder"):
         run(ContainerTask("task", "box", "true", workspace="/no/such"))
@@ -287,7 +283,7 @@ def test_nothing_runs_without_the_workspace_or_a_value(run: Run, bare_path: Path
         task.check(["other"])
 
 
-def test_it_can_be_sent_to_another_node() -> None:
+def test_container_task_is_picklable() -> None:
     task = cloudpickle.loads(cloudpickle.dumps(ContainerTask("task", "box", ["true"], arg="text", retries=2)))
     assert (task.result_names, task.retries) == (("text",), 2)
 

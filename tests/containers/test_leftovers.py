@@ -42,7 +42,7 @@ bench.until(lambda: False)
 
 
 @pytest.mark.parametrize("victim", ["node", "task"])
-def test_a_container_ends_with_its_task_however_that_is_killed(node: Node, tmp_path: Path, victim: str) -> None:
+def test_container_is_removed_however_its_task_is_killed(node: Node, tmp_path: Path, victim: str) -> None:
     if node.runtime == "apptainer":
         pytest.skip("its containers are processes of the task")
     alive = tmp_path / "alive"
@@ -66,7 +66,7 @@ def test_a_container_ends_with_its_task_however_that_is_killed(node: Node, tmp_p
             process.kill()
 
 
-def test_what_nobody_could_remove_is_removed_by_the_next_task(node: Node, tmp_path: Path) -> None:
+def test_orphaned_container_is_removed_by_next_task(node: Node, tmp_path: Path) -> None:
     """Node, task, and what waits for the end of the task are killed together, but the container goes on."""
     if node.runtime == "apptainer":
         pytest.skip("its containers are processes of the task")
@@ -103,7 +103,7 @@ def is_of_container(pid: int) -> bool:
     return program.endswith((b"conmon", b"sleep", b"date")) or arguments[:2] == [b"-c", LOOP.encode()]
 
 
-def test_only_what_has_lost_its_own_process_is_removed() -> None:
+def test_only_containers_whose_owner_process_died_count_as_abandoned() -> None:
     mine = new_container_name()
     place, pid, birth, _ = mine.removeprefix("meshflow-").split("-")
     reborn, foreign = f"meshflow-{place}-{pid}-{int(birth) - 1}-a", f"meshflow-0-{pid}-{int(birth) - 1}-a"

@@ -14,9 +14,7 @@ def order(user_id: int, memory_bytes: int | None, cpus: float | None = None) -> 
     return ContainerSpec("box", ("true",), (), {}, user_id, user_id, memory_bytes, cpus)
 
 
-def test_podman_without_rights_refuses_limits_that_it_would_ignore(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_rootless_podman_rejects_limits_it_cannot_enforce(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(running, "_CGROUP_V2", tmp_path / "missing")
     with pytest.raises(WorkflowError, match="podman cannot limit memory on this node"):
         running.adapt_spec(Runtime.PODMAN, order(1000, 1))
@@ -33,14 +31,14 @@ def docker_lacks(folder: Path, lacks: str, code: int = 0) -> None:
     program.chmod(0o755)
 
 
-def test_docker_without_rights_has_its_user_as_root(bare_path: Path) -> None:
+def test_rootless_docker_runs_as_container_root(bare_path: Path) -> None:
     docker_lacks(bare_path, "root")
     assert running.adapt_spec(Runtime.DOCKER, order(1000, 1)) == order(0, 1)
     docker_lacks(bare_path, "")
     assert running.adapt_spec(Runtime.DOCKER, order(1000, 1)) == order(1000, 1)
 
 
-def test_docker_refuses_the_limits_that_it_would_ignore(bare_path: Path) -> None:
+def test_docker_rejects_limits_it_cannot_enforce(bare_path: Path) -> None:
     docker_lacks(bare_path, "memory")
     with pytest.raises(WorkflowError, match="docker cannot limit memory on this node"):
         running.adapt_spec(Runtime.DOCKER, order(0, 1, 1.5))

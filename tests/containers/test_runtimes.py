@@ -30,7 +30,7 @@ LIMITED = order(
 )
 
 
-def test_podman_without_rights() -> None:
+def test_rootless_podman_command_line() -> None:
     call = run_command(Runtime.PODMAN, LIMITED, "c1")
     assert call.arguments == (
         *("podman", "run", "--name=c1", "--workdir=/workspace", "--log-driver=none", "--user=1000:100"),
@@ -44,14 +44,14 @@ def test_podman_without_rights() -> None:
     assert call.env == {"IT": "secret"}
 
 
-def test_podman_of_root_maps_no_users() -> None:
+def test_podman_as_root_does_not_map_users() -> None:
     call = run_command(Runtime.PODMAN, order(user_id=0, group_id=0), "c1")
     assert "--user=0:0" in call.arguments
     assert "--userns=keep-id" not in call.arguments
     assert "--env=HOME=/tmp" not in call.arguments
 
 
-def test_docker() -> None:
+def test_docker_command_line() -> None:
     assert run_command(Runtime.DOCKER, order(), "c1").arguments == (
         *("docker", "run", "--name=c1", "--workdir=/workspace", "--log-driver=none", "--user=1000:100"),
         *("--security-opt=label=disable", "--userns=host"),
@@ -60,7 +60,7 @@ def test_docker() -> None:
     )
 
 
-def test_apptainer() -> None:
+def test_apptainer_command_line() -> None:
     call = run_command(Runtime.APPTAINER, LIMITED, "c1")
     assert call.arguments == (
         *("apptainer", "--silent", "exec", "--containall", "--cleanenv", "--no-home", "--pwd=/workspace"),
@@ -72,11 +72,11 @@ def test_apptainer() -> None:
 
 
 @pytest.mark.parametrize("image", ["/images/fit.sif", "fit.sif", "./folder", "oras://host/fit:1"])
-def test_apptainer_takes_a_file_or_an_address_as_it_is(image: str) -> None:
+def test_apptainer_image_file_or_url_is_passed_unchanged(image: str) -> None:
     assert image in run_command(Runtime.APPTAINER, order(image=image), "c1").arguments
 
 
-def test_a_container_is_asked_for_and_removed_by_its_name() -> None:
+def test_container_is_inspected_and_removed_by_name() -> None:
     assert inspect_command(Runtime.APPTAINER, "c1") is None
     assert remove_command(Runtime.APPTAINER, "c1") is None
     shell, _, script, *names = remove_command(Runtime.PODMAN, "c1", "c2")

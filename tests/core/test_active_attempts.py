@@ -24,7 +24,7 @@ def test_an_attempt_is_current_only_if_number_epoch_and_node_match() -> None:
         assert not made.is_current(other, node)
 
 
-def test_a_taken_attempt_is_gone_with_its_node_if_that_has_no_other() -> None:
+def test_taking_last_attempt_of_node_removes_the_node() -> None:
     made = active(0, 1)
     made.put(attempt(2), BOB, 0.0)
     assert made.take(2) == (attempt(2), BOB)
@@ -39,14 +39,14 @@ def test_a_task_has_one_current_attempt() -> None:
         active(0).put(attempt(0, 2), BOB, 0.0)
 
 
-def test_an_attempt_that_its_node_does_not_list_is_lost_when_it_can_not_be_on_its_way_any_more() -> None:
+def test_attempt_not_listed_by_its_node_is_lost_after_grace_period() -> None:
     made = active(0, 1)
     assert made.missing(ANN, [attempt(1)], epoch=1, now=LOST_S) == []
     assert made.missing(ANN, [attempt(1)], epoch=1, now=LOST_S + 0.1) == [0]
     assert made.missing(BOB, [], epoch=1, now=LOST_S + 0.1) == []
 
 
-def test_an_attempt_that_has_not_left_can_not_get_lost_on_its_way() -> None:
+def test_unsent_attempt_is_never_lost() -> None:
     made = active()
     made.put(attempt(0), ANN, 0.0, is_sent=False)
     assert made.missing(ANN, [], epoch=1, now=1e9) == []
@@ -56,7 +56,7 @@ def test_an_attempt_that_has_not_left_can_not_get_lost_on_its_way() -> None:
     assert made.missing(ANN, [], epoch=1, now=10.1 + LOST_S) == [0]
 
 
-def test_what_is_under_way_has_left() -> None:
+def test_under_way_lists_only_sent_attempts() -> None:
     made = active(0, at=5.0)
     made.put(attempt(1), BOB, 6.0, is_sent=False)
     assert made.in_flight == [(0, ANN, 5.0)]
@@ -64,7 +64,7 @@ def test_what_is_under_way_has_left() -> None:
     assert made.in_flight == [(0, ANN, 5.0), (1, BOB, 7.0)]
 
 
-def test_a_job_that_leaves_late_says_nothing_of_the_attempt_that_followed() -> None:
+def test_late_send_of_old_attempt_does_not_extend_grace_period_of_new_one() -> None:
     made = active()
     made.put(attempt(0, 2), ANN, 0.0)
     made.note_sent(attempt(0, 1), 10.0)
@@ -82,13 +82,13 @@ def test_a_node_is_silent_if_it_has_attempts_and_was_not_heard_of_since() -> Non
     assert (made.silent(0.9), made.silent(1.0), made.silent(3.0)) == ((), (BOB,), (ANN, BOB))
 
 
-def test_a_further_job_is_no_word_from_the_node() -> None:
+def test_dispatching_another_job_does_not_reset_node_silence() -> None:
     made = active(0)
     made.put(attempt(1), ANN, 5.0)
     assert made.earliest_contact_at == 0.0
 
 
-def test_the_earliest_word_is_that_of_the_nodes_that_have_attempts() -> None:
+def test_earliest_heard_at_counts_only_nodes_with_attempts() -> None:
     made = active()
     made.note_contact(ANN, 1.0)
     assert made.earliest_contact_at == math.inf

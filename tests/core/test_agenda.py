@@ -8,7 +8,7 @@ from meshflow.ids import RunId
 A, B = RunId("a"), RunId("b")
 
 
-def test_touched_runs_are_looked_at_once_in_the_order_in_which_they_were_touched() -> None:
+def test_touched_runs_are_taken_once_in_touch_order() -> None:
     agenda = Agenda()
     for run in (B, A, B):
         agenda.touch(run)
@@ -16,7 +16,7 @@ def test_touched_runs_are_looked_at_once_in_the_order_in_which_they_were_touched
     assert [agenda.take(), agenda.take()] == [(B, A), ()]
 
 
-def test_a_run_is_touched_when_its_time_has_come() -> None:
+def test_run_is_touched_when_its_deadline_is_due() -> None:
     agenda = Agenda()
     assert agenda.deadline() == math.inf
     agenda.schedule(A, 2.0)
@@ -40,7 +40,7 @@ def test_only_the_earliest_time_of_a_run_counts() -> None:
     assert (agenda.take(), agenda.deadline()) == ((), math.inf)
 
 
-def test_a_run_that_was_dropped_is_looked_at_no_more() -> None:
+def test_dropped_run_is_never_taken() -> None:
     agenda = Agenda()
     agenda.touch(A)
     agenda.schedule(A, 1.0)

@@ -6,7 +6,7 @@ from meshflow.protocol.requests import ListRuns, LoadRun
 from tests.core.builders import RUN
 
 
-def test_each_ask_has_a_token_of_its_own_and_its_purpose_is_taken_once() -> None:
+def test_each_store_request_has_unique_token_and_its_purpose_is_taken_once() -> None:
     asks = PendingAsks()
     first = asks.ask(RunLookup(RUN), LoadRun(RUN))
     second = asks.ask(RunScan(), ListRuns(), LoadRun(RUN))
@@ -14,13 +14,13 @@ def test_each_ask_has_a_token_of_its_own_and_its_purpose_is_taken_once() -> None
     assert [asks.take(2), asks.take(1), asks.take(1), asks.take(9)] == [RunScan(), RunLookup(RUN), None, None]
 
 
-def test_a_purpose_can_be_seen_before_it_is_taken() -> None:
+def test_purpose_can_be_read_without_removing_it() -> None:
     asks = PendingAsks()
     asks.ask(RunScan(), ListRuns())
     assert [asks.purpose(1), asks.purpose(1), asks.purpose(2)] == [RunScan(), RunScan(), None]
 
 
-def test_what_is_asked_is_known_until_every_ask_of_it_was_answered() -> None:
+def test_purpose_is_pending_until_all_its_requests_are_answered() -> None:
     asks = PendingAsks()
     assert not asks.is_pending(RunLookup(RUN))
     asks.ask(RunLookup(RUN), LoadRun(RUN))

@@ -58,7 +58,7 @@ def result(number: int, size_bytes: int = 10 * KIB) -> Finished:
     return finished(attempt(number), value=Value(bytes([number]) * size_bytes))
 
 
-def test_what_does_not_fit_into_memory_is_spooled_and_comes_back_the_same() -> None:
+def test_reports_over_memory_limit_are_spooled_and_read_back_unchanged() -> None:
     spool = DictSpool()
     kept = Backlog(spool, max_bytes=25 * KIB)
     items = [kept.put(result(number), 10 * KIB) for number in range(5)]
@@ -70,7 +70,7 @@ def test_what_does_not_fit_into_memory_is_spooled_and_comes_back_the_same() -> N
     assert (kept.memory_bytes, spool.reports) == (0, {})
 
 
-def test_values_share_the_bound_of_the_reports() -> None:
+def test_values_and_reports_share_one_memory_limit() -> None:
     spool = DictSpool(room=1)
     kept = Backlog(spool, max_bytes=25 * KIB)
     report = kept.put(result(1), 20 * KIB)
@@ -85,13 +85,13 @@ def test_values_share_the_bound_of_the_reports() -> None:
     assert (kept.memory_bytes, spool.values) == (0, {})
 
 
-def test_small_reports_stay_in_memory_for_spooling_would_save_nothing() -> None:
+def test_small_reports_are_never_spooled() -> None:
     kept = Backlog(DictSpool(), max_bytes=0)
     for report in (Returned(attempt(0)), result(1, 100), finished(attempt(2))):
         assert kept.put(report, size_of(report)) == report
 
 
-def test_what_the_spool_does_not_take_stays_in_memory() -> None:
+def test_reports_stay_in_memory_when_spool_is_full() -> None:
     kept = Backlog(DictSpool(room=1), max_bytes=0)
     items = [kept.put(result(number), 10 * KIB) for number in range(3)]
     assert [isinstance(item, Spooled) for item in items] == [True, False, False]
@@ -103,7 +103,7 @@ def test_without_a_spool_everything_is_in_memory() -> None:
     assert kept.put(result(0), 10 * KIB) == result(0)
 
 
-def test_a_worker_whose_owner_is_silent_delivers_everything_in_order_in_the_end() -> None:
+def test_worker_spools_reports_while_owner_is_silent_and_delivers_them_in_order() -> None:
     """Results and output of a hundred tasks; all that is beyond two of them waits in the spool."""
     spool = DictSpool()
     working = Working(slots=100)

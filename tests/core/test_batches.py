@@ -36,7 +36,7 @@ def works(effects: list[Effect]) -> list[tuple[list[str], list[str], int]]:
     ]
 
 
-def test_jobs_go_together_with_code_that_was_not_sent_before() -> None:
+def test_job_batch_includes_only_code_not_sent_before() -> None:
     handing = Handing(dag("a b c", "", task("b", payload="code of a")))
     assert works(handing.hand(granted=2)) == [(["a", "b"], ["code of a"], 1)]
     assert handing.agenda.take() == (RUN,)
@@ -56,7 +56,7 @@ def test_large_jobs_go_in_several_messages() -> None:
     assert [tasks for tasks, _, _ in works(handing.hand())] == [["t0", "t1"], ["t2", "t3"], ["t4"]]
 
 
-def test_a_job_that_is_larger_than_a_message_should_be_goes_alone() -> None:
+def test_oversized_job_is_sent_in_its_own_message() -> None:
     handing = Handing(dag("a b c", "a>b"))
     handing.queued()
     handing.fold.apply(ended(0, value=Value(bytes(20 * 1024 * 1024))))
@@ -66,7 +66,7 @@ def test_a_job_that_is_larger_than_a_message_should_be_goes_alone() -> None:
     assert [tasks for tasks, _, _ in works(handing.hand())] == [["c"], ["b"]]
 
 
-def test_a_job_that_is_not_wanted_any_more_costs_no_credit() -> None:
+def test_obsolete_job_costs_no_credit() -> None:
     handing = Handing(dag("a b"))
     handing.fold.apply(ended(0))
     handing.dispatcher.push([Waiting(RunId("gone/d:1"), 0)], "task", 9)
@@ -76,12 +76,12 @@ def test_a_job_that_is_not_wanted_any_more_costs_no_credit() -> None:
     assert handing.dispatcher.assign(0.0)[0].jobs == (Waiting(RUN, 1), Waiting(RunId("gone/d:1"), 1))
 
 
-def test_a_job_that_waits_for_the_log_is_not_sent_here() -> None:
+def test_at_most_once_job_is_not_sent_before_its_start_is_logged() -> None:
     handing = Handing(dag("a", "", task("a", at_most_once=True)))
     assert handing.hand() == []
 
 
-def test_who_has_no_credit_is_offered_what_waits() -> None:
+def test_node_without_credit_gets_offer_of_queued_jobs() -> None:
     handing = Handing(dag("a b"))
     assert handing.hand(granted=0) == [Send(ANN, Offer({"task": 2}))]
     assert ME not in handing.owner.active.nodes

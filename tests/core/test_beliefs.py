@@ -31,14 +31,14 @@ from tests.core.membership_builders import (
 # --- records ---
 
 
-def test_a_record_that_is_passed_on_makes_its_member_known() -> None:
+def test_gossiped_record_adds_its_member() -> None:
     me = machine(ANN)
     effects = me.handle(ANN, gossip(member(BOB)), 1.0)
     assert effects == [Emit(MemberJoined(member(BOB)))]
     assert [each.id for each in me.alive()] == [ANN, ME, BOB]
 
 
-def test_a_record_changes_something_only_at_a_higher_incarnation() -> None:
+def test_record_updates_member_only_at_higher_incarnation() -> None:
     me = machine(ANN, BOB)
     changed = member(BOB, incarnation=2, is_draining=True)
     assert events(me.handle(ANN, gossip(changed), 1.0)) == [MemberUpdated(changed)]
@@ -46,21 +46,21 @@ def test_a_record_changes_something_only_at_a_higher_incarnation() -> None:
     assert me.members[BOB] == changed
 
 
-def test_news_of_an_earlier_life_do_not_bring_back_the_dead() -> None:
+def test_gossip_of_old_incarnation_does_not_revive_dead_member() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, gossip(dead(BOB, 3)), 1.0)
     assert me.handle(ANN, gossip(member(BOB, incarnation=3), suspect(BOB, ANN, incarnation=3)), 1.0) == []
     assert status_of(me, BOB) is Status.DEAD
 
 
-def test_the_dead_return_at_a_higher_incarnation() -> None:
+def test_dead_member_rejoins_at_higher_incarnation() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, gossip(dead(BOB, 3)), 1.0)
     assert events(me.handle(ANN, gossip(member(BOB, incarnation=4)), 1.0)) == [MemberJoined(member(BOB, incarnation=4))]
     assert [each.id for each in me.alive()] == [ANN, BOB, ME]
 
 
-def test_a_stranger_is_believed_only_about_itself() -> None:
+def test_non_member_gossip_is_accepted_only_about_its_sender() -> None:
     """Clients are strangers: they may speak to us, and still make nobody a member and nobody dead."""
     me = machine(ANN)
     me.handle(BOB, gossip(member(CAT), dead(ANN)), 1.0)
@@ -69,7 +69,7 @@ def test_a_stranger_is_believed_only_about_itself() -> None:
     assert list(me.members) == [ANN, ME, BOB]
 
 
-def test_records_that_would_do_harm_are_ignored() -> None:
+def test_invalid_member_records_are_ignored() -> None:
     me = machine(ANN)
     for bad in (
         member(BOB, incarnation=-1),
@@ -81,7 +81,7 @@ def test_records_that_would_do_harm_are_ignored() -> None:
     assert BOB not in me.members
 
 
-def test_a_new_id_at_an_old_address_replaces_the_old_one_when_it_speaks_itself() -> None:
+def test_new_id_at_known_address_replaces_old_member_on_direct_contact() -> None:
     me = machine(ANN, BOB)
     new = member(CAT, address=member(BOB).address)
     effects = me.handle(CAT, Sync(1, (new,)), 1.0)
@@ -92,7 +92,7 @@ def test_a_new_id_at_an_old_address_replaces_the_old_one_when_it_speaks_itself()
     ]
 
 
-def test_a_new_id_at_an_old_address_by_hearsay_replaces_nobody() -> None:
+def test_gossiped_new_id_at_known_address_does_not_replace_old_member() -> None:
     """It may be the older of the two, of whom we hear late."""
     me = machine(ANN, BOB)
     assert events(me.handle(ANN, gossip(member(CAT, address=member(BOB).address)), 1.0)) == [
@@ -101,13 +101,13 @@ def test_a_new_id_at_an_old_address_by_hearsay_replaces_nobody() -> None:
     assert status_of(me, BOB) is Status.ALIVE
 
 
-def test_nobody_takes_the_place_of_this_node() -> None:
+def test_member_with_own_address_does_not_replace_local_node() -> None:
     me = machine(ANN)
     me.handle(CAT, Sync(1, (member(CAT, address=me.me.address),)), 1.0)
     assert me.me.status is Status.ALIVE
 
 
-def test_more_members_than_allowed_are_not_let_in_unless_a_tombstone_can_make_room() -> None:
+def test_member_over_max_members_is_rejected_unless_tombstone_can_be_evicted() -> None:
     me = machine(ANN, BOB, CAT, max_members=4)
     assert me.handle(ANN, gossip(member(DAN)), 1.0) == []
     me.handle(ANN, gossip(left(BOB)), 2.0)
@@ -120,7 +120,7 @@ def test_more_members_than_allowed_are_not_let_in_unless_a_tombstone_can_make_ro
 
 
 @pytest.mark.parametrize("claim", [suspect(ME, ANN, incarnation=4), dead(ME, 4), left(ME, 4)])
-def test_a_claim_about_this_node_is_refuted_at_once_above_its_incarnation(claim: object) -> None:
+def test_verdict_about_local_node_is_refuted_with_higher_incarnation(claim: object) -> None:
     me = machine(ANN, BOB)
     effects = me.handle(ANN, gossip(claim), 1.0)  # type: ignore[arg-type]
     refuted = member(ME, incarnation=5)
@@ -129,14 +129,14 @@ def test_a_claim_about_this_node_is_refuted_at_once_above_its_incarnation(claim:
     assert {message for _, message in sent(me.flush(1.0), Gossip)} == {gossip(refuted)}, "and spread"
 
 
-def test_a_claim_that_was_refuted_already_is_answered_with_the_present_record() -> None:
+def test_already_refuted_verdict_is_answered_with_current_record() -> None:
     me = machine(ANN)
     me.handle(ANN, gossip(dead(ME, 4)), 1.0)
     assert me.handle(ANN, gossip(suspect(ME, ANN)), 1.0) == [Send(ANN, gossip(me.me))]
     assert me.me.incarnation == 5
 
 
-def test_a_view_in_which_this_node_is_dead_is_refuted_like_a_verdict() -> None:
+def test_sync_that_lists_local_node_as_dead_is_refuted() -> None:
     me = machine(ANN)
     assert events(me.handle(ANN, Sync(3, (member(ME, incarnation=2, status=Status.DEAD),)), 1.0)) == [Refuted(3)]
 
@@ -148,7 +148,7 @@ def test_a_forged_record_of_this_node_is_overridden_and_an_old_one_is_ignored() 
     assert me.handle(ANN, gossip(member(ME, incarnation=7), member(ME, incarnation=8)), 1.0) == []
 
 
-def test_no_claim_can_push_an_incarnation_beyond_what_can_be_refuted() -> None:
+def test_verdict_with_out_of_range_incarnation_is_ignored() -> None:
     me = machine(ANN)
     assert events(me.handle(ANN, gossip(dead(ME, MAX_INCARNATION - 1)), 1.0)) == [Refuted(MAX_INCARNATION)]
     for claim in (dead(ME, MAX_INCARNATION), dead(ME, 2**62), dead(ME, -1), member(ME, incarnation=MAX_INCARNATION)):
@@ -156,7 +156,7 @@ def test_no_claim_can_push_an_incarnation_beyond_what_can_be_refuted() -> None:
     assert me.me.status is Status.ALIVE
 
 
-def test_who_was_dead_to_others_was_cut_off_and_does_not_spread_its_own_verdicts() -> None:
+def test_node_declared_dead_stops_gossiping_its_own_death_verdicts() -> None:
     """Else one node behind a broken link would bury the rest of the mesh when it comes back."""
     me = machine(ANN, BOB, CAT, DAN)
     me.handle(ANN, gossip(dead(BOB), left(DAN), suspect(CAT, ANN)), 1.0)
@@ -170,7 +170,7 @@ def test_who_was_dead_to_others_was_cut_off_and_does_not_spread_its_own_verdicts
 # --- accusations and deaths ---
 
 
-def test_an_accusation_makes_a_suspect_who_dies_if_it_does_not_refute() -> None:
+def test_suspect_is_declared_dead_unless_it_refutes_in_time() -> None:
     me = machine(ANN, BOB, CAT)
     suspected = member(BOB, status=Status.SUSPECT)
     assert me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0) == [Emit(MemberSuspected(suspected))]
@@ -183,7 +183,7 @@ def test_an_accusation_makes_a_suspect_who_dies_if_it_does_not_refute() -> None:
     assert BOB not in [each.id for each in me.alive()]
 
 
-def test_a_suspect_that_refutes_lives() -> None:
+def test_suspect_that_refutes_stays_alive() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
     assert events(me.handle(ANN, gossip(member(BOB, incarnation=1)), 2.0)) == [
@@ -198,7 +198,7 @@ def test_an_accusation_at_an_old_incarnation_is_ignored() -> None:
     assert me.handle(ANN, gossip(suspect(BOB, ANN, incarnation=1)), 1.0) == []
 
 
-def test_an_accusation_at_a_new_incarnation_gives_the_suspect_its_time_anew() -> None:
+def test_accusation_at_new_incarnation_restarts_suspicion_timeout() -> None:
     me = machine(ANN, BOB, CAT)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
     me.handle(ANN, gossip(suspect(BOB, ANN, incarnation=1)), 5.0)
@@ -213,7 +213,7 @@ def test_accusers_who_are_unknown_or_dead_do_not_count() -> None:
     assert status_of(me, BOB) is Status.ALIVE
 
 
-def test_the_first_confirmations_are_passed_on_and_further_ones_are_not() -> None:
+def test_only_first_suspicion_confirmations_are_gossiped() -> None:
     me = machine(ANN, BOB, CAT, DAN, EVE, transmit_mult=0.1, confirmations=1, probe_interval_s=1000.0)
     passed_on = []
     for accuser in (ANN, CAT, DAN):
@@ -222,14 +222,14 @@ def test_the_first_confirmations_are_passed_on_and_further_ones_are_not() -> Non
     assert passed_on == [[(ANN,)], [(ANN, CAT)], []]
 
 
-def test_accusers_are_named_with_those_who_were_cut_off() -> None:
+def test_gossiped_suspicion_keeps_accusers_and_their_cut_off_marks() -> None:
     me = machine(ANN, BOB, CAT)
     reported = suspect(BOB, ANN, CAT, cut_off=(CAT,))
     me.handle(ANN, gossip(reported), 1.0)
     assert sent(me.flush(1.0), Gossip)[0][1] == gossip(reported)
 
 
-def test_a_verdict_of_death_is_believed_and_spread() -> None:
+def test_death_verdict_is_accepted_and_gossiped() -> None:
     me = machine(ANN, BOB)
     gone = member(BOB, incarnation=1, status=Status.DEAD)
     assert me.handle(ANN, gossip(dead(BOB, 1)), 1.0) == [Emit(MemberDied(gone)), Forget(BOB)]
@@ -237,7 +237,7 @@ def test_a_verdict_of_death_is_believed_and_spread() -> None:
     assert me.handle(ANN, gossip(dead(BOB, 1)), 1.0) == [], "once"
 
 
-def test_a_verdict_on_a_member_that_talks_to_us_is_only_an_accusation_and_it_is_told() -> None:
+def test_death_verdict_on_recently_heard_member_only_suspects_and_notifies_it() -> None:
     me = machine(ANN, BOB)
     me.note_contact(BOB, 0.5)
     effects = me.handle(ANN, gossip(dead(BOB)), 1.0)
@@ -248,14 +248,14 @@ def test_a_verdict_on_a_member_that_talks_to_us_is_only_an_accusation_and_it_is_
     )
 
 
-def test_a_verdict_on_a_member_whose_connection_broke_is_believed_though_it_has_just_talked() -> None:
+def test_death_verdict_on_recently_heard_member_is_accepted_after_disconnect() -> None:
     me = machine(ANN, BOB)
     me.note_contact(BOB, 0.9)
     me.disconnected(BOB, 0.95)
     assert events(me.handle(ANN, gossip(dead(BOB)), 1.0)) == [MemberDied(member(BOB, status=Status.DEAD))]
 
 
-def test_the_dead_bury_nobody() -> None:
+def test_verdict_from_dead_member_is_ignored() -> None:
     """Whoever we hold for dead was cut off, and so is what it says of others."""
     me = machine(ANN, BOB, CAT)
     me.handle(ANN, gossip(dead(CAT)), 1.0)
@@ -263,7 +263,7 @@ def test_the_dead_bury_nobody() -> None:
     assert status_of(me, BOB) is Status.ALIVE
 
 
-def test_a_verdict_of_one_that_was_dead_of_late_is_only_an_accusation() -> None:
+def test_death_verdict_from_recently_revived_member_only_raises_suspicion() -> None:
     """It may have said so while it was cut off, and TCP delivers it late."""
     me = machine(ANN, BOB, CAT)
     me.handle(ANN, gossip(dead(CAT)), 1.0)
@@ -274,7 +274,7 @@ def test_a_verdict_of_one_that_was_dead_of_late_is_only_an_accusation() -> None:
     assert events(me.handle(CAT, gossip(dead(BOB)), 122.0)) == [MemberDied(member(BOB, status=Status.DEAD))]
 
 
-def test_a_suspect_that_still_talks_gets_its_time_again_and_is_told() -> None:
+def test_recently_heard_suspect_gets_new_timeout_and_is_notified() -> None:
     me = machine(ANN, BOB, CAT)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
     me.note_contact(BOB, 12.0)
@@ -284,21 +284,21 @@ def test_a_suspect_that_still_talks_gets_its_time_again_and_is_told() -> None:
     assert events(me.flush(25.0)) == [MemberDied(member(BOB, status=Status.DEAD))]
 
 
-def test_a_death_in_the_view_of_another_is_an_accusation_and_the_accused_is_told() -> None:
+def test_death_in_peer_sync_only_suspects_and_notifies_member() -> None:
     me = machine(ANN, BOB)
     effects = me.handle(ANN, Sync(3, (member(BOB, status=Status.DEAD),)), 1.0)
     assert events(effects) == [MemberSuspected(member(BOB, status=Status.SUSPECT))]
     assert sent(effects, Gossip) == [(BOB, gossip(dead(BOB)))]
 
 
-def test_a_death_in_the_view_of_one_who_is_dead_itself_only_lets_the_accused_know() -> None:
+def test_death_in_sync_from_dead_peer_only_notifies_member() -> None:
     """So two halves of a mesh that meet again do not suspect half of their own."""
     me = machine(ANN, BOB, CAT)
     me.handle(CAT, gossip(dead(ANN)), 1.0)
     assert me.handle(ANN, Sync(3, (member(BOB, status=Status.DEAD),)), 1.0) == [Send(BOB, gossip(dead(BOB)))]
 
 
-def test_deaths_of_those_we_do_not_know_are_not_remembered() -> None:
+def test_deaths_of_unknown_members_leave_no_tombstone() -> None:
     """Else tombstones would pass from node to node for ever."""
     me = machine(ANN)
     gone = (member(BOB, status=Status.DEAD), member(CAT, status=Status.LEFT))
@@ -307,13 +307,13 @@ def test_deaths_of_those_we_do_not_know_are_not_remembered() -> None:
     assert list(me.members) == [ANN, ME]
 
 
-def test_a_suspect_in_the_view_of_another_is_a_living_member_to_us() -> None:
+def test_suspect_in_peer_sync_is_added_as_alive() -> None:
     me = machine(ANN)
     me.handle(ANN, Sync(3, (member(BOB, status=Status.SUSPECT),)), 1.0)
     assert me.members[BOB] == member(BOB)
 
 
-def test_a_goodbye_ends_membership_in_gossip_and_in_views() -> None:
+def test_leave_in_gossip_or_sync_ends_membership() -> None:
     me = machine(ANN, BOB, CAT)
     me.note_contact(BOB, 1.0)
     effects = me.handle(ANN, gossip(left(BOB)), 1.0)
@@ -322,19 +322,19 @@ def test_a_goodbye_ends_membership_in_gossip_and_in_views() -> None:
     assert events(effects) == [MemberLeft(member(CAT, status=Status.LEFT))]
 
 
-def test_one_that_died_and_is_then_said_to_have_left_is_gone_once() -> None:
+def test_leave_of_dead_member_emits_no_second_event() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, gossip(dead(BOB)), 1.0)
     assert me.handle(ANN, gossip(left(BOB)), 1.0) == []
     assert status_of(me, BOB) is Status.LEFT
 
 
-def test_a_verdict_that_somebody_lives_means_nothing() -> None:
+def test_verdict_with_alive_status_is_ignored() -> None:
     me = machine(ANN, BOB)
     assert me.handle(ANN, gossip(replace(dead(BOB, 5), status=Status.ALIVE)), 1.0) == []
 
 
-def test_a_member_that_is_dead_to_us_is_told_so_when_it_asks() -> None:
+def test_probe_from_dead_member_is_answered_with_its_death_verdict() -> None:
     """Even without Lifeguard; a partition could not heal otherwise."""
     me = machine(ANN, BOB, has_lifeguard=False)
     me.handle(ANN, gossip(dead(BOB)), 1.0)
@@ -342,7 +342,7 @@ def test_a_member_that_is_dead_to_us_is_told_so_when_it_asks() -> None:
     assert me.handle(BOB, Probe(7), 2.0) == [Send(BOB, ProbeAck(7, News(verdicts=(dead(BOB),))))]
 
 
-def test_without_lifeguard_a_suspect_is_not_told() -> None:
+def test_suspect_is_not_notified_directly_without_lifeguard() -> None:
     me = machine(ANN, BOB, has_lifeguard=False)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
     me.note_contact(BOB, 2.0)

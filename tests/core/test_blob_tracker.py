@@ -37,7 +37,7 @@ def driven(names: str, edges: str, **settings: Any) -> DrivenDag:
     return run
 
 
-def test_nodes_drop_a_blob_once_the_log_has_that_nobody_needs_it() -> None:
+def test_unneeded_blob_is_dropped_only_after_log_write() -> None:
     run = driven("a b c", "a>b b>c")
     run.hand_out(1, to=BOB)
     assert reported(run.report(finished(attempt(1)), by=BOB), BlobsDone) == []
@@ -47,7 +47,7 @@ def test_nodes_drop_a_blob_once_the_log_has_that_nobody_needs_it() -> None:
     ]
 
 
-def test_a_lost_input_is_made_again_before_who_lacked_it_runs() -> None:
+def test_lost_input_is_recomputed_before_its_consumer_reruns() -> None:
     run = driven("a b", "a>b")
     run.hand_out(1, to=BOB)
     run.report(Returned(attempt(1), lacks=("k",)), by=BOB)
@@ -60,7 +60,7 @@ def test_a_lost_input_is_made_again_before_who_lacked_it_runs() -> None:
     assert run.queued() == [1]
 
 
-def test_an_input_that_is_nowhere_and_cannot_be_made_again_fails_the_task_in_the_end() -> None:
+def test_missing_input_that_cannot_be_recomputed_fails_task_after_max_losses() -> None:
     run = DrivenDag(dag("a b", "a>b"), max_losses=2)
     run.begin()
     run.hand_out(0)
@@ -72,7 +72,7 @@ def test_an_input_that_is_nowhere_and_cannot_be_made_again_fails_the_task_in_the
     assert run.fold.reason == "task 'b' failed: its input 'stored' cannot be read: no node has it, nor has the store"
 
 
-def test_a_value_that_is_lost_again_and_again_fails_who_needs_it() -> None:
+def test_value_lost_max_losses_times_fails_its_consumer() -> None:
     run = driven("a b", "a>b", max_losses=1)
     run.hand_out(1)
     run.report(Returned(attempt(1), lacks=("k",)), first=2)
@@ -89,7 +89,7 @@ def test_a_job_goes_to_the_node_that_has_its_large_inputs() -> None:
     assert given == {ANN: [1], ME: [2]}
 
 
-def test_what_was_with_a_node_that_is_gone_is_had_from_one_that_fetched_it() -> None:
+def test_blob_of_dead_node_is_fetched_from_node_with_a_copy() -> None:
     run = driven("a b c d", "a>b a>c a>d")
     run.hand_out(1, to=BOB)
     before = run.job(2, ME, 0.0)
@@ -99,7 +99,7 @@ def test_what_was_with_a_node_that_is_gone_is_had_from_one_that_fetched_it() -> 
     assert holders == [ANN, BOB]
 
 
-def test_every_node_drops_the_rest_when_the_run_has_ended() -> None:
+def test_remaining_blobs_are_dropped_when_run_ends() -> None:
     run = driven("a b", "")
     run.hand_out(1)
     run.report(finished(attempt(1)), first=2)
@@ -108,7 +108,7 @@ def test_every_node_drops_the_rest_when_the_run_has_ended() -> None:
     assert written.released[-1] == Send(ANN, BlobsDone(RUN, ()))
 
 
-def test_a_run_that_fails_ends_when_the_store_has_what_a_retry_needs() -> None:
+def test_failed_run_ends_only_after_blobs_for_retry_are_stored() -> None:
     run = driven("a b", "a>b")
     run.hand_out(1)
     run.report(finished(attempt(1), State.FAILED, reason="no"), first=2)
@@ -118,7 +118,7 @@ def test_a_run_that_fails_ends_when_the_store_has_what_a_retry_needs() -> None:
     assert run.write().entries == [RunEnded(State.FAILED, "task 'b' failed: no")]
 
 
-def test_a_node_that_is_gone_or_silent_does_not_hold_up_the_end() -> None:
+def test_dead_or_silent_blob_holder_does_not_block_run_end() -> None:
     gone, silent = (driven("a b", "a>b", keep_s=60.0) for _ in range(2))
     for run in (gone, silent):
         run.owner.ask_stop(Stop.STOP, "enough")
@@ -132,7 +132,7 @@ def test_a_node_that_is_gone_or_silent_does_not_hold_up_the_end() -> None:
     assert silent.fold.ended is State.STOPPED
 
 
-def test_the_value_of_an_attempt_that_does_not_count_is_dropped() -> None:
+def test_value_of_stale_attempt_is_dropped() -> None:
     run = driven("a b", "a>b")
     run.report(made("stale", 0, 7, BOB), by=BOB)
     assert reported(run.write().released, BlobsDone) == [Send(BOB, BlobsDone(RUN, ("stale",)))]

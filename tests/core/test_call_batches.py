@@ -21,7 +21,7 @@ def grown(count: int, call_s: float = 1e-5) -> CallQueue:
     return line
 
 
-def test_nothing_is_taken_where_nothing_waits() -> None:
+def test_empty_queue_yields_empty_batch() -> None:
     assert line_of(0).take(4) == []
 
 
@@ -36,12 +36,12 @@ def test_calls_are_taken_in_order() -> None:
     assert line.take(1) + line.take(1) == calls[: 1000 - len(line.waiting)]
 
 
-def test_a_batch_is_about_so_much_work_as_is_aimed_at() -> None:
+def test_batch_size_matches_target_duration() -> None:
     line = grown(100_000, call_s=1e-4)
     assert len(line.take(1)) == 50
 
 
-def test_a_batch_is_at_most_four_times_as_large_as_one_that_came_back() -> None:
+def test_batch_is_at_most_four_times_largest_completed_batch() -> None:
     line = line_of(100_000)
     line.note_duration(1e-6, 1)
     assert len(line.take(1)) == 4
@@ -60,7 +60,7 @@ def test_one_long_call_makes_batches_small_at_once() -> None:
     assert len(line.take(1)) == 1
 
 
-def test_after_a_long_call_batches_grow_again_only_with_those_that_come_back() -> None:
+def test_batch_size_regrows_after_long_call_only_with_completed_batches() -> None:
     line = grown(100_000)
     line.note_duration(0.002, 1)
     for _ in range(30):
@@ -68,7 +68,7 @@ def test_after_a_long_call_batches_grow_again_only_with_those_that_come_back() -
     assert len(line.take(1)) == 4
 
 
-def test_short_calls_make_batches_large_by_and_by() -> None:
+def test_short_calls_grow_batches_gradually() -> None:
     line = line_of(100_000)
     line.note_duration(0.0045, 1)
     line.note_duration(1e-5, 1)
@@ -79,12 +79,12 @@ def test_short_calls_make_batches_large_by_and_by() -> None:
 
 
 @pytest.mark.parametrize(("slots", "expected"), [(0, 50), (1, 50), (2, 25), (100, 1)])
-def test_what_is_left_is_shared_among_all_slots_twice(slots: int, expected: int) -> None:
+def test_remaining_calls_are_split_into_two_batches_per_slot(slots: int, expected: int) -> None:
     line = grown(100)
     assert len(line.take(slots)) == expected
 
 
-def test_a_batch_takes_no_more_arguments_than_the_limit_but_a_single_call_may() -> None:
+def test_batch_respects_byte_limit_except_for_single_call() -> None:
     line = grown(0)
     sizes = [MAX_BYTES - 1, 1, 1, 2 * MAX_BYTES, 1, *[0] * 10]
     line.waiting.extend(Call(SHORT, bytes(size)) for size in sizes)
@@ -94,7 +94,7 @@ def test_a_batch_takes_no_more_arguments_than_the_limit_but_a_single_call_may() 
     assert len(line.take(1)) > 1
 
 
-def test_where_results_are_large_batches_are_as_large_as_was_made_of_one() -> None:
+def test_batch_cut_short_limits_size_of_next_batch() -> None:
     line = grown(100_000)
     line.note_truncation(10)
     assert len(line.take(1)) == 10
@@ -102,7 +102,7 @@ def test_where_results_are_large_batches_are_as_large_as_was_made_of_one() -> No
     assert len(line.take(1)) == 40
 
 
-def test_a_call_that_is_to_go_by_itself_does() -> None:
+def test_call_marked_alone_gets_its_own_batch() -> None:
     line = grown(9)
     calls = list(line.waiting)
     calls[1].is_alone = True
@@ -115,13 +115,13 @@ def test_a_call_that_is_to_go_by_itself_does() -> None:
 @pytest.mark.parametrize(
     "function", [Function("digest", "timed", timeout_s=1.0), Function("digest", "once", at_most_once=True)]
 )
-def test_calls_with_a_timeout_or_that_are_made_once_go_by_themselves(function: Function) -> None:
+def test_timeout_and_at_most_once_calls_are_not_batched(function: Function) -> None:
     line = line_of(100, function)
     line.note_duration(1e-6, 1)
     assert (len(line.take(1)), line.batch_count(1)) == (1, 99)
 
 
-def test_cancelled_calls_are_passed_over() -> None:
+def test_cancelled_calls_are_skipped() -> None:
     line = grown(4)
     calls = list(line.waiting)
     calls[0].is_cancelled = calls[2].is_cancelled = True
@@ -129,7 +129,7 @@ def test_cancelled_calls_are_passed_over() -> None:
     assert line.take(1) == []
 
 
-def test_there_is_a_batch_to_come_as_long_as_a_call_waits() -> None:
+def test_batch_count_is_positive_while_calls_wait() -> None:
     line = grown(1000, call_s=1e-3)
     assert line.batch_count(1) == 200
     while line.waiting:
@@ -138,7 +138,7 @@ def test_there_is_a_batch_to_come_as_long_as_a_call_waits() -> None:
     assert line.batch_count(1) == 0
 
 
-def test_a_line_is_idle_once_nothing_waits_and_nothing_is_out() -> None:
+def test_call_queue_is_idle_when_no_call_is_waiting_or_in_flight() -> None:
     line = line_of(1)
     assert not line.is_idle
     line.take(1)

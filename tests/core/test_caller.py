@@ -17,14 +17,14 @@ from tests.core.calling import CALLS, CODE, GPU, ONCE, SQUARE, Calling, batch, d
 # --- handing out ---
 
 
-def test_without_anything_to_do_nothing_is_due() -> None:
+def test_idle_caller_has_no_deadline_and_sends_nothing() -> None:
     calling = Calling(ANN)
     assert calling.caller.is_idle
     assert calling.caller.deadline() == float("inf")
     assert calling.sent == []
 
 
-def test_calls_are_offered_as_those_of_a_client_and_handed_out_for_credit() -> None:
+def test_calls_are_offered_and_dispatched_when_credit_is_granted() -> None:
     calling = Calling(ANN)
     (call,) = calling.add(b"7")
     assert calling.pop(ANN) == [Offer({"task": 1}, is_caller=True)]
@@ -37,7 +37,7 @@ def test_calls_are_offered_as_those_of_a_client_and_handed_out_for_credit() -> N
     assert call.batch == attempt.task
 
 
-def test_code_is_sent_to_a_node_once_unless_it_says_that_it_lacks_it() -> None:
+def test_code_is_sent_once_per_node_unless_reported_missing() -> None:
     calling = Calling(ANN)
     calling.grant(ANN, 1)
     calling.add(b"1")
@@ -52,14 +52,14 @@ def test_code_is_sent_to_a_node_once_unless_it_says_that_it_lacks_it() -> None:
     assert (third.jobs[0].calls, list(third.codes)) == ((b"2",), [SQUARE.digest])
 
 
-def test_a_timeout_travels_with_the_job() -> None:
+def test_function_timeout_is_set_on_job() -> None:
     calling = Calling(ANN)
     calling.grant(ANN, 1)
     calling.add(b"1", function=Function("d", "f", timeout_s=2.5))
     assert calling.jobs(ANN)[0].timeout_s == 2.5
 
 
-def test_the_larger_priority_goes_first() -> None:
+def test_higher_priority_call_is_dispatched_first() -> None:
     calling = Calling(ANN)
     calling.add(b"low", function=Function("d", "f"))
     calling.add(b"high", function=Function("d", "f", priority=5))
@@ -67,7 +67,7 @@ def test_the_larger_priority_goes_first() -> None:
     assert calling.jobs(ANN)[0].calls == (b"high",)
 
 
-def test_places_in_line_are_bounded_and_filled_up_again() -> None:
+def test_queued_batches_are_limited_to_max_batches_and_refilled() -> None:
     calling = Calling(ANN, max_batches=2)
     calling.add(b"a", b"b", b"c")
     assert calling.pop(ANN, Offer)[0].queues == {"task": 2}
@@ -75,7 +75,7 @@ def test_places_in_line_are_bounded_and_filled_up_again() -> None:
     assert [job.calls for job in calling.jobs(ANN)] == [(b"a",), (b"b",), (b"c",)]
 
 
-def test_places_are_given_up_where_batches_grow() -> None:
+def test_surplus_queue_entries_are_removed_when_batches_grow() -> None:
     """Four calls, each in a place of its own, of which two went together; so one of the places was too many."""
     calling, _, _ = batch()
     assert len(calling.caller._waiting._places) == 2
@@ -101,7 +101,7 @@ def test_code_counts_for_the_size_of_a_message() -> None:
     assert [list(work.codes) for work in calling.pop(ANN, Work)] == [[SQUARE.digest], [ONCE.digest]]
 
 
-def test_a_call_that_fits_into_no_message_fails_at_once_and_alone() -> None:
+def test_oversized_call_fails_immediately_without_affecting_others() -> None:
     calling = Calling(ANN, max_message_bytes=2 * MARGIN_BYTES)
     room = MARGIN_BYTES - len(CODE)
     small, large = calling.add(bytes(room), bytes(room + 1))
@@ -113,14 +113,14 @@ def test_a_call_that_fits_into_no_message_fails_at_once_and_alone() -> None:
     assert [len(job.calls[0]) for job in calling.jobs(ANN)] == [len(small.data)]
 
 
-def test_if_no_call_fits_nothing_is_left() -> None:
+def test_caller_is_idle_after_its_only_call_is_rejected_as_oversized() -> None:
     calling = Calling(ANN, max_message_bytes=2 * MARGIN_BYTES)
     calling.add(bytes(2 * MARGIN_BYTES))
     assert calling.caller.is_idle
     assert len(calling.pop_ended()) == 1
 
 
-def test_queues_that_no_node_serves_are_told() -> None:
+def test_queues_without_serving_node_are_reported() -> None:
     calling = Calling(ANN)
     calling.add(b"1", b"2", function=GPU)
     calling.add(b"3")
@@ -129,7 +129,7 @@ def test_queues_that_no_node_serves_are_told() -> None:
     assert calling.caller.unserved == {}
 
 
-def test_a_node_that_drains_is_handed_nothing() -> None:
+def test_draining_node_gets_no_calls() -> None:
     calling = Calling(ANN)
     calling.grant(ANN, 1)
     calling.caller.set_members([member(ANN, is_draining=True)])
@@ -152,7 +152,7 @@ def test_a_result_ends_its_call_once_and_is_acknowledged() -> None:
     assert calling.caller.is_idle
 
 
-def test_a_report_that_follows_a_lost_one_waits_for_it() -> None:
+def test_report_after_sequence_gap_is_ignored_until_gap_is_filled() -> None:
     calling, _, attempt = out(b"7")
     calling.report(ANN, done(attempt), first=2)
     assert (calling.pop_ended(), calling.pop(ANN)) == ([], [])
@@ -161,20 +161,20 @@ def test_a_report_that_follows_a_lost_one_waits_for_it() -> None:
     assert calling.pop(ANN, ReportsAck) == [ReportsAck(CALLS, 3)]
 
 
-def test_reports_that_were_acknowledged_to_somebody_else_are_not_waited_for() -> None:
+def test_already_acknowledged_report_numbers_are_not_a_gap() -> None:
     calling, _, attempt = out(b"7")
     calling.report(ANN, done(attempt), first=50, acknowledged=50)
     assert len(calling.pop_ended()) == 1
 
 
-def test_reports_about_other_runs_and_other_messages_mean_nothing() -> None:
+def test_reports_of_other_runs_and_unrelated_messages_are_ignored() -> None:
     calling, _, attempt = out(b"7")
     calling.hear(ANN, Reports(RUN, 1, 1, (done(attempt),), 0, 0))
     calling.hear(ANN, AskStatus(1))
     assert (calling.pop_ended(), calling.pop(ANN)) == ([], [])
 
 
-def test_only_the_node_that_has_a_call_can_end_it() -> None:
+def test_reports_from_node_not_running_the_call_are_ignored() -> None:
     calling = Calling(ANN, BOB)
     calling.grant(ANN, 1)
     calling.add(b"7")
@@ -188,7 +188,7 @@ def chunk(text: str) -> WriteOutput:
     return WriteOutput(CALLS, "square", 1, "stdout", 0, text.encode())
 
 
-def test_what_a_call_prints_is_handed_on() -> None:
+def test_call_output_is_forwarded() -> None:
     calling, _, attempt = out(b"7")
     calling.report(ANN, Output(attempt, chunk("hello")))
     assert [each.data for each in calling.caller.printed] == [b"hello"]
@@ -201,7 +201,7 @@ def test_a_call_whose_process_dies_fails(reason: str, told: str) -> None:
     assert calling.pop_ended() == [CallResults((call,), reason=told)]
 
 
-def test_a_batch_whose_process_dies_is_taken_apart() -> None:
+def test_calls_of_batch_whose_process_died_are_retried_individually() -> None:
     calling, calls, attempt = batch()
     calling.report(ANN, failed(attempt))
     calling.grant(ANN, 9, 2)
@@ -210,14 +210,14 @@ def test_a_batch_whose_process_dies_is_taken_apart() -> None:
     assert [call.is_alone for call in calls] == [True, True, False, False]
 
 
-def test_what_is_returned_is_made_again_first_of_all() -> None:
+def test_returned_batch_is_redispatched_first() -> None:
     calling, _, attempt = batch()
     calling.report(ANN, Returned(attempt))
     calling.grant(ANN, 3, 2)
     assert calling.jobs(ANN)[0].calls == (b"a", b"b")
 
 
-def test_what_is_behind_a_long_call_in_its_batch_is_made_elsewhere_and_once() -> None:
+def test_unstarted_calls_of_partly_returned_batch_are_redispatched_once() -> None:
     calling, calls, attempt = batch()
     calling.report(ANN, Returned(attempt, started_count=1))
     calling.grant(ANN, 3, 2)
@@ -228,7 +228,7 @@ def test_what_is_behind_a_long_call_in_its_batch_is_made_elsewhere_and_once() ->
 
 
 @pytest.mark.parametrize("started_count", [2, 99])
-def test_a_batch_of_which_all_calls_were_begun_stays_as_it_is(started_count: int) -> None:
+def test_returned_batch_is_unchanged_if_all_its_calls_started(started_count: int) -> None:
     calling, calls, attempt = batch()
     calling.report(ANN, Returned(attempt, started_count=started_count))
     calling.report(ANN, done(attempt, b"results"))
@@ -236,7 +236,7 @@ def test_a_batch_of_which_all_calls_were_begun_stays_as_it_is(started_count: int
     assert ended.calls == tuple(calls[:2])
 
 
-def test_calls_of_a_batch_that_was_cut_short_are_made_again() -> None:
+def test_remaining_calls_of_truncated_batch_are_redispatched() -> None:
     calling, calls, attempt = batch()
     calling.report(ANN, done(attempt, b"results"))
     (ended,) = calling.pop_ended()
@@ -245,7 +245,7 @@ def test_calls_of_a_batch_that_was_cut_short_are_made_again() -> None:
     assert calling.jobs(ANN)[0].calls == (calls[1].data,)
 
 
-def test_one_node_is_told_of_open_calls_until_they_have_ended() -> None:
+def test_open_calls_are_reported_to_one_node_until_they_end() -> None:
     calling = Calling(ANN, BOB, report_s=1.0)
     calls = calling.add(b"1", b"2", b"3", function=GPU)
     calling.flush(0.5)

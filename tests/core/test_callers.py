@@ -7,20 +7,20 @@ from meshflow.ids import NodeId
 from tests.core.builders import ANN, BOB
 
 
-def test_without_clients_nobody_is_waited_for() -> None:
+def test_no_deadline_without_clients() -> None:
     callers = Callers()
     assert callers.deadline() == math.inf
     assert callers.gone(1e9) == []
 
 
-def test_only_who_came_is_known() -> None:
+def test_only_registered_clients_are_tracked() -> None:
     callers = Callers()
     callers.note_contact(ANN, 0.0)
     callers.add(BOB, 0.0)
     assert (ANN in callers, BOB in callers) == (False, True)
 
 
-def test_a_client_that_is_silent_for_too_long_is_gone_and_told_of_once() -> None:
+def test_silent_client_expires_and_is_reported_once() -> None:
     callers = Callers()
     callers.add(ANN, 1.0)
     assert callers.deadline() == 1.0 + SILENT_S
@@ -30,7 +30,7 @@ def test_a_client_that_is_silent_for_too_long_is_gone_and_told_of_once() -> None
     assert ANN not in callers
 
 
-def test_whatever_a_client_says_keeps_it() -> None:
+def test_any_message_from_client_resets_its_timeout() -> None:
     callers = Callers()
     callers.add(ANN, 0.0)
     callers.add(BOB, 0.0)
@@ -40,7 +40,7 @@ def test_whatever_a_client_says_keeps_it() -> None:
     assert callers.deadline() == 2 * SILENT_S + 1.0
 
 
-def test_a_client_that_said_goodbye_is_forgotten() -> None:
+def test_client_that_left_is_forgotten() -> None:
     callers = Callers()
     callers.add(ANN, 0.0)
     callers.remove(ANN)
@@ -59,7 +59,7 @@ def doubted(callers: Callers, client: NodeId, question_count: int, now: float = 
     return now
 
 
-def test_a_client_that_cannot_be_sent_to_is_gone_within_two_seconds() -> None:
+def test_unreachable_client_expires_within_two_seconds() -> None:
     callers = Callers()
     callers.add(ANN, 0.0)
     callers.connection_lost(0.0)
@@ -72,7 +72,7 @@ def test_a_client_that_cannot_be_sent_to_is_gone_within_two_seconds() -> None:
     assert (callers.to_probe(now), callers.deadline()) == ([], math.inf)
 
 
-def test_a_client_that_answers_is_asked_no_more() -> None:
+def test_client_that_answers_is_no_longer_probed() -> None:
     callers = Callers()
     callers.add(ANN, 0.0)
     callers.connection_lost(0.0)
@@ -83,7 +83,7 @@ def test_a_client_that_answers_is_asked_no_more() -> None:
     assert callers.deadline() == now + SILENT_S
 
 
-def test_a_client_that_is_connected_and_does_not_answer_has_time() -> None:
+def test_connected_but_silent_client_gets_full_timeout() -> None:
     callers = Callers()
     callers.add(ANN, 0.0)
     callers.connection_lost(0.0)
@@ -95,7 +95,7 @@ def test_a_client_that_is_connected_and_does_not_answer_has_time() -> None:
     assert callers.gone(SILENT_S) == [ANN]
 
 
-def test_others_that_leave_meanwhile_do_not_prolong_it() -> None:
+def test_other_disconnects_do_not_extend_probing_of_unreachable_client() -> None:
     callers = Callers()
     callers.add(ANN, 0.0)
     callers.connection_lost(0.0)
@@ -105,7 +105,7 @@ def test_others_that_leave_meanwhile_do_not_prolong_it() -> None:
     assert callers.gone(now) == [ANN]
 
 
-def test_only_clients_are_asked() -> None:
+def test_only_registered_clients_are_probed() -> None:
     callers = Callers()
     callers.connection_lost(0.0)
     callers.send_failed(BOB)

@@ -93,7 +93,7 @@ LOCAL = {"far": (), "near": ("",), "some near": ("safe 1", "node a")}
 @pytest.mark.parametrize("near", LOCAL.values(), ids=LOCAL)
 @pytest.mark.parametrize("loss", [0.0, 0.03], ids=["reliable", "lossy"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_call_ends_once_with_its_own_result_whatever_happens(
+def test_every_call_ends_once_with_its_own_result_under_random_faults(
     seed: int, loss: float, near: tuple[str, ...]
 ) -> None:
     world = World(seed, loss)
@@ -183,7 +183,7 @@ def test_a_client_that_was_silent_for_long_is_served_at_once() -> None:
     check_ended(client, [])
 
 
-def test_a_client_that_comes_back_after_it_was_taken_for_gone_gets_its_calls_made() -> None:
+def test_calls_complete_when_expired_client_returns() -> None:
     """As a laptop that slept: the nodes have ended what they had."""
     world = World(3, 0.0)
     world.join("safe 1")
@@ -200,7 +200,7 @@ def test_a_client_that_comes_back_after_it_was_taken_for_gone_gets_its_calls_mad
     check_ended(client, [])
 
 
-def test_work_from_a_client_that_the_node_has_forgotten_is_not_kept_for_ever() -> None:
+def test_work_from_expired_client_is_eventually_dropped() -> None:
     """It did not hear that its credit is void, hands out a call for it, and dies."""
     world = World(4, 0.0)
     world.join("safe 1")
@@ -219,7 +219,7 @@ def test_work_from_a_client_that_the_node_has_forgotten_is_not_kept_for_ever() -
     assert kept_of_clients(world) == {}
 
 
-def test_two_clients_share_a_node_all_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_clients_share_a_node_fairly(monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(1, 0.0)
     monkeypatch.setattr(world.rng, "choice", lambda _: 0.01)
     world.join("safe 1")

@@ -59,19 +59,19 @@ def reported(driven: DrivenDag) -> list[tuple[str, int]]:
         ("a>b b>c c>d", {"has_files": True}, (1,)),
     ],
 )
-def test_those_follow_that_need_nothing_else(edges: str, special: dict[str, object], expected: tuple[int, ...]) -> None:
+def test_only_eligible_successors_chain(edges: str, special: dict[str, object], expected: tuple[int, ...]) -> None:
     run = DagRun(dag("a b c d", edges, *([task("c", **special)] if special else [])))
     assert followers(run, 0, 8) == expected
     assert followers(run, 0, 1) == expected[:1]
 
 
-def test_a_task_that_has_run_before_follows_none_that_has_not() -> None:
+def test_no_chain_is_formed_for_task_that_started_before() -> None:
     run = DagRun(dag("a b", "a>b"))
     run.apply(TaskStarted(0, 1, 1, ANN))
     assert followers(run, 0, 8) == ()
 
 
-def test_how_many_follows_from_what_tasks_take() -> None:
+def test_chain_length_adapts_to_task_duration() -> None:
     length = ChainLength()
     assert length.limit > 0
     length.note_duration(3600.0)
@@ -88,7 +88,7 @@ def test_how_many_follows_from_what_tasks_take() -> None:
 # --- at the owner ---
 
 
-def test_until_the_end_of_the_one_before_it_is_known_a_task_has_not_begun() -> None:
+def test_chained_task_starts_only_when_predecessor_end_is_reported() -> None:
     driven = in_a_row()
     (job,) = driven.owner.make_jobs([0], ANN, 0.0)
     assert job.attempts == (attempt(0), attempt(1), attempt(2))
@@ -102,12 +102,12 @@ def test_until_the_end_of_the_one_before_it_is_known_a_task_has_not_begun() -> N
     assert driven.fold.is_done
 
 
-def test_a_node_of_an_earlier_build_gets_one_at_a_time() -> None:
+def test_node_of_older_build_gets_no_chains() -> None:
     (job,) = in_a_row(build=SINCE_BUILD - 1).owner.make_jobs([0], ANN, 0.0)
     assert job.attempts == (attempt(0),)
 
 
-def test_one_that_is_given_back_before_it_could_begin_leaves_no_trace() -> None:
+def test_chained_task_returned_unstarted_is_not_logged_and_keeps_attempt_number() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
@@ -118,7 +118,7 @@ def test_one_that_is_given_back_before_it_could_begin_leaves_no_trace() -> None:
     assert job.attempt == Attempt(*attempt(1))  # The same number: the first of this task.
 
 
-def test_one_that_is_sent_again_while_the_store_is_away_is_not_ended_for_its_first_time() -> None:
+def test_chained_task_resent_before_log_write_is_not_cancelled_as_stale() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
@@ -130,7 +130,7 @@ def test_one_that_is_sent_again_while_the_store_is_away_is_not_ended_for_its_fir
     assert cancels == [Cancel((attempt(0), attempt(2)))]
 
 
-def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:
+def test_node_death_counts_as_loss_only_for_first_task_of_chain() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
@@ -140,7 +140,7 @@ def test_with_their_node_all_are_lost_and_only_the_first_counts_it() -> None:
     assert driven.queued() == [0]
 
 
-def test_what_follows_from_a_result_that_does_not_count_does_not_count_either() -> None:
+def test_results_chained_to_stale_attempt_are_discarded() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()
@@ -150,7 +150,7 @@ def test_what_follows_from_a_result_that_does_not_count_does_not_count_either() 
     assert reported(driven) == []
 
 
-def test_after_a_stop_nothing_that_follows_counts() -> None:
+def test_chained_results_after_stop_are_ignored() -> None:
     driven = in_a_row()
     driven.owner.make_jobs([0], ANN, 0.0)
     driven.write()

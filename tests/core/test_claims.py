@@ -65,7 +65,7 @@ ALL = (member(ME), member(ANN), member(BOB))
 # --- who ---
 
 
-def test_a_run_without_an_owner_is_read_by_the_only_member_that_serves_its_queue() -> None:
+def test_unowned_run_is_loaded_by_only_member_serving_its_queue() -> None:
     made = claims(member(ME), member(ANN, queues=("task",)))
     assert made.consider(workflow_record(), None, now=0.0) == reading()
 
@@ -84,7 +84,7 @@ class Counted(tuple[str, ...]):
         return super().__contains__(queue)
 
 
-def test_a_look_at_many_runs_is_one_look_at_all_members() -> None:
+def test_considering_many_runs_scans_members_once() -> None:
     """Else the cost of each run would grow with the mesh, in each of its nodes."""
     others = [member(NodeId(f"n{number}"), queues=Counted(["workflow"])) for number in range(100)]
     made = claims(member(ME), *others)
@@ -93,7 +93,7 @@ def test_a_look_at_many_runs_is_one_look_at_all_members() -> None:
     assert Counted.looks == len(others)
 
 
-def test_the_definition_of_a_dag_run_is_that_of_its_dag_whatever_colons_and_slashes_its_name_has() -> None:
+def test_dag_definition_key_handles_colons_and_slashes_in_dag_name() -> None:
     assert claims().consider(dag_record(), None, 0.0) == reading(RUN, "dag/d")
     run = RunId(f"{WF}/a:b/c:12")
     assert claims().consider(dag_record(run=run), None, 0.0) == reading(run, "dag/a:b/c")
@@ -105,7 +105,7 @@ def test_a_run_that_is_being_read_is_not_read_twice() -> None:
     assert made.consider(workflow_record(), None, 0.0) == []
 
 
-def test_a_run_belongs_to_the_member_that_the_hash_names_and_only_a_hint_is_sent_there() -> None:
+def test_hashed_member_claims_run_and_others_only_send_it_a_hint() -> None:
     made = claims(*ALL)
     mine, anns = record_of(ME), record_of(ANN)
     assert made.consider(mine, None, 0.0) == [
@@ -124,29 +124,29 @@ def test_a_suspect_gets_no_run_while_another_member_serves_its_queue() -> None:
     assert hint == Send(ANN, RunOpen(anns.run)), "it may be alive, and nobody else would do"
 
 
-def test_a_node_of_an_earlier_build_gets_no_run_while_one_of_a_later_serves_its_queue() -> None:
+def test_node_of_newer_build_is_preferred_as_owner() -> None:
     later, anns = replace(member(BOB), build=member(ANN).build + 1), record_of(ANN)
     assert claims(member(ME), member(ANN), later).consider(anns, CLIENT, 0.0) == [Send(BOB, RunOpen(anns.run))]
     assert claims(member(ME), later).consider(record_of(ME), None, 0.0) == []
 
 
-def test_a_hint_from_a_member_is_not_sent_on() -> None:
+def test_hint_from_member_is_not_forwarded() -> None:
     anns = record_of(ANN)
     (ask,) = claims(*ALL).consider(anns, BOB, 0.0)
     assert isinstance(ask, Ask)
 
 
-def test_a_hint_from_a_member_is_sent_on_by_a_node_that_does_not_serve_the_queue() -> None:
+def test_hint_from_member_is_forwarded_if_node_does_not_serve_the_queue() -> None:
     made = claims(member(ME, queues=("task",)), member(ANN), member(BOB, queues=("task",)))
     assert made.consider(workflow_record(), BOB, 0.0) == [Send(ANN, RunOpen(WF))]
 
 
 @pytest.mark.parametrize("fields", [{"queues": ("dag", "task")}, {"is_draining": True}])
-def test_a_run_that_nobody_serves_waits(fields: dict[str, object]) -> None:
+def test_run_on_unserved_queue_is_not_claimed(fields: dict[str, object]) -> None:
     assert claims(member(ME, **fields)).consider(workflow_record(), CLIENT, 0.0) == []
 
 
-def test_a_young_node_takes_over_from_an_owner_that_it_has_heard_of_and_seen_go() -> None:
+def test_new_node_takes_over_immediately_from_owner_it_saw_die() -> None:
     """It may only not have heard yet of an owner that it never saw."""
     made = claims()
     driven = workflow_record(owner=DEAD, epoch=1)
@@ -155,26 +155,26 @@ def test_a_young_node_takes_over_from_an_owner_that_it_has_heard_of_and_seen_go(
     assert made.consider(driven, None, now=0.9) == reading()
 
 
-def test_an_owner_that_went_and_came_back_is_left_in_peace() -> None:
+def test_run_of_rejoined_owner_is_not_taken_over() -> None:
     made = claims()
     made.node_gone(ANN, now=0.5)
     made.set_members(ALL)
     assert made.consider(workflow_record(owner=ANN, epoch=1), None, now=0.6) == []
 
 
-def test_a_run_that_nobody_serves_is_ended_by_any_member_once_it_was_stopped() -> None:
+def test_stopped_run_on_unserved_queue_is_claimed_by_any_non_draining_member() -> None:
     stopped = workflow_record(stop=Stop.CANCEL, stop_reason="not wanted any more")
 
     assert claims(member(ME, queues=("other",))).consider(stopped, None, LATER) == reading()
     assert claims(member(ME, queues=("other",), is_draining=True)).consider(stopped, None, LATER) == []
 
 
-def test_a_run_is_anothers_if_its_owner_is_another_that_is_alive() -> None:
+def test_is_others_is_true_only_for_another_live_owner() -> None:
     made = claims(*ALL)
     assert [made.is_owned_elsewhere(owner) for owner in (ANN, ME, DEAD, None)] == [True, False, False, False]
 
 
-def test_nothing_is_claimed_whose_owner_is_alive() -> None:
+def test_run_with_live_owner_is_not_claimed() -> None:
     made = claims(*ALL)
     assert made.consider(workflow_record(owner=ANN), ANN, LATER) == []
 
@@ -185,7 +185,7 @@ def test_the_run_of_a_dead_owner_is_taken_over_but_not_by_a_node_that_has_just_s
     assert made.consider(workflow_record(owner=DEAD), None, now=1.0) == reading()
 
 
-def test_a_run_that_is_ours_by_its_record_but_is_not_driven_is_taken_up_again() -> None:
+def test_own_run_that_is_not_active_is_reclaimed() -> None:
     assert claims().consider(workflow_record(owner=ME), None, 0.0) == reading()
 
 
@@ -228,13 +228,13 @@ def test_a_run_that_is_gone_or_has_ended_is_not_claimed(record: RunRecord | None
     assert reading_all(record=record) == []
 
 
-def test_a_record_that_did_not_hear_of_the_end_of_its_run_is_mended() -> None:
+def test_stale_record_of_ended_run_is_repaired_from_log() -> None:
     log = [batch(0, Claimed(DEAD, 3)), batch(1, RunEnded(State.STOPPED, "enough"), at=1700.0)]
     assert reading_all(*log) == [Ask(3, (UpdateRun(WF, 3, State.STOPPED, "enough", ended_at=1700.0),))]
 
 
 @pytest.mark.parametrize(("blob", "why"), [(None, f"run {WF} has no definition in the store"), (b"broken", "nonsense")])
-def test_a_run_that_cannot_be_driven_fails(blob: bytes | None, why: str) -> None:
+def test_run_with_missing_or_invalid_definition_fails(blob: bytes | None, why: str) -> None:
     reason = f"it cannot run: {why}"
     assert reading_all(blob=blob) == [
         Emit(StoreProblem(f"run {WF} has failed: {reason}")),
@@ -243,7 +243,7 @@ def test_a_run_that_cannot_be_driven_fails(blob: bytes | None, why: str) -> None
 
 
 @pytest.mark.parametrize("answers", [[None, None, None], [None, (None,), None]])
-def test_answers_that_make_no_sense_are_nothing(answers: list[object]) -> None:
+def test_malformed_store_answers_are_ignored(answers: list[object]) -> None:
     made = claims()
     made.consider(workflow_record(), None, 0.0)
     assert made.loaded(WF, answers, WALL) == []
@@ -256,7 +256,7 @@ def test_a_run_that_was_not_claimed_may_be_read_again() -> None:
         made.loaded(WF, [None, (), None], WALL)
 
 
-def test_what_is_asked_of_the_store_is_known_by_its_purpose() -> None:
+def test_claim_store_requests_are_tagged_with_their_purpose() -> None:
     asks = PendingAsks()
     made = Claims(ME, ClaimSettings(), asks, Stored(), 0.0)
     made.set_members([member(ME)])
@@ -275,7 +275,7 @@ WALL_S = 1000.0
 """Wall clock minus the time of the machine."""
 
 
-def test_a_run_is_not_read_before_its_time_and_looked_at_again_when_it_has_come() -> None:
+def test_delayed_run_is_loaded_only_at_its_start_time() -> None:
     made = claims(member(ME))
     later = workflow_record(start_at=WALL_S + 1.5)
     assert made.consider(later, None, 0.0, WALL_S) == []
@@ -286,16 +286,16 @@ def test_a_run_is_not_read_before_its_time_and_looked_at_again_when_it_has_come(
     assert made.consider(later, None, 1.5, WALL_S) == reading()
 
 
-def test_a_run_that_starts_after_the_next_look_at_all_runs_is_left_to_that() -> None:
+def test_run_starting_after_next_scan_sets_no_deadline() -> None:
     made = claims(member(ME))
     assert made.consider(workflow_record(start_at=WALL_S + 60.0), None, 0.0, WALL_S) == []
     assert made.deadline() == math.inf
 
 
-def test_a_run_whose_time_passed_while_no_node_was_there_starts_at_once() -> None:
+def test_overdue_run_starts_immediately() -> None:
     assert claims(member(ME)).consider(workflow_record(start_at=WALL_S - 3600.0), None, 0.0, WALL_S) == reading()
 
 
-def test_a_run_that_is_to_be_ended_does_not_wait_for_its_time() -> None:
+def test_cancelled_delayed_run_is_claimed_before_its_start_time() -> None:
     stopped = workflow_record(start_at=WALL_S + 60.0, stop=Stop.CANCEL)
     assert claims(member(ME)).consider(stopped, None, 0.0, WALL_S) == reading()

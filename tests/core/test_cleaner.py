@@ -74,7 +74,7 @@ def shelf() -> Shelf:
     return Shelf()
 
 
-def test_runs_that_ended_too_long_ago_go_with_all_that_is_theirs(shelf: Shelf) -> None:
+def test_expired_runs_are_removed_with_their_data(shelf: Shelf) -> None:
     old = shelf.add("fit", 50.0)
     shelf.add("fit", 30.0)
     cleaning, pending = shelf.clean(Rule(ended_before=NOW - 40.0))
@@ -84,13 +84,13 @@ def test_runs_that_ended_too_long_ago_go_with_all_that_is_theirs(shelf: Shelf) -
     assert shelf.store.perform([GetBlob(old, "code")]) == [None]
 
 
-def test_the_age_of_a_run_begins_with_its_end(shelf: Shelf) -> None:
+def test_run_age_is_measured_from_its_end(shelf: Shelf) -> None:
     shelf.add("fit", 10.0, took_s=1000.0)
     assert shelf.clean(Rule(ended_before=NOW - 40.0))[0].run_count == 0
 
 
 @pytest.mark.parametrize("state", [state for state in State if not state.is_final])
-def test_open_runs_stay_however_old(shelf: Shelf, state: State) -> None:
+def test_open_runs_are_never_removed(shelf: Shelf, state: State) -> None:
     shelf.add("fit", 1000.0, state)
     assert shelf.clean(Rule(ended_before=NOW), Rule(keep=0))[0].run_count == 0
     assert shelf.names() == ["fit"]
@@ -104,7 +104,7 @@ def test_the_newest_of_each_workflow_are_kept(shelf: Shelf) -> None:
     assert list(zip(shelf.names(), shelf.ages(), strict=True)) == [("plot", 70.0), ("fit", 50.0), ("fit", 40.0)]
 
 
-def test_a_run_goes_only_if_age_and_place_both_allow_it(shelf: Shelf) -> None:
+def test_run_is_removed_only_if_age_and_keep_count_both_allow_it(shelf: Shelf) -> None:
     for age_s in (60.0, 50.0, 40.0, 30.0, 20.0):
         shelf.add("fit", age_s)
     shelf.clean(Rule(ended_before=NOW - 35.0, keep=3))
@@ -113,7 +113,7 @@ def test_a_run_goes_only_if_age_and_place_both_allow_it(shelf: Shelf) -> None:
     assert shelf.ages() == [30.0, 20.0]
 
 
-def test_states_and_workflows_can_be_chosen(shelf: Shelf) -> None:
+def test_rule_filters_by_state_and_workflow(shelf: Shelf) -> None:
     shelf.add("fit", 60.0, State.FAILED)
     shelf.add("fit", 50.0)
     shelf.add("plot", 40.0)
@@ -129,13 +129,13 @@ def test_runs_of_other_states_do_not_count_among_those_that_are_kept(shelf: Shel
 
 
 @pytest.mark.parametrize("rules", [(), (Rule(),), (Rule(workflow="fit"),), (Rule(states=(State.COMPLETED,)),)])
-def test_without_age_and_number_no_run_goes(shelf: Shelf, rules: tuple[Rule, ...]) -> None:
+def test_rule_without_age_or_keep_count_removes_nothing(shelf: Shelf, rules: tuple[Rule, ...]) -> None:
     shelf.add("fit", 1e9)
     assert shelf.clean(*rules)[0].run_count == 0
     assert shelf.names() == ["fit"]
 
 
-def test_only_the_output_goes_if_that_is_said_and_the_next_time_there_is_none(shelf: Shelf) -> None:
+def test_output_only_rule_removes_output_once_and_keeps_run(shelf: Shelf) -> None:
     shelf.add("fit", 60.0)
     rule = Rule(ended_before=NOW, output_only=True)
     assert [
@@ -147,7 +147,7 @@ def test_only_the_output_goes_if_that_is_said_and_the_next_time_there_is_none(sh
     assert shelf.names() == ["fit"]
 
 
-def test_a_dry_cleaning_tells_what_would_go_and_changes_nothing(shelf: Shelf) -> None:
+def test_dry_run_lists_runs_and_changes_nothing(shelf: Shelf) -> None:
     runs = [shelf.add("fit", 100.0 - number) for number in range(PAGE + 5)]
     shelf.store.perform([PutBlob(RunId("f" * 24), "k", b"1")])
     cleaning, pending = shelf.clean(Rule(keep=3), is_dry=True)
@@ -158,7 +158,7 @@ def test_a_dry_cleaning_tells_what_would_go_and_changes_nothing(shelf: Shelf) ->
     assert shelf.store.perform([GetBlob(RunId("f" * 24), "k")]) == [b"1"], "it was noted by the dry one"
 
 
-def test_many_runs_go_page_by_page(shelf: Shelf) -> None:
+def test_many_runs_are_removed_in_pages(shelf: Shelf) -> None:
     for number in range(2 * PAGE + 5):
         shelf.add("fit", 5000.0 - number)
     cleaning, pending = shelf.clean(Rule(keep=1))
@@ -167,7 +167,7 @@ def test_many_runs_go_page_by_page(shelf: Shelf) -> None:
     assert shelf.largest_step <= PAGE + 2
 
 
-def test_orphans_go_when_they_were_noted_a_day_ago(shelf: Shelf) -> None:
+def test_orphaned_blobs_are_removed_a_day_after_detection(shelf: Shelf) -> None:
     orphan = RunId("f" * 24)
     shelf.store.perform([PutBlob(orphan, "k", b"123")])
     for at, left in ((NOW, b"123"), (NOW + ORPHAN_S, b"123"), (NOW + ORPHAN_S + 1, None)):
@@ -182,7 +182,7 @@ def test_nodes_not_seen_for_a_month_are_forgotten(shelf: Shelf) -> None:
     assert shelf.store.perform([ListNodes()]) == [(new,)]
 
 
-def test_a_cleaning_that_is_given_up_at_any_step_is_finished_by_the_next() -> None:
+def test_interrupted_cleanup_is_finished_by_the_next() -> None:
     for steps in range(10):
         shelf = Shelf()
         runs = [shelf.add("fit", 60.0) for _ in range(3)]
@@ -195,7 +195,7 @@ def test_a_cleaning_that_is_given_up_at_any_step_is_finished_by_the_next() -> No
 
 
 @pytest.mark.parametrize("answer", [None, False, Refused("no"), 1.5, ()], ids=repr)
-def test_answers_that_make_no_sense_end_it_and_remove_nothing(shelf: Shelf, answer: object) -> None:
+def test_malformed_store_answers_end_cleanup_without_removing_anything(shelf: Shelf, answer: object) -> None:
     """A store of a later MeshFlow may have its reasons."""
     shelf.add("fit", 60.0)
     cleaning = Cleaner([Rule(ended_before=NOW)], NOW)
@@ -209,7 +209,7 @@ def test_answers_that_make_no_sense_end_it_and_remove_nothing(shelf: Shelf, answ
     assert (cleaning.run_count, cleaning.row_count, cleaning.size_bytes) == (0, 0, 0)
 
 
-def test_schedules_and_runs_that_wait_for_their_time_stay() -> None:
+def test_schedules_and_delayed_runs_are_kept() -> None:
     shelf = Shelf()
     later = RunRecord(RunId("a" * 24), "later", "later", "workflow", created_at=0.0, start_at=NOW + 1.0)
     daily = as_schedule(RunRecord(RunId("b" * 24), "daily", "daily", "workflow"), Schedule("0 6 * * *", "UTC", ()))

@@ -15,7 +15,7 @@ def credit(*demanding: str) -> Credit:
     return made
 
 
-def test_an_owner_that_offered_is_granted_all_there_is_room_for_and_told_so_once() -> None:
+def test_offering_owner_is_granted_all_free_slots_and_notified_once() -> None:
     made = credit("ann")
     made.grant(3, 0, 0.0)
     assert list(made.unsent()) == [ANN]
@@ -25,7 +25,7 @@ def test_an_owner_that_offered_is_granted_all_there_is_room_for_and_told_so_once
     assert list(made.unsent()) == []
 
 
-def test_nobody_is_granted_anything_without_an_offer() -> None:
+def test_no_credit_is_granted_without_offer() -> None:
     made = credit()
     made.grant(3, 0, 0.0)
     made.arrived(ANN, 2, share=1)
@@ -33,7 +33,7 @@ def test_nobody_is_granted_anything_without_an_offer() -> None:
     assert (list(made.unsent()), made.totals(ANN)) == ([], (0, 0))
 
 
-def test_credit_is_shared_and_what_is_odd_goes_round() -> None:
+def test_credit_is_split_evenly_and_remainder_rotates() -> None:
     made = credit("ann", "bob")
     made.grant(3, 0, 0.0)
     assert (made.totals(ANN), made.totals(BOB)) == ((2, 0), (1, 0))
@@ -43,7 +43,7 @@ def test_credit_is_shared_and_what_is_odd_goes_round() -> None:
     assert (made.totals(ANN), made.totals(BOB)) == ((3, 2), (3, 1))
 
 
-def test_who_got_nothing_stays_in_line() -> None:
+def test_owner_without_grant_stays_queued() -> None:
     made = credit("ann", "bob", "me")
     made.grant(1, 0, 0.0)
     assert list(made.unsent()) == [ANN]
@@ -53,7 +53,7 @@ def test_who_got_nothing_stays_in_line() -> None:
     assert (made.totals(BOB), made.totals(ME)) == ((1, 0), (1, 0))
 
 
-def test_spare_credit_rests_with_the_owner_that_gave_work_last() -> None:
+def test_spare_credit_goes_to_owner_that_sent_work_last() -> None:
     made = credit("ann", "bob")
     made.grant(2, 0, 0.0)
     made.arrived(ANN, 1, share=0)
@@ -65,7 +65,7 @@ def test_spare_credit_rests_with_the_owner_that_gave_work_last() -> None:
     assert list(made.unsent()) == []
 
 
-def test_another_owners_offer_takes_unused_credit_back_after_a_while() -> None:
+def test_unused_credit_is_revoked_for_another_owner_after_linger_time() -> None:
     made = credit("ann")
     made.grant(2, 0, 0.0)
     made.totals(ANN)
@@ -86,7 +86,7 @@ def test_no_more_is_taken_back_than_another_owner_needs() -> None:
     assert (made.totals(ANN), made.totals(BOB)) == ((3, 0), (1, 0))
 
 
-def test_an_owner_that_says_that_nothing_waits_there_leaves_its_credit_to_others_at_once() -> None:
+def test_credit_of_owner_that_withdraws_offer_is_reassigned_immediately() -> None:
     made = credit("ann")
     made.grant(1, 0, 0.0)
     made.totals(ANN)
@@ -96,7 +96,7 @@ def test_an_owner_that_says_that_nothing_waits_there_leaves_its_credit_to_others
     assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (1, 0))
 
 
-def test_an_offer_that_is_called_off_brings_no_credit() -> None:
+def test_withdrawn_offer_gets_no_credit() -> None:
     made = credit("ann", "bob")
     made.offered(ANN, 0)
     made.grant(2, 0, 0.0)
@@ -107,9 +107,7 @@ def test_an_offer_that_is_called_off_brings_no_credit() -> None:
 
 
 @pytest.mark.parametrize(("share", "granted"), [(1, 2), (2, 2), (4, 4), (9, 7)])
-def test_beyond_the_free_slots_an_owner_gets_no_more_than_its_jobs_for_each_node_but_one(
-    share: int, granted: int
-) -> None:
+def test_prefetch_credit_is_limited_to_owner_share_minus_one(share: int, granted: int) -> None:
     """With a job for each node or less, a slot of another one may be free for it."""
     made = Credit(linger_s=0.005)
     made.offered(ANN, share)
@@ -117,7 +115,7 @@ def test_beyond_the_free_slots_an_owner_gets_no_more_than_its_jobs_for_each_node
     assert made.totals(ANN) == (granted, 0)
 
 
-def test_without_a_free_slot_only_what_is_worth_waiting_for_is_granted() -> None:
+def test_without_free_slot_only_owner_with_backlog_gets_credit() -> None:
     made = Credit(linger_s=0.005)
     made.offered(ANN, 1)
     made.offered(BOB, 3)
@@ -125,7 +123,7 @@ def test_without_a_free_slot_only_what_is_worth_waiting_for_is_granted() -> None
     assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (2, 0))
 
 
-def test_what_lies_ahead_is_granted_when_a_quarter_of_it_has_room() -> None:
+def test_prefetch_credit_is_granted_once_a_quarter_is_free() -> None:
     """A message for each job that ends would cost more than a short one."""
     made = Credit(linger_s=0.005)
     made.offered(ANN, 99)
@@ -135,7 +133,7 @@ def test_what_lies_ahead_is_granted_when_a_quarter_of_it_has_room() -> None:
     assert made.totals(ANN) == (3, 0)
 
 
-def test_what_lies_ahead_is_shared_between_owners_too() -> None:
+def test_prefetch_credit_is_shared_between_owners() -> None:
     made = Credit(linger_s=0.005)
     made.offered(ANN, 9)
     made.offered(BOB, 9)
@@ -143,7 +141,7 @@ def test_what_lies_ahead_is_shared_between_owners_too() -> None:
     assert (made.totals(ANN), made.totals(BOB)) == ((3, 0), (2, 0))
 
 
-def test_a_job_is_meant_to_wait_for_a_slot_if_so_many_were_granted_beyond_the_free_ones() -> None:
+def test_jobs_may_wait_for_slot_only_up_to_prefetch_credit() -> None:
     made = Credit(linger_s=0.005)
     made.offered(ANN, 9)
     made.grant(1, 1, 0.0)
@@ -151,7 +149,7 @@ def test_a_job_is_meant_to_wait_for_a_slot_if_so_many_were_granted_beyond_the_fr
     assert [made.may_wait(ANN), made.may_wait(ANN), made.may_wait(BOB)] == [True, False, True]
 
 
-def test_credit_that_is_not_out_any_more_lets_no_job_wait() -> None:
+def test_used_up_prefetch_credit_lets_no_job_wait() -> None:
     made = Credit(linger_s=0.005)
     made.offered(ANN, 9)
     made.grant(0, 2, 0.0)
@@ -160,7 +158,7 @@ def test_credit_that_is_not_out_any_more_lets_no_job_wait() -> None:
     assert not made.may_wait(ANN)
 
 
-def test_spare_credit_rests_for_free_slots_only() -> None:
+def test_spare_credit_is_granted_for_free_slots_only() -> None:
     made = credit("ann")
     made.grant(1, 0, 0.0)
     made.arrived(ANN, 1, share=0)
@@ -169,7 +167,7 @@ def test_spare_credit_rests_for_free_slots_only() -> None:
 
 
 @pytest.mark.parametrize("share", [-5, 0])
-def test_an_offer_of_nothing_is_none(share: int) -> None:
+def test_empty_offer_is_ignored(share: int) -> None:
     made = Credit(linger_s=0.005)
     made.offered(ANN, share)
     made.grant(2, 2, 0.0)
@@ -185,7 +183,7 @@ def test_credit_is_not_taken_from_owners_that_want_it_too() -> None:
     assert (made.totals(ANN), made.totals(BOB)) == ((2, 0), (0, 0))
 
 
-def test_an_owner_that_offers_although_it_has_credit_is_told_again() -> None:
+def test_credit_is_resent_when_owner_with_credit_offers_again() -> None:
     made = credit("ann")
     made.grant(2, 0, 0.0)
     made.totals(ANN)
@@ -194,14 +192,14 @@ def test_an_owner_that_offers_although_it_has_credit_is_told_again() -> None:
     assert made.totals(ANN) == (2, 0)
 
 
-def test_an_owner_that_offers_and_has_no_credit_is_not_told_so() -> None:
+def test_offer_from_owner_without_credit_gets_no_reply() -> None:
     made = credit("ann")
     made.grant(0, 0, 0.0)
     made.offered(ANN, 1)
     assert list(made.unsent()) == []
 
 
-def test_more_jobs_than_were_granted_are_counted_and_credit_goes_on_from_there() -> None:
+def test_jobs_beyond_granted_credit_are_counted_in_later_grants() -> None:
     made = credit("ann")
     made.grant(1, 0, 0.0)
     made.arrived(ANN, 5, share=1)
@@ -221,7 +219,7 @@ def test_an_owner_that_is_gone_has_no_credit_and_its_late_jobs_bring_none() -> N
     assert made.totals(BOB) == (6, 1)
 
 
-def test_an_owner_that_waits_in_vain_beside_two_gets_the_credit_of_each_in_turn() -> None:
+def test_unused_credit_rotates_among_waiting_owners() -> None:
     made = credit("ann")
     made.grant(1, 0, 0.0)
     assert made.totals(ANN) == (1, 0)
@@ -234,7 +232,7 @@ def test_an_owner_that_waits_in_vain_beside_two_gets_the_credit_of_each_in_turn(
     assert (made.totals(BOB), made.totals(ME)) == ((0, 0), (1, 0))
 
 
-def test_an_owner_that_offered_and_used_no_credit_has_no_work_any_more() -> None:
+def test_owner_that_leaves_credit_unused_loses_it_despite_its_offer() -> None:
     """Its offer had crossed the credit for an earlier one, and then its jobs went elsewhere."""
     made = credit("ann", "bob")
     made.grant(1, 0, 0.0)
@@ -245,7 +243,7 @@ def test_an_owner_that_offered_and_used_no_credit_has_no_work_any_more() -> None
     assert (made.totals(ANN), made.totals(BOB)) == ((0, 0), (1, 0))
 
 
-def test_credit_that_was_not_told_yet_is_not_taken_back_as_unused() -> None:
+def test_unannounced_credit_is_not_revoked_as_unused() -> None:
     """Messages gather, for longer than credit may lie unused."""
     made = credit("ann", "bob")
     made.grant(1, 0, 0.0)

@@ -55,7 +55,7 @@ def test_a_job_has_all_that_is_needed_to_run_it_and_its_start_is_logged() -> Non
     assert driven.owner.code("code of b") == b"code of b"
 
 
-def test_a_task_that_may_start_only_once_leaves_when_its_start_is_in_the_log() -> None:
+def test_at_most_once_job_is_sent_only_after_its_start_is_logged() -> None:
     driven = DrivenDag(dag("a", "", task("a", at_most_once=True)))
     assert driven.job(0) is None
     written = driven.write()
@@ -64,7 +64,7 @@ def test_a_task_that_may_start_only_once_leaves_when_its_start_is_in_the_log() -
     assert written.released == [Send(ANN, Work((job,), {"code of a": b"code of a"}, 0))]
 
 
-def test_no_more_jobs_may_leave_when_the_store_is_far_behind() -> None:
+def test_owner_is_behind_while_log_backlog_exceeds_limit() -> None:
     driven = DrivenDag(dag("a b c"), max_backlog=2)
     is_behind = []
     for add in (lambda: driven.log.add(Noted("1"), Noted("2")), lambda: driven.log.add(Noted("3")), driven.write):
@@ -89,7 +89,7 @@ def test_tasks_wait_on_their_queues_by_priority() -> None:
     assert driven.queued() == [2, 0]
 
 
-def test_a_task_wants_an_attempt_until_it_has_one_or_has_ended() -> None:
+def test_task_is_waiting_until_dispatched_or_ended() -> None:
     driven = DrivenDag(dag("a b"), ended(0))
     assert [driven.owner.is_waiting(0), driven.owner.is_waiting(1)] == [False, True]
     driven.hand_out(1)
@@ -99,7 +99,7 @@ def test_a_task_wants_an_attempt_until_it_has_one_or_has_ended() -> None:
 # --- reports ---
 
 
-def test_a_result_is_logged_with_what_follows_and_then_acknowledged() -> None:
+def test_result_and_its_consequences_are_logged_before_acknowledgement() -> None:
     driven = DrivenDag(dag("a b c d", "a>b a>c c>d"))
     driven.begin()
     driven.hand_out(0)
@@ -116,7 +116,7 @@ def test_a_result_is_logged_with_what_follows_and_then_acknowledged() -> None:
     assert driven.queued() == [1]
 
 
-def test_reports_after_a_gap_are_left_to_be_sent_again() -> None:
+def test_reports_after_sequence_gap_are_not_applied_or_acknowledged() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     assert driven.report(finished(attempt(0)), first=2) == []
@@ -130,7 +130,7 @@ def test_a_result_from_a_node_that_was_not_handed_the_attempt_is_discarded() -> 
     assert driven.report(finished(attempt(0)), by=BOB) == [Emit(ResultDiscarded(RUN, 0, 1, 1, BOB))]
 
 
-def test_what_a_task_prints_is_written_beside_the_log_and_acknowledged_after_it() -> None:
+def test_task_output_is_stored_outside_log_and_then_acknowledged() -> None:
     driven = DrivenDag(dag("a"))
     driven.begin()
     driven.hand_out(0)
@@ -141,7 +141,7 @@ def test_what_a_task_prints_is_written_beside_the_log_and_acknowledged_after_it(
     assert written.released == [Send(ANN, ReportsAck(RUN, 2))]
 
 
-def test_a_job_that_comes_back_unstarted_is_queued_again_as_another_attempt() -> None:
+def test_job_returned_unstarted_is_requeued_as_new_attempt() -> None:
     """So that a late word about the first (a double of its job, an order to end it) is not taken for one about it."""
     driven = DrivenDag(dag("a"))
     driven.begin()
@@ -152,7 +152,7 @@ def test_a_job_that_comes_back_unstarted_is_queued_again_as_another_attempt() ->
     assert driven.hand_out(0, to=BOB) == [attempt(0, 2)]
 
 
-def test_a_job_that_comes_back_for_lack_of_code_has_all_code_sent_again() -> None:
+def test_job_returned_for_missing_code_causes_code_to_be_resent() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.dispatcher.codes_to_send(ANN, ["code of a"])
@@ -160,7 +160,7 @@ def test_a_job_that_comes_back_for_lack_of_code_has_all_code_sent_again() -> Non
     assert driven.dispatcher.codes_to_send(ANN, ["code of a"]) == ["code of a"]
 
 
-def test_a_job_that_comes_back_from_an_attempt_that_does_not_count_changes_nothing() -> None:
+def test_return_of_stale_attempt_is_ignored() -> None:
     driven = DrivenDag(dag("a"))
     driven.begin()
     driven.hand_out(0)
@@ -168,19 +168,19 @@ def test_a_job_that_comes_back_from_an_attempt_that_does_not_count_changes_nothi
     assert driven.write().entries == []
 
 
-def test_what_is_no_report_is_refused() -> None:
+def test_unknown_report_type_raises() -> None:
     with pytest.raises(AssertionError):
         DrivenDag(dag("a")).report(object())  # type: ignore[arg-type]
 
 
-def test_numbers_below_those_that_were_acknowledged_are_no_gap() -> None:
+def test_already_acknowledged_report_numbers_are_not_a_gap() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.report(finished(attempt(0)), first=7, acknowledged=7)
     assert driven.write().released[0] == Send(ANN, ReportsAck(RUN, 8))
 
 
-def test_numbers_that_could_not_be_counted_on_are_ignored() -> None:
+def test_overflowing_report_numbers_are_ignored() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     last = 2**63 - 1
@@ -189,7 +189,7 @@ def test_numbers_that_could_not_be_counted_on_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("stale", [attempt(0, 2), attempt(0, 1, 2), attempt(1), attempt(-1), attempt(99)])
-def test_a_result_of_an_attempt_that_does_not_count_is_acknowledged_and_discarded(stale: object) -> None:
+def test_result_of_stale_attempt_is_acknowledged_and_discarded(stale: object) -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0)
     report = finished(attempt(0), attempt=stale)
@@ -198,7 +198,7 @@ def test_a_result_of_an_attempt_that_does_not_count_is_acknowledged_and_discarde
     assert driven.write() == ([], [], [Send(ANN, ReportsAck(RUN, 2))])
 
 
-def test_reports_that_come_twice_are_acknowledged_twice_and_taken_once() -> None:
+def test_duplicate_reports_are_acknowledged_again_but_applied_once() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
     first, second = finished(attempt(0)), finished(attempt(1))
@@ -213,7 +213,7 @@ def test_reports_that_come_twice_are_acknowledged_twice_and_taken_once() -> None
 # --- failures ---
 
 
-def test_a_task_that_may_be_tried_again_is_queued_when_its_delay_is_over() -> None:
+def test_failed_task_is_requeued_after_retry_delay_with_backoff() -> None:
     driven = DrivenDag(dag("a b", "a>b", task("a", retries=2, retry_delay_s=10.0, backoff=3.0)))
     driven.begin()
     for number, wait_s in [(1, 10.0), (2, 30.0)]:
@@ -230,7 +230,7 @@ def test_a_task_that_may_be_tried_again_is_queued_when_its_delay_is_over() -> No
     assert driven.fold.outcome() == (State.FAILED, "task 'a' failed: broken")
 
 
-def test_a_delay_that_is_over_when_the_task_has_ended_means_nothing() -> None:
+def test_retry_delay_expiring_after_task_ended_is_ignored() -> None:
     driven = DrivenDag(dag("a b", "", task("a", retries=1, retry_delay_s=10.0)))
     driven.begin()
     driven.hand_out(0, 1)
@@ -254,7 +254,7 @@ def test_attempts_of_a_node_that_is_gone_are_queued_again() -> None:
     assert driven.hand_out(0, to=BOB) == [attempt(0, 2)]
 
 
-def test_an_attempt_that_its_node_does_not_know_of_is_queued_again() -> None:
+def test_attempt_unknown_to_its_node_is_requeued() -> None:
     driven = DrivenDag(dag("a b"), lost_s=2.0)
     driven.hand_out(0, 1, now=0.0)
     assert driven.owner.on_holding(ANN, [attempt(1)], 2.0) == []
@@ -264,7 +264,7 @@ def test_an_attempt_that_its_node_does_not_know_of_is_queued_again() -> None:
     assert driven.queued() == [0]
 
 
-def test_a_task_that_is_lost_again_and_again_fails() -> None:
+def test_task_fails_after_max_losses() -> None:
     driven = DrivenDag(dag("a"), max_losses=2)
     driven.hand_out(0)
     driven.owner.node_gone(ANN)
@@ -274,7 +274,7 @@ def test_a_task_that_is_lost_again_and_again_fails() -> None:
     assert driven.fold.outcome() == (State.FAILED, reason)
 
 
-def test_a_lost_attempt_at_a_task_that_may_run_only_once_fails() -> None:
+def test_lost_attempt_of_at_most_once_task_fails_it() -> None:
     driven = DrivenDag(dag("a b", "", task("a", at_most_once=True)))
     driven.hand_out(0)
     driven.hand_out(1, to=BOB)
@@ -284,7 +284,7 @@ def test_a_lost_attempt_at_a_task_that_may_run_only_once_fails() -> None:
     assert driven.fold.outcome() == (State.FAILED, f"task 'a' failed: {reason}")
 
 
-def test_a_job_that_waits_for_the_log_is_not_lost_however_long_that_takes() -> None:
+def test_job_waiting_for_log_write_is_never_considered_lost() -> None:
     driven = DrivenDag(dag("a", "", task("a", at_most_once=True)), lost_s=2.0)
     driven.begin()
     driven.job(0)
@@ -297,7 +297,7 @@ def test_a_job_that_waits_for_the_log_is_not_lost_however_long_that_takes() -> N
     assert driven.owner.on_holding(ANN, [], 62.1) != []
 
 
-def test_a_node_that_is_silent_about_its_attempts_is_asked_until_it_speaks() -> None:
+def test_silent_node_is_queried_about_its_attempts_until_it_answers() -> None:
     driven = DrivenDag(dag("a b"), silent_s=3.0, resend_s=1.0)
     driven.begin()
     driven.hand_out(0, now=10.0)
@@ -312,7 +312,7 @@ def test_a_node_that_is_silent_about_its_attempts_is_asked_until_it_speaks() -> 
     assert driven.owner.wake(15.0) == [Send(BOB, Owned(RUN, 1))]
 
 
-def test_an_attempt_that_an_earlier_owner_had_ended_although_it_counts_is_queued_again() -> None:
+def test_current_attempt_cancelled_by_earlier_owner_is_requeued() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     why = "an owner that did not count it had it ended"
@@ -320,7 +320,7 @@ def test_an_attempt_that_an_earlier_owner_had_ended_although_it_counts_is_queued
     assert driven.queued() == [0]
 
 
-def test_a_node_that_is_gone_is_told_nothing_more_and_is_forgotten() -> None:
+def test_dead_node_gets_no_acknowledgement_and_is_forgotten() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0)
     driven.report(finished(attempt(0)), by=ANN)
@@ -329,7 +329,7 @@ def test_a_node_that_is_gone_is_told_nothing_more_and_is_forgotten() -> None:
     assert driven.owner._receipts._seen == {}
 
 
-def test_a_node_that_was_taken_for_gone_may_have_its_reports_doubled_and_they_are_taken_once() -> None:
+def test_duplicate_reports_from_node_presumed_dead_are_applied_once() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0)
     driven.report(finished(attempt(0)))
@@ -338,7 +338,7 @@ def test_a_node_that_was_taken_for_gone_may_have_its_reports_doubled_and_they_ar
     assert driven.fold.done_count == 1
 
 
-def test_an_attempt_whose_node_has_no_name_any_more_is_named_by_its_id() -> None:
+def test_requeue_reason_uses_node_id_when_name_is_unknown() -> None:
     driven = DrivenDag(dag("a"), started(0, 1, 1, STRANGER), epoch=2)
     (event,) = driven.owner.begin([], False, 0.0)
     assert event == Emit(JobRequeued(RUN, "a", 1, STRANGER, "attempt 1 on node stranger was lost: its node is gone"))
@@ -347,7 +347,7 @@ def test_an_attempt_whose_node_has_no_name_any_more_is_named_by_its_id() -> None
 # --- taking over ---
 
 
-def test_after_a_takeover_nothing_is_handed_out_until_all_have_told_what_they_hold() -> None:
+def test_takeover_dispatches_nothing_until_all_nodes_list_their_attempts() -> None:
     driven = takeover(ended(0))
     assert driven.owner.deadline() == 0.3
     for node in (ME, ANN, BOB):
@@ -372,7 +372,7 @@ def test_attempts_whose_start_did_not_reach_the_log_are_adopted() -> None:
     assert driven.fold.states == [State.RUNNING, State.COMPLETED]
 
 
-def test_a_chain_goes_on_where_it_is() -> None:
+def test_running_chain_continues_on_its_node_after_takeover() -> None:
     driven = takeover(started(0), names="a b c", edges="a>b b>c")
     assert driven.owner.on_holding(ANN, [attempt(0), attempt(1), attempt(2)], 0.1) == []
     assert driven.write().released == []
@@ -395,7 +395,7 @@ def test_attempts_of_nodes_that_are_gone_already_are_queued_again() -> None:
     [attempt(-1), attempt(4), attempt(0, epoch=2), attempt(0, 2**62), attempt(1, 1), attempt(2), attempt(3)],
     ids=["no task", "no task", "our epoch", "absurd", "older than the last", "parent not done", "another runs"],
 )
-def test_attempts_that_cannot_go_on_are_cancelled_when_the_log_has_why(stale: Attempt) -> None:
+def test_stale_attempts_are_cancelled_after_log_write(stale: Attempt) -> None:
     driven = takeover(
         started(1, 1), ended(1, State.LOST, retry=True), started(3, 1, 1, BOB), names="a b c d", edges="a>c"
     )
@@ -403,7 +403,7 @@ def test_attempts_that_cannot_go_on_are_cancelled_when_the_log_has_why(stale: At
     assert driven.write().released[-1] == Send(ANN, Cancel((stale,)))
 
 
-def test_an_attempt_that_was_told_to_end_is_not_adopted_when_it_could_be() -> None:
+def test_cancelled_attempt_is_not_adopted_when_its_task_becomes_ready() -> None:
     driven = takeover(edges="a>b")
     doom = Send(ANN, Cancel((attempt(1),)))
     driven.owner.on_holding(ANN, [attempt(1)], 0.1)
@@ -414,7 +414,7 @@ def test_an_attempt_that_was_told_to_end_is_not_adopted_when_it_could_be() -> No
     assert 1 not in driven.owner.active
 
 
-def test_a_list_that_answers_another_run_loses_nothing_that_the_owner_before_had_handed_out() -> None:
+def test_holding_list_sent_before_takeover_query_does_not_lose_attempts() -> None:
     """A node that has not heard of this take-over yet lists its attempts for the owner before."""
     driven = takeover(started(0))
     assert driven.owner.on_holding(ANN, [], 0.1, is_answer=False) == []
@@ -423,18 +423,18 @@ def test_a_list_that_answers_another_run_loses_nothing_that_the_owner_before_had
     assert driven.owner.on_holding(ANN, [], 0.3, is_answer=False) != []
 
 
-def test_an_answer_that_never_comes_is_not_waited_for_for_ever() -> None:
+def test_unlisted_attempt_is_lost_when_takeover_answer_times_out() -> None:
     driven = takeover(started(0))
     assert driven.owner.on_holding(ANN, [], 60.0, is_answer=False) != []
 
 
-def test_who_does_not_tell_is_not_waited_for_for_ever() -> None:
+def test_takeover_stops_waiting_for_silent_nodes_after_timeout() -> None:
     driven = takeover()
     driven.owner.wake(0.3)
     assert driven.queued() == [0, 1]
 
 
-def test_who_is_gone_is_not_waited_for() -> None:
+def test_takeover_does_not_wait_for_dead_node() -> None:
     driven = takeover()
     driven.owner.on_holding(ME, [], 0.1)
     driven.owner.on_holding(ANN, [], 0.1)
@@ -443,7 +443,7 @@ def test_who_is_gone_is_not_waited_for() -> None:
     assert driven.queued() == [0, 1]
 
 
-def test_attempts_that_are_told_of_late_are_adopted_if_the_task_still_waits() -> None:
+def test_attempts_reported_late_are_adopted_if_task_is_still_queued() -> None:
     driven = takeover()
     driven.owner.wake(0.3)
     driven.owner.on_holding(ANN, [attempt(0)], 0.4)
@@ -457,7 +457,7 @@ def test_attempts_of_a_later_owner_are_left_to_it() -> None:
     assert driven.write().released == []
 
 
-def test_attempts_that_the_log_knows_go_on_where_they_are() -> None:
+def test_logged_attempts_continue_on_their_nodes_after_takeover() -> None:
     driven = takeover(started(0))
     driven.owner.on_holding(ANN, [attempt(0)], 0.1)
     driven.owner.wake(0.3)
@@ -469,7 +469,7 @@ def test_attempts_that_the_log_knows_go_on_where_they_are() -> None:
 # --- stopping ---
 
 
-def test_a_stop_ends_what_waits_and_tells_the_nodes_of_what_runs() -> None:
+def test_stop_ends_queued_tasks_and_notifies_nodes_of_running_ones() -> None:
     driven = DrivenDag(dag("a b c"))
     driven.begin()
     driven.hand_out(0)
@@ -485,7 +485,7 @@ def test_a_stop_ends_what_waits_and_tells_the_nodes_of_what_runs() -> None:
     assert driven.owner.ask_stop(Stop.CANCEL, "too late") == []
 
 
-def test_a_cancel_ends_what_runs_too_even_after_a_stop() -> None:
+def test_cancel_ends_running_tasks_even_after_stop() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
     driven.owner.ask_stop(Stop.STOP, "enough")
@@ -503,7 +503,7 @@ def test_a_run_that_was_stopped_before_it_began_hands_nothing_out() -> None:
     assert driven.fold.ended is State.STOPPED
 
 
-def test_a_job_that_comes_back_unstarted_ends_if_the_run_stops() -> None:
+def test_job_returned_unstarted_during_cancel_is_not_requeued() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0, 1)
     driven.owner.ask_stop(Stop.CANCEL, "at once")
@@ -515,7 +515,7 @@ def test_a_job_that_comes_back_unstarted_ends_if_the_run_stops() -> None:
     ]
 
 
-def test_an_attempt_is_cancelled_only_when_the_log_has_what_makes_it_stale() -> None:
+def test_stale_attempt_is_not_cancelled_if_log_write_is_rejected() -> None:
     """Or else the owner that takes over counts it, and takes its forced end for a failure of the task."""
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
@@ -526,7 +526,7 @@ def test_an_attempt_is_cancelled_only_when_the_log_has_what_makes_it_stale() -> 
     assert driven.log.answered([False]) == (None, [])
 
 
-def test_nodes_are_told_again_whenever_they_list_what_they_hold() -> None:
+def test_cancel_is_resent_whenever_node_lists_the_attempt() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.owner.ask_stop(Stop.CANCEL, "at once")
@@ -552,14 +552,14 @@ def test_a_failure_while_the_run_stops_is_not_tried_again_and_fails_the_run() ->
     assert driven.fold.outcome() == (State.FAILED, "task 'a' failed: broken")
 
 
-def test_a_task_that_fails_tells_the_nodes_of_its_siblings() -> None:
+def test_task_failure_sends_stop_to_nodes_running_its_siblings() -> None:
     driven = DrivenDag(dag("a b"))
     driven.hand_out(0)
     driven.hand_out(1, to=BOB)
     assert driven.report(finished(attempt(0), State.FAILED, reason="broken")) == [Send(BOB, Stopping(RUN))]
 
 
-def test_a_task_that_ends_itself_before_it_is_killed_was_cancelled_all_the_same() -> None:
+def test_task_that_stops_itself_after_cancel_counts_as_cancelled() -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.owner.ask_stop(Stop.CANCEL, "at once")
@@ -567,7 +567,7 @@ def test_a_task_that_ends_itself_before_it_is_killed_was_cancelled_all_the_same(
     assert driven.fold.states == [State.CANCELLED]
 
 
-def test_reports_that_come_while_a_batch_is_on_its_way_share_one_acknowledgement() -> None:
+def test_reports_received_during_log_write_share_one_acknowledgement() -> None:
     driven = DrivenDag(dag("a b c"))
     driven.begin()
     driven.hand_out(0, 1, 2)
@@ -606,7 +606,7 @@ def test_a_large_dag_leaves_its_timings_to_the_log() -> None:
     assert not any(isinstance(request, SetFields) for request in driven.write().requests)
 
 
-def test_the_counts_in_the_record_follow_now_and_then_and_soon_when_nothing_else_happens() -> None:
+def test_progress_counts_in_record_are_updated_at_throttled_interval() -> None:
     driven = DrivenDag(dag("a b c"), progress_s=0.5)
     driven.begin()
     driven.hand_out(0, 1, 2, now=1.0)
@@ -619,21 +619,21 @@ def test_the_counts_in_the_record_follow_now_and_then_and_soon_when_nothing_else
     assert driven.owner.deadline() > 1.5
 
 
-def test_a_run_that_waits_for_nothing_in_particular_is_not_due() -> None:
+def test_idle_run_has_no_deadline() -> None:
     driven = DrivenDag(dag("a"))
     driven.begin()
     assert driven.owner.deadline() == math.inf
 
 
 @pytest.mark.parametrize("state", [State.RUNNING, State.SKIPPED, State.LOST, State.QUEUED])
-def test_an_end_that_no_attempt_can_have_counts_as_a_failure(state: State) -> None:
+def test_report_with_invalid_end_state_counts_as_failure(state: State) -> None:
     driven = DrivenDag(dag("a"))
     driven.hand_out(0)
     driven.report(finished(attempt(0), state))
     assert driven.fold.states == [State.FAILED]
 
 
-def test_an_abort_is_not_tried_again() -> None:
+def test_aborted_task_is_not_retried() -> None:
     driven = DrivenDag(dag("a", "", task("a", retries=5)))
     driven.hand_out(0)
     driven.report(finished(attempt(0), State.ABORTED, reason="no images"))
@@ -675,7 +675,7 @@ def many_in_flight() -> DrivenDag:
     return driven
 
 
-def test_with_many_tasks_under_way_the_log_waits_for_more_and_says_until_when() -> None:
+def test_log_writes_are_batched_until_deadline_when_many_tasks_run() -> None:
     driven = many_in_flight()
     driven.report(finished(attempt(0)))
     assert driven.write(1.004).entries == []
@@ -686,7 +686,7 @@ def test_with_many_tasks_under_way_the_log_waits_for_more_and_says_until_when() 
     assert written.released == [Send(ANN, ReportsAck(RUN, 3))]
 
 
-def test_while_the_log_gathers_nothing_else_that_goes_with_it_is_due() -> None:
+def test_progress_update_waits_for_batched_log_write() -> None:
     driven = many_in_flight()
     for number, at in enumerate((1.005, 1.052)):
         driven.report(finished(attempt(number)), first=number + 1)
@@ -695,13 +695,13 @@ def test_while_the_log_gathers_nothing_else_that_goes_with_it_is_due() -> None:
     assert driven.owner.deadline() == 1.057
 
 
-def test_the_log_does_not_wait_for_more_when_all_tasks_have_ended() -> None:
+def test_log_is_written_immediately_when_all_tasks_have_ended() -> None:
     driven = many_in_flight()
     driven.report(*(finished(attempt(number)) for number in range(70)))
     assert driven.write(1.001).entries[-1] == RunEnded(State.COMPLETED)
 
 
-def test_the_log_does_not_wait_for_more_when_the_instances_of_a_mapped_task_wait_for_it() -> None:
+def test_log_is_written_immediately_when_map_instances_wait_for_it() -> None:
     driven = DrivenDag(dag("a", "", task("a", splits=())), gather_s=0.005)
     driven.begin(now=1.0)
     driven.hand_out(0, now=1.0)
@@ -710,7 +710,7 @@ def test_the_log_does_not_wait_for_more_when_the_instances_of_a_mapped_task_wait
     assert driven.queued() == [1]
 
 
-def test_the_log_does_not_wait_for_more_when_something_waits_for_it() -> None:
+def test_log_is_written_immediately_when_a_message_waits_for_it() -> None:
     driven = many_in_flight()
     answer = Send(ANN, ReportsAck(RUN, 1))
     driven.log.add(then=[answer])

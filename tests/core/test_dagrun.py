@@ -62,7 +62,7 @@ def test_siblings_become_ready_in_definition_order_whatever_the_order_of_the_edg
     assert fold(dag("a b c d", "a>d a>b a>c")).apply(ended(0)) == Step(ready=(1, 2, 3))
 
 
-def test_what_was_queued_or_given_back_is_ready_again_and_what_runs_is_not() -> None:
+def test_ready_includes_queued_tasks_but_not_running_ones() -> None:
     run = fold(dag("a b c"), TasksQueued((0, 1)), started(0))
     assert run.states == [State.RUNNING, State.QUEUED, State.WAITING]
     assert run.ready() == (1, 2)
@@ -84,7 +84,7 @@ def test_an_entry_that_queues_a_task_that_runs_or_has_ended_changes_nothing() ->
         ((("other",), ()), False),
     ],
 )
-def test_a_join_runs_if_any_parent_lets_it(limits: tuple[tuple[str, ...] | None, ...], runs: bool) -> None:
+def test_join_runs_if_any_parent_selects_it(limits: tuple[tuple[str, ...] | None, ...], runs: bool) -> None:
     run = fold(dag("a b join other", "a>join b>join a>other"), ended(0, limit=limits[0]))
     step = run.apply(ended(1, limit=limits[1]))
     assert step == (Step(ready=(2,)) if runs else Step(ended=skipped(2)))
@@ -96,13 +96,13 @@ def test_a_limit_selects_among_the_successors_and_the_others_are_skipped() -> No
     assert run.states[1] is State.SKIPPED
 
 
-def test_an_unknown_name_in_a_limit_is_told_and_otherwise_ignored() -> None:
+def test_unknown_name_in_limit_is_reported_and_ignored() -> None:
     run = fold(dag("a b c", "a>b"))
     step = run.apply(ended(0, limit=("b", "nobody", "c")))
     assert step == Step(ready=(1,), unknown_limits=("nobody", "c"))
 
 
-def test_skipping_goes_on_through_all_that_hangs_on_a_skipped_task() -> None:
+def test_skip_propagates_to_all_descendants() -> None:
     run = fold(dag("a b c d e", "a>b b>c c>d a>e"))
     assert run.apply(ended(0, limit=("e",))) == Step(ready=(4,), ended=skipped(1, 2, 3))
 
@@ -137,7 +137,7 @@ def test_a_skipped_task_that_does_not_propagate_lets_its_successors_run() -> Non
     assert fold(spec).apply(ended(0, limit=())) == Step(ready=(2,), ended=skipped(1))
 
 
-def test_propagate_skip_of_a_task_that_ran_means_nothing() -> None:
+def test_propagate_skip_has_no_effect_on_task_that_ran() -> None:
     spec = dag("a b", "a>b", task("a", propagate_skip=False))
     assert fold(spec).apply(ended(0, limit=())) == Step(ended=skipped(1))
 
@@ -170,7 +170,7 @@ def test_a_task_that_stopped_itself_without_skipping_lets_its_successors_run() -
 
 
 @pytest.mark.parametrize("state", [State.FAILED, State.ABORTED])
-def test_a_task_that_failed_or_aborted_ends_the_run_and_what_runs_is_awaited(state: State) -> None:
+def test_failed_or_aborted_task_ends_run_after_running_tasks_finish(state: State) -> None:
     run = fold(dag("a b c d", "a>c b>d"), started(1))
     step = run.apply(ended(0, state, reason="division by zero\nTraceback ..."))
     reason = f"task 'a' {state.value}: division by zero"
@@ -252,7 +252,7 @@ def test_no_further_attempt_begins_once_the_run_stops(asked: StopAsked, state: S
 # --- stopping (2.10) ---
 
 
-def test_a_stop_ends_what_has_not_started_and_awaits_what_runs() -> None:
+def test_stop_ends_unstarted_tasks_and_waits_for_running_ones() -> None:
     run = fold(dag("a b c", "a>c"), TasksQueued((0, 1)), started(0))
     step = run.apply(STOP)
     assert step == Step(ended=tuple(TaskEnded(each, 0, State.STOPPED, reason="not started: enough") for each in (1, 2)))
@@ -263,7 +263,7 @@ def test_a_stop_ends_what_has_not_started_and_awaits_what_runs() -> None:
     assert run.outcome() == (State.STOPPED, "enough")
 
 
-def test_a_cancel_outranks_a_stop_and_a_stop_no_cancel() -> None:
+def test_cancel_overrides_stop_but_not_vice_versa() -> None:
     run = fold(dag("a"), started(0), STOP)
     assert run.apply(CANCEL) == Step()
     assert (run.stop, run.outcome()) == (Stop.CANCEL, (State.CANCELLED, "at once"))
@@ -305,7 +305,7 @@ def test_a_task_that_runs_although_all_its_parents_were_skipped_has_no_inputs() 
     assert fold(spec, ended(0, limit=())).inputs(2) == ()
 
 
-def test_a_value_is_let_go_when_no_task_can_need_it_any_more() -> None:
+def test_value_is_released_when_no_task_needs_it() -> None:
     run = fold(dag("a b c", "a>b a>c"), ended(0), ended(1, State.FAILED, retry=True), ended(2))
     assert [run.ends[0].value, run.ends[2].value] == [Value(b"0"), Value()]
     run.apply(ended(1))
@@ -327,7 +327,7 @@ def test_only_tasks_with_edges_to_them_have_parents() -> None:
 # --- other entries ---
 
 
-def test_the_end_of_the_run_is_folded() -> None:
+def test_run_ended_entry_sets_outcome() -> None:
     run = fold(dag("a"), ended(0), RunEnded(State.COMPLETED, "well"))
     assert run.ended is State.COMPLETED
     assert run.outcome() == (State.COMPLETED, "well")
@@ -338,13 +338,13 @@ def test_the_end_of_the_run_is_folded() -> None:
     [Claimed(ANN, 2), Noted("hm"), DagStarted("d:1", "d", "key"), DagEnded("d:1", State.COMPLETED)],
     ids=lambda entry: type(entry).__name__,
 )
-def test_entries_about_other_things_change_nothing(entry: Entry) -> None:
+def test_unrelated_log_entries_are_ignored(entry: Entry) -> None:
     run = fold(dag("a"))
     assert run.apply(entry) == Step()
     assert run.states == [State.WAITING]
 
 
-def test_what_is_no_entry_is_refused() -> None:
+def test_unknown_entry_type_raises() -> None:
     with pytest.raises(AssertionError):
         fold(dag("a")).apply(object())  # type: ignore[arg-type]
 
@@ -354,7 +354,7 @@ def test_counts_tasks_and_ends() -> None:
     assert (run.done_count, run.total_count, run.is_done) == (2, 3, False)
 
 
-def test_a_large_dag_keeps_of_its_ends_what_other_tasks_still_need() -> None:
+def test_large_dag_keeps_only_results_that_other_tasks_need() -> None:
     run = DagRun(dag("a b c", "a>b"), keeps_ends=False)
     run.apply(ended(0, value=Value(b"a")))
     run.apply(ended(2))

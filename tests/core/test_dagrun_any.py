@@ -106,7 +106,7 @@ def state_of(run: DagRun) -> tuple[object, ...]:
 
 
 @given(dags(), st.randoms(use_true_random=False))
-def test_every_task_of_any_dag_ends_once_whatever_happens(spec: DagSpec, rng: random.Random) -> None:
+def test_every_task_of_random_dag_ends_exactly_once(spec: DagSpec, rng: random.Random) -> None:
     live = Live(spec, rng)
     live.play()
     assert sorted(live.ends) == list(range(live.run.total_count))
@@ -114,9 +114,7 @@ def test_every_task_of_any_dag_ends_once_whatever_happens(spec: DagSpec, rng: ra
 
 
 @given(dags(), st.randoms(use_true_random=False), st.integers(0, 60))
-def test_the_fold_of_any_part_of_a_log_is_the_state_of_the_live_run(
-    spec: DagSpec, rng: random.Random, length: int
-) -> None:
+def test_replaying_log_reproduces_state_of_live_run(spec: DagSpec, rng: random.Random, length: int) -> None:
     live = Live(spec, rng)
     live.play()
     log = live.log[:length]

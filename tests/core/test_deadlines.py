@@ -8,13 +8,13 @@ from hypothesis import strategies as st
 from meshflow.core.dispatch.deadlines import Deadlines
 
 
-def test_nothing_is_due_where_nothing_was_set() -> None:
+def test_empty_table_has_nothing_due() -> None:
     table: Deadlines[str] = Deadlines()
     assert table.next_at() == math.inf
     assert table.pop_due(1e9) == []
 
 
-def test_what_is_due_comes_earliest_first_and_once() -> None:
+def test_due_keys_are_popped_once_earliest_first() -> None:
     table: Deadlines[str] = Deadlines()
     for key, at in (("late", 9.0), ("second", 2.0), ("first", 1.0), ("also second", 2.0)):
         table.set(key, at)
@@ -34,7 +34,7 @@ def test_setting_again_moves_a_deadline_either_way() -> None:
     assert table.pop_due(7.0) == ["a"]
 
 
-def test_deadlines_that_move_all_the_time_take_no_more_room() -> None:
+def test_repeatedly_moved_deadlines_do_not_grow_heap() -> None:
     table: Deadlines[str] = Deadlines()
     for at in range(10_000):
         table.set("a", float(at))
@@ -44,7 +44,7 @@ def test_deadlines_that_move_all_the_time_take_no_more_room() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcdef"), st.none() | st.integers(0, 50)), max_size=300))
-def test_it_does_what_a_plain_table_would_do(steps: list[tuple[str, int | None]]) -> None:
+def test_deadlines_match_plain_dict_model(steps: list[tuple[str, int | None]]) -> None:
     """None drops; a number sets."""
     table: Deadlines[str] = Deadlines()
     plain: dict[str, int] = {}

@@ -26,12 +26,12 @@ class Stored:
         return self._dag
 
 
-def test_a_workflow_run_has_a_workflow_and_a_dag_run_a_dag() -> None:
+def test_definition_is_workflow_for_workflow_run_and_dag_for_dag_run() -> None:
     assert definition_of(WF, b"", Stored()) is GOOD_WORKFLOW
     assert definition_of(RUN, b"", Stored()) is GOOD_DAG
 
 
-def test_what_is_not_there_is_refused() -> None:
+def test_missing_definition_is_rejected() -> None:
     with pytest.raises(PeerError, match=f"^run {RUN} has no definition in the store$"):
         definition_of(RUN, None, Stored())
 
@@ -43,7 +43,7 @@ def test_what_is_not_there_is_refused() -> None:
         (replace(workflow("d"), autostart=("d", "x")), "workflow 'w' starts the dag 'x', which it does not have"),
     ],
 )
-def test_a_workflow_that_could_not_be_driven_is_refused(spec: WorkflowSpec, why: str) -> None:
+def test_invalid_workflow_definition_is_rejected(spec: WorkflowSpec, why: str) -> None:
     with pytest.raises(PeerError, match=f"^{why}$"):
         definition_of(WF, b"", Stored(workflow_spec=spec))
 
@@ -59,6 +59,6 @@ def test_a_workflow_that_could_not_be_driven_is_refused(spec: WorkflowSpec, why:
         ),
     ],
 )
-def test_a_dag_that_could_not_be_driven_is_refused(broken: DagDefinition, why: str) -> None:
+def test_invalid_dag_definition_is_rejected(broken: DagDefinition, why: str) -> None:
     with pytest.raises(PeerError, match=f"{why}$"):
         definition_of(RUN, b"", Stored(dag_definition=broken))

@@ -36,7 +36,7 @@ def test_nothing_is_handed_out_without_credit() -> None:
     assert made.waiting == {"task": 2}
 
 
-def test_nobody_is_handed_more_than_it_granted() -> None:
+def test_node_gets_no_more_jobs_than_its_credit() -> None:
     made = dispatcher(waiting=3)
     made.demand(ANN, granted=2, received=0, now=0.0)
     assert made.assign(0.0) == [Allotment(ANN, jobs(2), backlog=1)]
@@ -46,7 +46,7 @@ def test_nobody_is_handed_more_than_it_granted() -> None:
     assert made.waiting == {}
 
 
-def test_jobs_are_dealt_in_turns_and_who_has_most_credit_is_first() -> None:
+def test_jobs_are_dealt_round_robin_starting_with_most_credit() -> None:
     made = dispatcher(waiting=4)
     made.demand(ANN, 1, 0, 0.0)
     made.demand(BOB, 5, 0, 0.0)
@@ -54,14 +54,14 @@ def test_jobs_are_dealt_in_turns_and_who_has_most_credit_is_first() -> None:
     assert made.assign(0.0) == [Allotment(BOB, (first, third, fourth), 0), Allotment(ANN, (second,), 0)]
 
 
-def test_nobody_is_handed_jobs_of_a_queue_that_it_does_not_serve() -> None:
+def test_node_gets_no_jobs_of_queue_it_does_not_serve() -> None:
     made = dispatcher(member(ANN, queues=("gpu",)), member(BOB, is_draining=True), waiting=1)
     made.demand(ANN, 5, 0, 0.0)
     made.demand(BOB, 5, 0, 0.0)
     assert made.assign(0.0) == []
 
 
-def test_the_backlog_told_is_that_of_the_queues_the_node_serves() -> None:
+def test_reported_backlog_counts_only_queues_the_node_serves() -> None:
     made = dispatcher(member(ANN, queues=("task", "io", "empty")), waiting=2)
     made.push([Waiting(RUN, 10)], "io", 0)
     made.push([Waiting(RUN, 11)], "gpu", 0)
@@ -81,7 +81,7 @@ def test_a_removed_job_is_not_handed_out() -> None:
     assert made.waiting == {}
 
 
-def test_credit_that_is_taken_back_is_gone() -> None:
+def test_revoked_credit_is_not_used() -> None:
     made = dispatcher(waiting=1)
     made.demand(ANN, 5, 0, 0.0)
     made.demand(ANN, 0, 0, 0.1)
@@ -97,7 +97,7 @@ def test_a_refunded_job_may_be_replaced_by_another() -> None:
     assert made.assign(0.0) == [Allotment(ANN, jobs(1, first=1), 0)]
 
 
-def test_a_refund_does_not_make_credit_of_what_was_taken_back() -> None:
+def test_refund_does_not_restore_revoked_credit() -> None:
     made = dispatcher(waiting=2)
     made.demand(ANN, 1, 0, 0.0)
     made.assign(0.0)
@@ -116,13 +116,13 @@ def test_jobs_lost_on_their_way_do_not_use_up_credit_for_ever() -> None:
     assert made.assign(2.1) == [Allotment(ANN, jobs(1, first=1), 0)]
 
 
-def test_strangers_have_no_credit() -> None:
+def test_credit_from_non_member_is_ignored() -> None:
     made = dispatcher(waiting=1)
     made.demand(NodeId("stranger"), 5, 0, 0.0)
     assert made.assign(0.0) == []
 
 
-def test_who_is_gone_loses_its_credit() -> None:
+def test_dead_node_loses_its_credit() -> None:
     made = dispatcher(waiting=1)
     made.demand(ANN, 5, 0, 0.0)
     made.offers(0.0)
@@ -132,7 +132,7 @@ def test_who_is_gone_loses_its_credit() -> None:
     assert made.assign(0.0) == []
 
 
-def test_who_was_taken_for_gone_and_is_back_has_the_credit_that_it_has_not_used() -> None:
+def test_rejoined_node_keeps_its_unused_credit() -> None:
     made = dispatcher(waiting=5)
     made.demand(ANN, 50, 48, 0.0)
     assert [len(allotment.jobs) for allotment in made.assign(0.0)] == [2]
@@ -141,7 +141,7 @@ def test_who_was_taken_for_gone_and_is_back_has_the_credit_that_it_has_not_used(
 # --- offers ---
 
 
-def test_an_offer_goes_to_who_serves_the_queue_and_has_no_credit_and_again_if_it_may_be_lost() -> None:
+def test_offer_goes_to_serving_nodes_without_credit_and_is_repeated() -> None:
     made = dispatcher(member(ANN), member(BOB), member(ME, queues=("gpu",)), waiting=2)
     made.demand(BOB, 1, 0, 0.0)
     made.assign(0.0)
@@ -151,7 +151,7 @@ def test_an_offer_goes_to_who_serves_the_queue_and_has_no_credit_and_again_if_it
     assert made.offers(1.0) == [(ANN, {"task": 1})]
 
 
-def test_what_is_told_is_the_share_of_each_node_that_serves_the_queue_rounded_up() -> None:
+def test_offer_contains_per_node_share_rounded_up() -> None:
     made = dispatcher(member(ANN), member(BOB), member(ME, queues=("gpu",)), waiting=5)
     assert sorted(made.offers(0.0)) == [(ANN, {"task": 3}), (BOB, {"task": 3})]
 
@@ -166,7 +166,7 @@ def reported(made: Dispatcher, now: float) -> list[NodeId]:
     return [to for to, _ in made.offers(now)]
 
 
-def test_a_few_are_told_of_a_job_and_more_after_pauses_that_double() -> None:
+def test_job_is_offered_to_few_nodes_then_more_with_exponential_backoff() -> None:
     made = dispatcher(*(member(NodeId(str(number))) for number in range(40)), waiting=1)
     assert len(reported(made, 0.0)) == 2
     at, pauses_s = 0.0, []
@@ -177,7 +177,7 @@ def test_a_few_are_told_of_a_job_and_more_after_pauses_that_double() -> None:
     assert pauses_s == [pytest.approx(pause_s) for pause_s in (0.002, 0.004, 0.008)]
 
 
-def test_offers_for_each_job_are_as_many_in_a_mesh_of_any_size() -> None:
+def test_offers_per_job_do_not_depend_on_mesh_size() -> None:
     for count in (100, 1000):
         made = dispatcher(*(member(NodeId(str(number))) for number in range(count)))
         offered = 0
@@ -187,14 +187,14 @@ def test_offers_for_each_job_are_as_many_in_a_mesh_of_any_size() -> None:
         assert offered == 50 * SETTINGS.fanout
 
 
-def test_many_jobs_are_offered_to_many_at_once_but_not_to_all() -> None:
+def test_offer_fanout_grows_with_jobs_up_to_max_offers() -> None:
     made = dispatcher(*(member(NodeId(str(number))) for number in range(40)), waiting=3)
     assert len(reported(made, 0.0)) == 3 * SETTINGS.fanout
     made = dispatcher(*(member(NodeId(str(number))) for number in range(40)), waiting=100)
     assert len(reported(made, 0.0)) == SETTINGS.max_offers
 
 
-def test_nodes_take_turns_and_each_owner_begins_elsewhere() -> None:
+def test_offers_rotate_over_nodes_from_different_start_per_owner() -> None:
     nodes = [member(NodeId(str(number))) for number in range(40)]
     firsts = set()
     for owner in (ANN, BOB, ME):
@@ -219,7 +219,7 @@ def test_a_queue_that_was_empty_in_between_is_offered_anew() -> None:
     assert made.offers(0.2) == [(ANN, {"task": 1})]
 
 
-def test_who_hopes_for_jobs_is_told_when_others_have_had_them_all() -> None:
+def test_offer_is_withdrawn_when_other_nodes_took_all_jobs() -> None:
     made = dispatcher(waiting=2)
     assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.demand(BOB, 3, 0, 0.001)
@@ -227,7 +227,7 @@ def test_who_hopes_for_jobs_is_told_when_others_have_had_them_all() -> None:
     assert made.offers(0.001) == [(ANN, {"task": 0})]
 
 
-def test_who_hopes_is_told_nothing_if_more_jobs_come_at_once() -> None:
+def test_offer_is_not_withdrawn_if_new_jobs_arrive_immediately() -> None:
     made = dispatcher(waiting=1)
     assert sorted(reported(made, 0.0)) == [ANN, BOB]
     made.remove(jobs(1)[0])
@@ -235,7 +235,7 @@ def test_who_hopes_is_told_nothing_if_more_jobs_come_at_once() -> None:
     assert made.offers(0.001) == []
 
 
-def test_an_offer_that_is_called_off_says_what_waits_on_other_queues() -> None:
+def test_withdrawn_offer_includes_counts_of_other_queues() -> None:
     made = dispatcher(member(ANN, queues=("task", "io")), waiting=1)
     made.push([Waiting(RUN, 10)], "io", 0)
     made.offers(0.0)
@@ -250,14 +250,14 @@ def test_more_jobs_on_a_queue_that_was_offered_are_not_offered_again() -> None:
     assert made.offers(0.1) == []
 
 
-def test_a_new_member_is_told_at_once() -> None:
+def test_new_member_gets_offer_immediately() -> None:
     made = dispatcher(member(ANN), waiting=1)
     made.offers(0.0)
     made.set_members([member(ANN), member(BOB)])
     assert made.offers(0.1) == [(BOB, {"task": 1})]
 
 
-def test_who_was_taken_for_gone_and_is_back_is_told_again() -> None:
+def test_rejoined_member_gets_offer_again() -> None:
     made = dispatcher(member(ANN), waiting=1)
     made.offers(0.0)
     made.set_members([])
@@ -265,7 +265,7 @@ def test_who_was_taken_for_gone_and_is_back_is_told_again() -> None:
     assert made.offers(0.1) == [(ANN, {"task": 1})]
 
 
-def test_who_takes_its_credit_back_while_jobs_wait_is_told() -> None:
+def test_node_that_revokes_credit_while_jobs_wait_gets_offer() -> None:
     made = dispatcher(member(ANN), waiting=1)
     made.demand(ANN, 3, 0, 0.0)
     assert made.offers(0.0) == []
@@ -273,7 +273,7 @@ def test_who_takes_its_credit_back_while_jobs_wait_is_told() -> None:
     assert made.offers(0.1) == [(ANN, {"task": 1})]
 
 
-def test_who_has_used_its_credit_is_told_with_the_jobs_that_more_wait_and_offered_them_only_if_that_was_lost() -> None:
+def test_node_that_used_its_credit_gets_backlog_with_jobs_and_offer_only_later() -> None:
     made = dispatcher(member(ANN), waiting=4)
     made.demand(ANN, 1, 0, 0.0)
     assert [allotment.backlog for allotment in made.assign(0.0)] == [3]
@@ -295,7 +295,7 @@ def test_code_is_sent_to_a_node_once_until_it_lacks_it() -> None:
     assert made.codes_to_send(BOB, ["y"]) == []
 
 
-def test_what_was_sent_is_remembered_up_to_a_bound() -> None:
+def test_record_of_sent_code_is_bounded() -> None:
     made = dispatcher()
     made.codes_to_send(ANN, [str(number) for number in range(5000)])
     assert made.codes_to_send(ANN, ["1"]) == ["1"]
@@ -349,7 +349,7 @@ def test_no_job_is_lost_or_doubled_and_no_credit_is_exceeded(steps: list[tuple[s
         assert made.waiting == counts
 
 
-def test_who_takes_back_credit_although_jobs_wait_is_told_of_them_again_at_once() -> None:
+def test_node_that_revokes_unused_credit_gets_offer_again_immediately() -> None:
     """It came too late to be used, so that the node thinks that there is nothing here."""
     made = dispatcher(member(ANN), waiting=1)
     made.offers(0.0)

@@ -12,7 +12,7 @@ CLIENT = NodeId("client")
 OTHERS = RunId("other/d:1")
 
 
-def test_a_node_that_is_drained_gives_back_what_waits_ends_what_runs_and_is_done_when_all_is_told() -> None:
+def test_draining_node_returns_queued_jobs_and_is_drained_once_reports_are_acknowledged() -> None:
     noding = Noding(member(ANN))
     noding.handle(ANN, Work(tuple(job(attempt(index, run=OTHERS)) for index in range(3)), {"digest": b"code"}, 0))
     noding.handle(CLIENT, Drain(7), 0.1)
@@ -32,7 +32,7 @@ def test_a_node_that_is_drained_gives_back_what_waits_ends_what_runs_and_is_done
     assert noding.node.is_drained
 
 
-def test_only_the_last_node_leaves_tasks_behind_that_wait_for_others() -> None:
+def test_only_last_node_finishes_draining_while_its_tasks_wait_for_others() -> None:
     for members in ((), (member(ANN),)):
         noding, first, second = Noding(*members), attempt(0, run=OTHERS), attempt(1, run=OTHERS)
         noding.handle(ANN, Work((job(first), job(second)), {"digest": b"code"}, 0))

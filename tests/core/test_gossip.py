@@ -15,7 +15,7 @@ def queue(*members: str) -> GossipQueue:
 
 
 @pytest.mark.parametrize(("members", "limit"), [(1, 6), (2, 6), (9, 8), (10, 9), (99, 12), (999, 16), (9_999, 20)])
-def test_an_update_is_sent_more_often_in_a_larger_mesh_but_only_by_its_logarithm(members: int, limit: int) -> None:
+def test_transmit_limit_grows_logarithmically_with_mesh_size(members: int, limit: int) -> None:
     assert transmit_limit(4.0, members) == limit
 
 
@@ -29,7 +29,7 @@ def test_an_update_is_forgotten_when_it_was_sent_often_enough() -> None:
     assert not news
 
 
-def test_what_was_sent_least_often_goes_first() -> None:
+def test_least_sent_update_goes_first() -> None:
     news = queue(ME, ANN)
     assert news.take(2, limit=9) == [ME, ANN]
     news.add(BOB)
@@ -37,7 +37,7 @@ def test_what_was_sent_least_often_goes_first() -> None:
     assert news.take(2, limit=9) == [ANN, BOB], "both were sent once, and ME twice"
 
 
-def test_nothing_waits_for_ever_behind_a_stream_of_newer_news() -> None:
+def test_old_update_is_not_starved_by_newer_ones() -> None:
     """Of updates that were sent equally often, the oldest goes first."""
     news = queue(ANN)
     for number in range(100):
@@ -45,7 +45,7 @@ def test_nothing_waits_for_ever_behind_a_stream_of_newer_news() -> None:
     assert news.take(1, limit=9) == [ANN]
 
 
-def test_newer_news_of_a_member_replaces_older_and_starts_again() -> None:
+def test_newer_update_replaces_older_and_resets_transmit_count() -> None:
     news = queue(ME)
     news.take(1, limit=2)
     news.add(ME)
@@ -53,18 +53,18 @@ def test_newer_news_of_a_member_replaces_older_and_starts_again() -> None:
     assert [news.take(1, limit=2) for _ in range(3)] == [[ME], [ME], []]
 
 
-def test_a_message_takes_no_more_updates_than_it_may() -> None:
+def test_updates_per_message_are_limited() -> None:
     assert len(queue(*"abcdefgh").take(3, limit=9)) == 3
 
 
-def test_what_was_dropped_is_not_sent() -> None:
+def test_dropped_update_is_not_sent() -> None:
     news = queue(ME, ANN)
     news.drop(ME)
     news.drop(BOB)
     assert news.take(9, limit=9) == [ANN]
 
 
-def test_a_lower_limit_ends_what_was_sent_more_often_already() -> None:
+def test_lowered_transmit_limit_retires_updates_already_over_it() -> None:
     """The limit falls when the mesh shrinks."""
     news = queue(ME)
     for _ in range(3):

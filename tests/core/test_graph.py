@@ -48,7 +48,7 @@ def test_a_task_that_follows_itself_is_a_cycle() -> None:
         check(dag("a", (0, 0)))
 
 
-def test_a_long_cycle_is_named_in_part() -> None:
+def test_long_cycle_is_truncated_in_error_message() -> None:
     count = 12
     with pytest.raises(InvalidGraph, match=r"\(2 more\) -> "):
         check(dag("abcdefghijkl", *((index, (index + 1) % count) for index in range(count))))
@@ -59,7 +59,7 @@ def test_a_cycle_of_ten_thousand_tasks_is_found_in_linear_time() -> None:
     assert len(find_cycle(count, [(index, (index + 1) % count) for index in range(count)])) == count
 
 
-def test_what_hangs_below_a_cycle_is_not_taken_for_part_of_it() -> None:
+def test_descendants_of_cycle_are_not_reported_as_part_of_it() -> None:
     assert sorted(find_cycle(4, [(0, 1), (1, 0), (1, 2), (2, 3)])) == [0, 1]
 
 

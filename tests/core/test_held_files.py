@@ -6,7 +6,7 @@ from tests.core.builders import ANN, BOB, attempt, dag, finished, task
 from tests.core.driven import DrivenDag
 
 
-def test_who_had_a_file_last_has_it_and_names_may_stand_for_trees() -> None:
+def test_file_is_attributed_to_last_holder_and_directory_names_match_trees() -> None:
     held = HeldFiles()
     held.note(ANN, {"a/1": 5, "a/2": 7, "b/": 1, "c": 2})
     held.note(BOB, {"a/2": 8})
@@ -16,7 +16,7 @@ def test_who_had_a_file_last_has_it_and_names_may_stand_for_trees() -> None:
     assert held.sizes(["c"]) == {}
 
 
-def test_a_task_waits_for_the_node_with_most_of_its_files() -> None:
+def test_task_prefers_node_with_most_bytes_of_its_files() -> None:
     run = DrivenDag(dag("big small use", "big>use small>use", task("use", files=("big", "small"))))
     run.begin()
     run.hand_out(0, to=ANN)
@@ -28,7 +28,7 @@ def test_a_task_waits_for_the_node_with_most_of_its_files() -> None:
     assert run.owner.blobs.home(2) == ANN
 
 
-def test_a_small_run_stays_on_one_node_but_not_what_has_failed_there() -> None:
+def test_small_run_prefers_one_node_except_for_task_already_attempted() -> None:
     run = DrivenDag(dag("first next", "first>next", task("next", retries=1)))
     run.begin()
     assert run.owner.blobs.home(0) == NO_NODE
@@ -39,7 +39,7 @@ def test_a_small_run_stays_on_one_node_but_not_what_has_failed_there() -> None:
     assert run.owner.blobs.home(1) == NO_NODE
 
 
-def test_a_large_run_goes_wherever_there_is_room() -> None:
+def test_large_run_has_no_preferred_node() -> None:
     run = DrivenDag(dag(" ".join(f"task{number}" for number in range(100))))
     run.begin()
     run.hand_out(0, to=BOB)

@@ -23,7 +23,7 @@ def test_without_a_takeover_nothing_waits() -> None:
     assert not inquiry.awaits(ANN)
 
 
-def test_a_takeover_without_members_waits_for_nobody() -> None:
+def test_takeover_without_members_holds_back_no_tasks() -> None:
     inquiry = TakeoverInquiry()
     inquiry.begin([], 5.0)
     assert not inquiry.hold_back([1])
@@ -43,7 +43,7 @@ def test_tasks_wait_for_the_last_member() -> None:
     assert inquiry.deadline() == math.inf
 
 
-def test_nobody_is_waited_for_for_ever_but_who_has_not_told_is_still_known() -> None:
+def test_inquiry_times_out_but_still_tracks_members_that_did_not_answer() -> None:
     inquiry = begun()
     inquiry.hold_back([1])
     inquiry.settle(BOB)

@@ -17,7 +17,7 @@ def shelved() -> Inventory:
     return Inventory(PendingAsks(), CHECK_S)
 
 
-def test_what_was_made_here_stays_until_nobody_needs_it() -> None:
+def test_local_blobs_are_dropped_when_owner_releases_them() -> None:
     shelf = shelved()
     shelf.note_created(RUN, "a", 0.0)
     shelf.note_created(RUN, "b", 0.0)
@@ -27,14 +27,14 @@ def test_what_was_made_here_stays_until_nobody_needs_it() -> None:
     assert shelf.deadline() == math.inf
 
 
-def test_who_wants_blobs_in_the_store_is_told_when_they_are_there() -> None:
+def test_request_to_store_blobs_is_confirmed_after_they_are_stored() -> None:
     shelf = shelved()
     shelf.note_created(RUN, "a", 0.0)
     assert shelf.handle(ANN, BlobsWanted(RUN, ("a", "b"))) == [SaveBlobs(RUN, ("a", "b"), 1)]
     assert shelf.note_saved(1) == [Send(ANN, BlobsKept(RUN, ("a", "b")))]
 
 
-def test_a_node_that_leaves_has_put_into_the_store_what_is_only_here() -> None:
+def test_leaving_node_stores_blobs_that_only_it_holds() -> None:
     shelf = shelved()
     shelf.note_created(RUN, "a", 0.0)
     shelf.note_fetched(RUN, 0.0)
@@ -48,7 +48,7 @@ def test_a_node_that_leaves_has_put_into_the_store_what_is_only_here() -> None:
     assert shelf.is_safe
 
 
-def test_the_store_is_asked_about_a_run_of_which_nothing_is_heard() -> None:
+def test_blobs_of_inactive_run_are_dropped_once_store_shows_it_ended() -> None:
     shelf = shelved()
     shelf.note_fetched(RUN, 1.0)
     assert shelf.deadline() == 1.0 + CHECK_S

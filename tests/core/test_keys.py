@@ -22,6 +22,6 @@ def test_calls_differ_by_attempt_and_starts_do_not() -> None:
 
 
 @pytest.mark.parametrize("key", ["", "/", "nonsense", "a/b"])
-def test_nonsense_is_of_no_run_we_know(key: str) -> None:
+def test_malformed_key_is_parsed_without_error(key: str) -> None:
     assert len(run_of(key)) <= len(key)
     assert len(caller_of(key)) <= len(key)

@@ -43,35 +43,35 @@ class Fitting:
         return fitting, write(lambda: self.log.flush(0.0), self.log).requests
 
 
-def test_inputs_that_fit_travel_as_they_are() -> None:
+def test_inputs_that_fit_in_message_are_sent_inline() -> None:
     inputs = (given("a", 400), given("b", 400))
     assert Fitting().fit(*inputs) == (inputs, [])
 
 
-def test_the_largest_go_through_the_store_until_the_rest_fits() -> None:
+def test_largest_inputs_go_through_store_until_the_rest_fits() -> None:
     assert Fitting().fit(given("a", 100), given("b", 900), given("c", 500), given("d", 200)) == (
         (given("a", 100), kept("b", 0, 900), kept("c", 1, 500), given("d", 200)),
         [PutBlob(RUN, f"{KEY}.0", b"b" * 900), PutBlob(RUN, f"{KEY}.1", b"c" * 500)],
     )
 
 
-def test_what_is_in_the_store_already_stays_there() -> None:
+def test_already_stored_input_is_not_stored_again() -> None:
     stored = Input("x", None, Value(b"", "value/of/x", 10**9))
     assert Fitting().fit(stored, given("a", 2000))[0] == (stored, kept("a", 0, 2000))
 
 
-def test_a_value_is_put_into_the_store_once_for_all_who_get_it() -> None:
+def test_input_shared_by_jobs_is_stored_once() -> None:
     fitting = Fitting()
     first, _ = fitting.fit(given("a", 2000))
     assert fitting.fit(given("a", 2000), given("b", 1)) == ((*first, given("b", 1)), [])
 
 
-def test_more_small_values_than_a_message_takes_are_no_reason_to_give_up() -> None:
+def test_many_small_inputs_are_all_kept() -> None:
     inputs = [given(str(number % 10), 1) for number in range(100)]
     assert len(Fitting().fit(*inputs)[0]) == 100
 
 
-def test_such_a_job_leaves_when_the_store_has_what_it_needs() -> None:
+def test_job_with_large_inputs_is_sent_after_they_are_stored() -> None:
     driven = gathering()
     assert driven.job(2) is None
     written = driven.write()
@@ -85,7 +85,7 @@ def test_such_a_job_leaves_when_the_store_has_what_it_needs() -> None:
     assert effect.message.codes == {"code of c": b"code of c"}
 
 
-def test_a_second_job_does_not_overtake_what_the_first_has_put() -> None:
+def test_second_job_waits_for_input_stored_for_first() -> None:
     driven = gathering()
     assert [driven.job(task) for task in (2, 3)] == [None, None]
     written = driven.write()
@@ -93,7 +93,7 @@ def test_a_second_job_does_not_overtake_what_the_first_has_put() -> None:
     assert [type(effect) for effect in written.released] == [Send, Send]
 
 
-def test_what_goes_to_the_store_is_spread_over_several_batches() -> None:
+def test_large_inputs_are_stored_in_several_batches() -> None:
     """A store that is reached through the mesh gets them in messages, too."""
     count, size_bytes = 200, 60_000
     names = [f"p{number}" for number in range(count)]

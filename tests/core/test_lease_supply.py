@@ -19,7 +19,7 @@ LARGE = bytes(MARGIN_BYTES + 1)
 # --- feeding ---
 
 
-def test_a_node_of_the_own_host_is_handed_a_lease_and_its_process_is_fed() -> None:
+def test_local_node_gets_lease_and_calls_are_sent_to_its_process() -> None:
     calling = Leased()
     attempt = calling.lease(b"7")
     (feed,) = calling.fed[attempt.task]
@@ -33,7 +33,7 @@ def test_a_node_of_the_own_host_is_handed_a_lease_and_its_process_is_fed() -> No
     assert calling.caller.is_idle
 
 
-def test_other_nodes_make_calls_without_a_lease() -> None:
+def test_remote_nodes_run_calls_without_lease() -> None:
     calling = Leased(ANN, BOB)
     calling.grant(BOB, 1)
     calling.add(b"7")
@@ -41,7 +41,7 @@ def test_other_nodes_make_calls_without_a_lease() -> None:
 
 
 @pytest.mark.parametrize("function", [ONCE, Function("d", "f", timeout_s=1.0)], ids=["once", "timeout"])
-def test_calls_that_go_by_themselves_never_go_by_lease(function: Function) -> None:
+def test_unbatchable_calls_never_use_lease(function: Function) -> None:
     calling = Leased()
     attempt = calling.lease(b"first")
     calling.add(b"7", function=function)
@@ -50,7 +50,7 @@ def test_calls_that_go_by_themselves_never_go_by_lease(function: Function) -> No
     assert made_by_mesh(calling, ANN) == [b"7"]
 
 
-def test_functions_take_turns_and_the_larger_priority_goes_first() -> None:
+def test_lease_serves_functions_by_priority_then_round_robin() -> None:
     calling = Leased()
     functions = [Function(name, name, priority=name == "urgent") for name in ("one", "two", "urgent")]
     for function in functions:
@@ -67,14 +67,14 @@ def test_functions_take_turns_and_the_larger_priority_goes_first() -> None:
     assert order[2] != order[3]
 
 
-def test_a_process_that_is_not_waited_for_is_not_let_in() -> None:
+def test_unexpected_lease_connection_is_rejected() -> None:
     calling = Leased()
     assert not calling.caller.lease_opened(99, 0.0)
     attempt = calling.lease(b"7")
     assert not calling.caller.lease_opened(attempt.task, 0.0)
 
 
-def test_answers_that_make_no_sense_mean_nothing() -> None:
+def test_answers_for_unknown_lease_or_packet_are_ignored() -> None:
     calling = Leased()
     attempt = calling.lease(b"7")
     for lease, packet in ((attempt.task, 99), (99, 1)):
@@ -82,7 +82,7 @@ def test_answers_that_make_no_sense_mean_nothing() -> None:
     assert calling.pop_ended() == []
 
 
-def test_what_is_behind_a_long_call_is_taken_back_and_made_elsewhere() -> None:
+def test_calls_queued_behind_long_call_are_reassigned() -> None:
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"long", b"short")
     assert data_of(calling.fed[attempt.task]) == [[b"long"], [b"short"]]
@@ -93,7 +93,7 @@ def test_what_is_behind_a_long_call_is_taken_back_and_made_elsewhere() -> None:
     assert made_by_mesh(calling, BOB) == [b"short"]
 
 
-def test_what_was_fed_in_one_packet_with_a_long_call_is_made_elsewhere_and_the_rest_where_it_began() -> None:
+def test_unstarted_calls_in_packet_with_long_call_are_reassigned() -> None:
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"first")
     calling.answer(attempt, b"")
@@ -116,7 +116,7 @@ def test_what_was_fed_in_one_packet_with_a_long_call_is_made_elsewhere_and_the_r
 
 
 @pytest.mark.parametrize("is_made", [True, False])
-def test_results_do_not_wait_for_a_long_call_that_was_fed_in_one_packet_with_theirs(is_made: bool) -> None:
+def test_results_are_not_delayed_by_long_call_in_same_packet(is_made: bool) -> None:
     calling = Leased()
     attempt = calling.lease(b"first")
     calling.answer(attempt, b"")
@@ -133,7 +133,7 @@ def test_results_do_not_wait_for_a_long_call_that_was_fed_in_one_packet_with_the
     assert bool(calls[2].batch) is is_made, "one that was shown as begun and not made waits again"
 
 
-def test_calls_of_a_function_wait_for_no_lease_that_another_has_taken() -> None:
+def test_calls_do_not_wait_for_lease_taken_by_another_function() -> None:
     """Each saw the idle lease and wanted no place."""
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"long")
@@ -151,7 +151,7 @@ def test_calls_of_a_function_wait_for_no_lease_that_another_has_taken() -> None:
 # --- the end of a lease ---
 
 
-def test_a_lease_whose_time_is_over_ends_and_others_go_on() -> None:
+def test_expired_lease_ends_and_remaining_calls_move_to_new_lease() -> None:
     calling = Leased()
     attempt = calling.lease(b"a", b"b", b"c")
     calling.flush(LEASE_S)
@@ -167,7 +167,7 @@ def test_a_lease_whose_time_is_over_ends_and_others_go_on() -> None:
 
 
 @pytest.mark.parametrize("is_closed_first", [True, False])
-def test_the_call_with_which_a_process_dies_fails_and_what_is_behind_it_is_made_again(is_closed_first: bool) -> None:
+def test_process_death_fails_running_call_and_retries_queued_ones(is_closed_first: bool) -> None:
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"deadly", b"behind")
     (deadly,) = calling.fed[attempt.task][0].calls
@@ -180,7 +180,7 @@ def test_the_call_with_which_a_process_dies_fails_and_what_is_behind_it_is_made_
     assert made_by_mesh(calling, BOB) == [b"behind"]
 
 
-def test_of_calls_that_were_begun_together_each_goes_by_itself() -> None:
+def test_calls_of_packet_whose_process_died_are_retried_individually() -> None:
     calling = Leased()
     calling.meet(ANN)
     attempt = calling.lease(b"first")
@@ -199,7 +199,7 @@ def test_of_calls_that_were_begun_together_each_goes_by_itself() -> None:
     assert data_of(calling.fed[job.attempt.task])[0] == [packet[0].data]
 
 
-def test_a_process_that_ended_well_and_left_something_has_it_made_again() -> None:
+def test_calls_left_by_cleanly_ended_lease_are_redispatched() -> None:
     """As one that could not be fed."""
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"7")
@@ -209,7 +209,7 @@ def test_a_process_that_ended_well_and_left_something_has_it_made_again() -> Non
     assert made_by_mesh(calling, BOB) == [b"7"]
 
 
-def test_where_processes_find_no_door_calls_go_through_the_mesh_from_then_on() -> None:
+def test_calls_fall_back_to_mesh_when_process_cannot_reach_client() -> None:
     calling = Leased()
     calling.grant(ANN, 1)
     calling.add(b"7")
@@ -225,7 +225,7 @@ def test_where_processes_find_no_door_calls_go_through_the_mesh_from_then_on() -
 
 
 @pytest.mark.parametrize("end", ["returned", "died", "gone", "lost"])
-def test_calls_do_not_wait_for_a_lease_that_came_to_nothing(end: str) -> None:
+def test_calls_are_redispatched_when_lease_never_opens(end: str) -> None:
     calling = Leased(ANN, BOB)
     calling.grant(ANN, 1)
     calling.add(b"7")
@@ -243,7 +243,7 @@ def test_calls_do_not_wait_for_a_lease_that_came_to_nothing(end: str) -> None:
     assert made_by_mesh(calling, BOB) == [b"7"]
 
 
-def test_what_a_process_had_begun_counts_as_lost_with_its_node_and_the_rest_does_not() -> None:
+def test_node_death_counts_as_loss_only_for_started_lease_calls() -> None:
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"begun", b"behind")
     started, behind = (feed.calls[0] for feed in calling.fed[attempt.task])
@@ -256,7 +256,7 @@ def test_what_a_process_had_begun_counts_as_lost_with_its_node_and_the_rest_does
 # --- cancelling and leaving ---
 
 
-def test_a_call_that_was_fed_and_has_not_begun_is_taken_out() -> None:
+def test_cancel_removes_unstarted_call_from_lease() -> None:
     calling = Leased()
     attempt = calling.lease(b"runs", b"waits")
     (waits,) = calling.fed[attempt.task][1].calls
@@ -265,7 +265,7 @@ def test_a_call_that_was_fed_and_has_not_begun_is_taken_out() -> None:
     assert data_of(calling.fed[attempt.task]) == [[b"runs"]]
 
 
-def test_a_call_that_runs_is_ended_with_its_process_and_what_is_behind_it_is_made() -> None:
+def test_cancelling_running_call_kills_lease_and_redispatches_queued_calls() -> None:
     calling = Leased(ANN, BOB)
     attempt = calling.lease(b"runs", b"behind")
     (runs,) = calling.fed[attempt.task][0].calls
@@ -277,7 +277,7 @@ def test_a_call_that_runs_is_ended_with_its_process_and_what_is_behind_it_is_mad
     assert made_by_mesh(calling, BOB) == [b"behind"]
 
 
-def test_a_node_that_has_not_heard_that_a_lease_is_to_end_is_told_again() -> None:
+def test_lease_cancel_is_resent_while_node_still_lists_it() -> None:
     calling = Leased()
     attempt = calling.lease(b"runs")
     calling.caller.cancel(list(calling.fed[attempt.task][0].calls))
@@ -285,7 +285,7 @@ def test_a_node_that_has_not_heard_that_a_lease_is_to_end_is_told_again() -> Non
     assert calling.pop(ANN, Cancel) == [Cancel((attempt,))]
 
 
-def test_when_the_client_leaves_all_that_leases_have_ends() -> None:
+def test_client_close_ends_all_leased_calls() -> None:
     calling = Leased()
     attempt = calling.lease(b"runs", b"behind")
     calls = [feed.calls[0] for feed in calling.fed[attempt.task]]
@@ -299,7 +299,7 @@ def test_when_the_client_leaves_all_that_leases_have_ends() -> None:
 # --- bounds ---
 
 
-def test_a_lease_counts_as_one_of_those_that_may_be_out() -> None:
+def test_lease_counts_towards_max_out() -> None:
     calling = Leased(max_out=1)
     attempt = calling.lease(b"a", b"b")
     calling.grant(ANN, 5, 1)
@@ -316,7 +316,7 @@ def test_a_lease_counts_as_one_of_those_that_may_be_out() -> None:
 # --- calls that are too large for a message ---
 
 
-def test_a_call_too_large_for_a_message_is_made_by_a_process_of_this_host() -> None:
+def test_oversized_call_runs_on_local_lease() -> None:
     calling = Leased(ANN, BOB)
     calling.grant(BOB, 1)
     attempt = calling.lease(LARGE)
@@ -324,7 +324,7 @@ def test_a_call_too_large_for_a_message_is_made_by_a_process_of_this_host() -> N
     assert calling.jobs(BOB) == []
 
 
-def test_without_a_node_of_this_host_it_fails_at_once() -> None:
+def test_oversized_call_fails_immediately_if_no_lease_can_run_it() -> None:
     calling = Leased(near=())
     calling.add(LARGE)
     assert "max_message_bytes" in calling.pop_ended()[0].reason
@@ -335,7 +335,7 @@ def test_without_a_node_of_this_host_it_fails_at_once() -> None:
 
 
 @pytest.mark.parametrize("end", ["waits", "runs", "no door"])
-def test_it_fails_when_the_last_node_of_this_host_is_gone(end: str) -> None:
+def test_oversized_call_fails_when_last_local_node_is_gone(end: str) -> None:
     calling = Leased(ANN, BOB)
     if end == "runs":
         calling.lease(LARGE)
@@ -353,7 +353,7 @@ def test_it_fails_when_the_last_node_of_this_host_is_gone(end: str) -> None:
     assert (calling.caller.is_idle, calling.caller.unserved) == (True, {})
 
 
-def test_queues_that_nobody_serves_are_named_as_the_program_knows_them() -> None:
+def test_unserved_queues_are_reported_by_user_facing_name() -> None:
     calling = Leased(ANN)
     calling.add(LARGE)
     calling.add(b"7", function=GPU)

@@ -61,7 +61,7 @@ def feed(made: Leases, number: int, count: int = 1, work_s: float = PACKET_S, no
     return Fed(made.send(number, calls, work_s, now), calls)
 
 
-def test_a_lease_is_fed_only_when_its_process_has_called() -> None:
+def test_lease_gets_calls_only_after_its_process_connects() -> None:
     made, _ = leases()
     made.request(1, NODE, "task")
     assert made.least_loaded(TASK, 0.0) is None
@@ -71,13 +71,13 @@ def test_a_lease_is_fed_only_when_its_process_has_called() -> None:
     assert made.least_loaded({"other": None}, 0.0) is None
 
 
-def test_nobody_calls_twice_or_unasked() -> None:
+def test_duplicate_or_unrequested_lease_connection_is_rejected() -> None:
     made, _ = leases(1)
     assert not made.opened(1, 1.0)
     assert not made.opened(2, 1.0)
 
 
-def test_the_one_with_the_least_to_do_is_fed_first() -> None:
+def test_least_loaded_lease_gets_calls_first() -> None:
     made, _ = leases(1, 2)
     feed(made, 1)
     assert made.least_loaded(TASK, 0.0) == (2, "task")
@@ -86,7 +86,7 @@ def test_the_one_with_the_least_to_do_is_fed_first() -> None:
     assert made.least_loaded(TASK, 0.0) == (1, "task")
 
 
-def test_short_calls_are_fed_further_ahead_than_long_ones() -> None:
+def test_short_calls_are_prefetched_further_than_long_ones() -> None:
     made, _ = leases(1)
     while made.least_loaded(TASK, 0.0):
         feed(made, 1, work_s=PACKET_S)
@@ -108,7 +108,7 @@ def test_packets_are_answered_in_order_each_once() -> None:
     assert made._leases[1].work_s == 0.0
 
 
-def test_what_has_not_begun_is_taken_back_and_the_rest_is_what_it_had_begun() -> None:
+def test_take_back_returns_unstarted_calls_and_end_returns_started_ones() -> None:
     made, process = leases(1)
     running, behind = feed(made, 1), feed(made, 1, count=3)
     process.unbegun[1] = [behind.packet]
@@ -141,7 +141,7 @@ def test_a_busy_lease_ends_when_its_time_is_over() -> None:
     assert made.expired(LEASE_S) == [1]
 
 
-def test_what_is_behind_a_call_that_turns_out_long_is_to_be_taken_back() -> None:
+def test_lease_with_calls_behind_long_call_is_reported_stuck() -> None:
     made, process = leases(1)
     feed(made, 1)
     behind = feed(made, 1)
@@ -155,7 +155,7 @@ def test_what_is_behind_a_call_that_turns_out_long_is_to_be_taken_back() -> None
     assert made.deadline() == LEASE_S, "nothing is due before it ends"
 
 
-def test_what_is_ahead_goes_to_who_has_nothing_to_do() -> None:
+def test_prefetched_calls_are_reclaimed_for_idle_lease() -> None:
     made, _ = leases(1, 2)
     feed(made, 1)
     feed(made, 1)
@@ -165,7 +165,7 @@ def test_what_is_ahead_goes_to_who_has_nothing_to_do() -> None:
     assert made.stuck(0.0, has_waiting=False) == []
 
 
-def test_a_lease_that_is_closed_is_fed_no_more_and_gives_back_what_it_has() -> None:
+def test_closed_lease_gets_no_calls_and_returns_unstarted_ones() -> None:
     made, _ = leases(1)
     feed(made, 1)
     feed(made, 1)
@@ -176,7 +176,7 @@ def test_a_lease_that_is_closed_is_fed_no_more_and_gives_back_what_it_has() -> N
     assert made.deadline() == math.inf, "what it has not given back, it has begun"
 
 
-def test_a_call_has_its_process_to_itself_if_all_that_was_begun_with_it_is_cancelled() -> None:
+def test_call_is_alone_in_process_once_rest_of_its_packet_is_cancelled() -> None:
     made, _ = leases(1)
     first, second = feed(made, 1, count=2).calls
     assert not made.has_only(1, first)
@@ -184,7 +184,7 @@ def test_a_call_has_its_process_to_itself_if_all_that_was_begun_with_it_is_cance
     assert made.has_only(1, first)
 
 
-def test_of_a_packet_in_which_a_call_turned_out_long_what_has_not_begun_is_for_others() -> None:
+def test_unstarted_calls_of_slow_packet_are_reclaimed() -> None:
     made, process = leases(1)
     fed = feed(made, 1, 5)
     assert made.deadline() == STALE_S
@@ -201,7 +201,7 @@ def test_of_a_packet_in_which_a_call_turned_out_long_what_has_not_begun_is_for_o
     assert made.answered(1, fed.packet, 1.0) == (fed.calls[:2], 0)
 
 
-def test_results_of_a_packet_are_told_while_a_call_of_it_turns_out_long() -> None:
+def test_finished_results_of_slow_packet_are_delivered_early() -> None:
     made, process = leases(1)
     fed = feed(made, 1, 5)
     made.recall_halted(STALE_S)
@@ -212,7 +212,7 @@ def test_results_of_a_packet_are_told_while_a_call_of_it_turns_out_long() -> Non
     assert made.answered(1, fed.packet, 1.0) == (fed.calls[:3], 2)
 
 
-def test_the_first_call_of_a_packet_is_left_to_it_though_it_was_not_seen_to_begin() -> None:
+def test_first_call_of_packet_is_never_reclaimed() -> None:
     made, _ = leases(1)
     fed = feed(made, 1, 2)
     made.recall_halted(STALE_S)
@@ -220,14 +220,14 @@ def test_the_first_call_of_a_packet_is_left_to_it_though_it_was_not_seen_to_begi
     assert made.ended(1) == [fed.calls[:1]]
 
 
-def test_a_packet_of_one_call_is_left_alone() -> None:
+def test_single_call_packet_is_not_halted() -> None:
     made, process = leases(1)
     feed(made, 1)
     assert made.recall_halted(1.0) == []
     assert process.halted == []
 
 
-def test_a_lease_that_is_over_is_relieved_too() -> None:
+def test_slow_packet_of_expired_lease_is_halted_too() -> None:
     made, process = leases(1)
     feed(made, 1, 5, now=LEASE_S)
     assert made.expired(LEASE_S) == [1]

@@ -32,7 +32,7 @@ def fold(spec: DagSpec, *entries: Entry) -> DagRun:
     return run
 
 
-def test_a_lost_value_is_made_again_and_who_needs_it_waits() -> None:
+def test_lost_value_is_recomputed_while_its_consumers_wait() -> None:
     run = fold(dag("a b c", "a>b a>c"), made(0), ended(1))
     assert tasks_to_recompute(run, 2, [large(0).blob]) == (0,)
     assert run.apply(ValuesLost((0,))) == Step(ready=(0,))
@@ -45,7 +45,7 @@ def test_a_lost_value_is_made_again_and_who_needs_it_waits() -> None:
     assert run.take_unneeded() == [large(0), large(0, 2, BOB)]
 
 
-def test_what_the_lost_value_was_made_of_is_made_again_if_it_is_gone_too() -> None:
+def test_lost_inputs_of_lost_value_are_recomputed_too() -> None:
     run = fold(dag("small a b c", "small>a a>b b>c"), ended(0), made(1), made(2))
     assert run.take_unneeded() == [large(1)]
     assert tasks_to_recompute(run, 3, [large(2).blob]) == (1, 2)
@@ -55,7 +55,7 @@ def test_what_the_lost_value_was_made_of_is_made_again_if_it_is_gone_too() -> No
     assert run.apply(made(2, 2)) == Step(ready=(3,))
 
 
-def test_a_value_that_is_in_the_store_is_not_made_again() -> None:
+def test_stored_value_is_not_recomputed() -> None:
     stored = Value(b"", "result/0", 100_000)
     run = fold(dag("a b c", "a>b b>c"), ended(0, value=stored), made(1))
     assert tasks_to_recompute(run, 2, [large(1).blob]) == (1,)
@@ -63,12 +63,12 @@ def test_a_value_that_is_in_the_store_is_not_made_again() -> None:
     assert tasks_to_recompute(run, 1, [stored.blob]) == ()
 
 
-def test_a_task_that_runs_already_is_not_started_again_when_its_input_is() -> None:
+def test_running_task_is_not_restarted_when_its_input_is_recomputed() -> None:
     run = fold(dag("a b c", "a>b a>c"), made(0), started(1), ValuesLost((0,)))
     assert run.apply(made(0, 2)) == Step(ready=(2,))
 
 
-def test_an_instance_is_made_again_from_its_row() -> None:
+def test_instance_is_recomputed_from_its_row() -> None:
     rows = (Value(b"x"), Value(b"y"))
     run = fold(dag("m c", "m>c", task("m", splits=())), ended(0, rows=rows), made(2), made(3))
     assert tasks_to_recompute(run, 1, [large(3).blob]) == (3,)
@@ -84,7 +84,7 @@ def test_instances_wait_for_a_parent_that_runs_again_while_they_are_split() -> N
     assert run.apply(made(0, 2)) == Step(ready=(2,))
 
 
-def test_what_was_needed_only_to_make_a_value_again_is_forgotten_with_it() -> None:
+def test_lineage_is_released_with_last_value_that_needs_it() -> None:
     count = 5000
     names = " ".join(f"t{each}" for each in range(count))
     chain = " ".join(f"t{each}>t{each + 1}" for each in range(count - 1))
@@ -96,7 +96,7 @@ def test_what_was_needed_only_to_make_a_value_again_is_forgotten_with_it() -> No
     assert len(run.take_unneeded()) == count - 1
 
 
-def test_a_run_that_fails_keeps_what_its_retry_needs_and_results() -> None:
+def test_failed_run_keeps_results_and_values_needed_for_retry() -> None:
     spec = dag("a b result used c d", "a>b a>c used>d")
     run = fold(spec, made(0), made(3), ended(5), ended(1), made(2), ended(4, State.FAILED))
     assert list(values_to_save(run)) == [large(0), large(2)]

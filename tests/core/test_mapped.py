@@ -34,7 +34,7 @@ def split(rows: tuple[Value, ...] = ROWS, **fields: Any) -> TaskEnded:
 # --- the fold ---
 
 
-def test_the_entry_with_the_rows_adds_an_instance_for_each_behind_all_tasks() -> None:
+def test_split_entry_appends_one_instance_per_row() -> None:
     run = fold(mapped(queue="gpu", retries=3), ended(LIST), split())
     assert [each.name for each in run.tasks[FIRST:]] == ["fit[0]", "fit[1]"]
     assert {(each.queue, each.payload, each.retries, each.splits) for each in run.tasks[FIRST:]} == {
@@ -45,12 +45,12 @@ def test_the_entry_with_the_rows_adds_an_instance_for_each_behind_all_tasks() ->
     assert (run.mapped_name(FIRST), run.mapped_name(FIT), list(run.instances(FIT))) == ("fit", "", [FIRST, SECOND])
 
 
-def test_to_split_may_be_done_twice_whatever_the_instances_may() -> None:
+def test_at_most_once_and_retries_apply_to_instances_not_to_split() -> None:
     run = fold(mapped(at_most_once=True, retries=2), ended(LIST), split())
     assert [(each.at_most_once, each.retries) for each in (run.tasks[FIT], run.tasks[FIRST])] == [(False, 0), (True, 2)]
 
 
-def test_what_follows_waits_for_all_instances_and_gets_their_results_in_order() -> None:
+def test_successor_waits_for_all_instances_and_gets_results_in_order() -> None:
     run = fold(mapped(), ended(LIST), split())
     assert run.apply(ended(SECOND)) == Step()
     assert run.apply(ended(FIRST)) == Step(ready=(SUM,))
@@ -61,13 +61,13 @@ def test_what_follows_waits_for_all_instances_and_gets_their_results_in_order() 
     )
 
 
-def test_of_an_empty_list_the_value_is_there_at_once() -> None:
+def test_map_over_empty_list_completes_immediately() -> None:
     run = fold(mapped(), ended(LIST))
     assert run.apply(split(())) == Step(ready=(SUM,))
     assert run.inputs(SUM) == (Input("fit", None, Value(b"[]")),)
 
 
-def test_an_instance_gets_its_row_and_what_is_the_same_for_all_but_not_the_list() -> None:
+def test_instance_gets_its_row_and_shared_inputs_but_not_the_list() -> None:
     run = fold(mapped("list>fit model>fit fit>sum"), ended(LIST), ended(MODEL), split())
     assert run.inputs(SECOND) == (Input("fit", None, Value(b"row 1")), Input("model", None, Value(b"1")))
     assert run.has_parents(FIRST)
@@ -86,7 +86,7 @@ def test_values_are_kept_as_long_as_an_instance_may_need_them() -> None:
     assert {run.ends[each].value for each in (FIT, FIRST, SECOND)} == {Value()}
 
 
-def test_of_a_large_run_nothing_is_remembered_that_nobody_needs() -> None:
+def test_large_run_releases_unneeded_results() -> None:
     run = DagRun(mapped(), keeps_ends=False)
     for entry in (ended(LIST), split(), ended(FIRST), ended(SECOND), ended(SUM), ended(MODEL)):
         run.apply(entry)
@@ -95,12 +95,12 @@ def test_of_a_large_run_nothing_is_remembered_that_nobody_needs() -> None:
 
 
 @pytest.mark.parametrize(("chosen", "state"), [(("sum",), State.WAITING), ((), State.SKIPPED)])
-def test_each_instance_lets_what_follows_run_or_not(chosen: tuple[str, ...], state: State) -> None:
+def test_successor_of_map_runs_if_any_instance_selects_it(chosen: tuple[str, ...], state: State) -> None:
     run = fold(mapped(), ended(LIST), split(), ended(FIRST, limit=()), ended(SECOND, limit=chosen))
     assert run.states[SUM] is state
 
 
-def test_a_limit_of_an_instance_is_about_the_successors_of_the_mapped_task() -> None:
+def test_instance_limit_refers_to_successors_of_mapped_task() -> None:
     run = fold(mapped(), ended(LIST), split())
     assert run.apply(ended(FIRST, limit=("sum", "plot"))).unknown_limits == ("plot",)
 
@@ -111,7 +111,7 @@ def test_a_mapped_task_that_is_skipped_has_no_instances_and_no_value() -> None:
     assert [each.task for each in run.inputs(SUM)] == ["model"]
 
 
-def test_an_instance_that_fails_ends_the_run_and_those_that_have_not_started() -> None:
+def test_failed_instance_fails_run_and_stops_unstarted_tasks() -> None:
     run = fold(mapped(), ended(MODEL), ended(LIST), split(), started(FIRST))
     step = run.apply(ended(FIRST, State.FAILED, reason="broken"))
     assert [(each.task, each.state) for each in step.ended] == [(SUM, State.STOPPED), (SECOND, State.STOPPED)]
@@ -156,7 +156,7 @@ def test_instances_are_not_handed_out_before_the_log_has_them() -> None:
     assert given.write().entries == [TasksQueued((FIRST, SECOND))]
 
 
-def test_the_job_of_an_instance_names_the_task_whose_code_it_is() -> None:
+def test_instance_job_refers_to_code_of_its_mapped_task() -> None:
     given = driven()
     given.hand_out(FIT)
     given.report(reported())
@@ -167,7 +167,7 @@ def test_the_job_of_an_instance_names_the_task_whose_code_it_is() -> None:
     assert job.inputs == (Input("fit", None, ROWS[0]),)
 
 
-def test_an_instance_that_may_run_at_most_once_is_logged_before_it_leaves() -> None:
+def test_at_most_once_instance_is_logged_before_dispatch() -> None:
     given = driven(at_most_once=True)
     assert given.hand_out(FIT) == [attempt(FIT)], "to split may be done twice"
     given.report(reported())
@@ -178,7 +178,7 @@ def test_an_instance_that_may_run_at_most_once_is_logged_before_it_leaves() -> N
     assert isinstance(work.message, Work)
 
 
-def test_a_run_that_is_to_stop_gets_no_instances() -> None:
+def test_stopping_run_creates_no_instances() -> None:
     given = driven()
     given.hand_out(FIT)
     given.owner.ask_stop(Stop.STOP, "enough")
@@ -197,7 +197,7 @@ def test_rows_of_a_task_that_is_not_mapped_are_dropped() -> None:
     assert given.fold.total_count == 1
 
 
-def test_who_takes_over_after_the_split_goes_on_with_the_same_instances() -> None:
+def test_takeover_after_split_continues_with_same_instances() -> None:
     log: list[Entry] = [ended(MODEL), ended(LIST), split(), ended(FIRST), started(SECOND)]
     given = DrivenDag(mapped(), *log, epoch=2)
     given.begin(is_takeover=True)
@@ -209,7 +209,7 @@ def test_who_takes_over_after_the_split_goes_on_with_the_same_instances() -> Non
     assert given.queued() == [SUM]
 
 
-def test_who_takes_over_before_the_split_was_logged_cancels_what_it_does_not_know() -> None:
+def test_takeover_before_logged_split_does_not_adopt_unknown_instances() -> None:
     given = DrivenDag(mapped(), ended(MODEL), ended(LIST), epoch=2)
     given.begin(is_takeover=True)
     given.owner.on_holding(ANN, [attempt(FIRST)], 0.0)
@@ -223,7 +223,7 @@ def test_a_run_that_is_stopped_after_the_split_ends_its_instances() -> None:
     assert run.is_done
 
 
-def test_rows_count_with_what_is_put_into_one_append() -> None:
+def test_rows_count_towards_append_size_limit() -> None:
     given = driven()
     given.hand_out(FIT)
     big = tuple(Value(b"x" * 1024 * 1024) for _ in range(5))

@@ -53,7 +53,7 @@ def test_joining_contacts_every_address_but_the_own_one() -> None:
     assert contacted(me.join(["sim://ann", me.me.address, "sim://bob"], 1.0)) == ["sim://ann", "sim://bob"]
 
 
-def test_a_seed_is_contacted_again_and_again_less_and_less_often_until_it_is_a_member() -> None:
+def test_seed_is_retried_with_backoff_until_it_is_a_member() -> None:
     me = machine(join_retry_s=1.0, join_retry_max_s=5.0)
     me.join(["sim://ann"], 0.0)
     tried_at = [at for at in range(1, 30) if contacted(me.flush(float(at)))]
@@ -70,7 +70,7 @@ def test_a_seed_that_dies_is_contacted_again() -> None:
     assert contacted(me.flush(6.0)) == ["sim://ann"]
 
 
-def test_one_sync_makes_joiner_and_seed_know_all_that_both_know() -> None:
+def test_one_sync_merges_views_of_joiner_and_seed() -> None:
     joiner, seed = machine(DAN, me=ANN), machine(CAT, me=BOB)
     converse(joiner, seed, effects=[(joiner, joiner.join(["sim://bob"], 1.0))], now=1.0)
     assert sorted(joiner.members) == sorted(seed.members) == [ANN, BOB, CAT, DAN]
@@ -81,7 +81,7 @@ def test_equal_views_are_compared_and_not_sent() -> None:
     assert bob.handle(ANN, opening(ann), 1.0) == []
 
 
-def test_only_what_may_differ_is_sent_in_messages_of_bounded_size() -> None:
+def test_sync_sends_only_differing_parts_in_bounded_messages() -> None:
     peers = [NodeId(f"n{number}") for number in range(100)]
     seed = machine(*peers, me=BOB, max_sync_members=30)
     answers = [
@@ -94,7 +94,7 @@ def test_only_what_may_differ_is_sent_in_messages_of_bounded_size() -> None:
     assert all(answer.step == 2 for answer in answers)
 
 
-def test_whoever_knows_less_is_answered_so_that_it_can_be_told() -> None:
+def test_peer_with_smaller_view_learns_missing_members_by_sync() -> None:
     """Here ANN knows CAT, and BOB has nobody in that part of the view."""
     ann, bob = machine(BOB, CAT, me=ANN), machine(ANN, me=BOB)
     converse(ann, bob, effects=[(ann, [Send(BOB, opening(ann))])], now=1.0)
@@ -109,18 +109,18 @@ def test_a_sync_ends_after_three_messages_even_between_views_that_cannot_agree()
     converse(ann, bob, effects=[(ann, [Send(BOB, opening(ann))])], now=1.0)
 
 
-def test_a_sync_step_nobody_knows_is_not_answered() -> None:
+def test_unknown_sync_step_is_ignored() -> None:
     assert machine(ANN).handle(ANN, Sync(9, (), (0,) * DIGEST_PARTS), 1.0) == []
 
 
-def test_views_are_compared_with_a_random_member_now_and_then() -> None:
+def test_views_are_synced_periodically_with_random_member() -> None:
     me = machine(ANN, BOB, sync_interval_s=10.0)
     asked = [to for _, effects in live(me, range(1, 101), ANN, BOB) for to, _ in sent(effects, Sync)]
     assert len(asked) in (10, 11)
     assert set(asked) == {ANN, BOB}
 
 
-def test_a_dead_member_is_contacted_now_and_then_and_one_that_left_is_not() -> None:
+def test_dead_member_is_contacted_periodically_but_departed_member_is_not() -> None:
     me = machine(ANN, BOB, CAT, revive_interval_s=10.0)
     me.handle(ANN, gossip(dead(BOB), left(CAT)), 1.0)
     addresses = [address for _, effects in live(me, range(1, 101), ANN) for address in contacted(effects)]
@@ -128,7 +128,7 @@ def test_a_dead_member_is_contacted_now_and_then_and_one_that_left_is_not() -> N
     assert 8 <= len(addresses) <= 11
 
 
-def test_the_dead_of_late_are_not_contacted_each_time_that_a_list_names_them() -> None:
+def test_contact_skips_addresses_of_live_and_recently_dead_members() -> None:
     """A node that was killed stays in the list of the store for a while; each contact is a connection to nobody."""
     me = machine(ANN, BOB)
     me.handle(ANN, gossip(dead(BOB)), 1.0)
@@ -142,7 +142,7 @@ def test_tombstones_are_forgotten() -> None:
     assert list(me.members) == [ANN, ME]
 
 
-def test_a_stranger_that_probes_is_answered_and_asked_who_it_is() -> None:
+def test_probe_from_non_member_is_acked_and_starts_sync() -> None:
     me = machine(ANN)
     effects = me.handle(BOB, Probe(5), 1.0)
     assert sent(effects, ProbeAck) == [(BOB, ProbeAck(5))]
@@ -150,7 +150,7 @@ def test_a_stranger_that_probes_is_answered_and_asked_who_it_is() -> None:
     assert BOB not in me.members
 
 
-def test_what_a_client_sends_otherwise_leaves_no_trace() -> None:
+def test_traffic_from_client_adds_no_member() -> None:
     me = machine(ANN)
     me.note_contact(BOB, 1.0)
     assert list(me.members) == [ANN, ME]
@@ -159,7 +159,7 @@ def test_what_a_client_sends_otherwise_leaves_no_trace() -> None:
 # --- probes for others ---
 
 
-def test_a_probe_for_another_brings_it_an_ack() -> None:
+def test_indirect_probe_relays_ack_to_requester() -> None:
     me = machine(ANN, BOB)
     [(to, probe)] = sent(me.handle(ANN, ProbeRequest(70, BOB, 1.0), 1.0), Probe)
     assert to == BOB
@@ -167,14 +167,14 @@ def test_a_probe_for_another_brings_it_an_ack() -> None:
     assert sent(me.flush(3.0), ProbeNack) == []
 
 
-def test_a_target_that_says_anything_at_all_is_as_good_as_an_ack() -> None:
+def test_any_message_from_indirect_probe_target_counts_as_ack() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, ProbeRequest(70, BOB, 1.0), 1.0)
     me.note_contact(BOB, 1.5)
     assert (ANN, ProbeAck(70)) in sent(me.flush(1.8), ProbeAck)
 
 
-def test_a_probe_for_another_that_is_pointless_is_answered_at_once() -> None:
+def test_probe_request_for_unknown_target_self_or_over_limit_is_answered_immediately() -> None:
     me = machine(ANN, BOB, max_pending_probes=1)
     assert me.handle(ANN, ProbeRequest(70, CAT, 1.0), 1.0) == [Send(ANN, ProbeNack(70))], "unknown"
     assert me.handle(ANN, ProbeRequest(71, ME, 1.0), 1.0) == [Send(ANN, ProbeAck(71))], "it is me"
@@ -182,7 +182,7 @@ def test_a_probe_for_another_that_is_pointless_is_answered_at_once() -> None:
     assert me.handle(ANN, ProbeRequest(73, BOB, 1.0), 1.0) == [Send(ANN, ProbeNack(73))], "too many"
 
 
-def test_an_asker_that_is_very_patient_does_not_keep_a_probe_for_ever() -> None:
+def test_indirect_probe_timeout_is_clamped() -> None:
     me = machine(ANN, BOB)
     me.handle(ANN, ProbeRequest(70, BOB, 1e300), 1.0)
     me.handle(ANN, ProbeRequest(71, BOB, -5.0), 1.0)
@@ -201,7 +201,7 @@ def hinted(*known: NodeId, now: float = 0.01) -> Membership:
     return me
 
 
-def test_a_broken_connection_has_its_peer_probed_at_once_directly_and_through_others() -> None:
+def test_disconnect_triggers_immediate_direct_and_indirect_probe() -> None:
     me = machine(ANN, BOB, CAT)
     effects = me.disconnected(BOB, 0.01)
     [(target, probe)] = sent(effects, Probe)
@@ -213,20 +213,20 @@ def test_a_broken_connection_has_its_peer_probed_at_once_directly_and_through_ot
 
 
 @pytest.mark.parametrize("answering", [BOB, ANN])
-def test_a_peer_that_answers_a_probe_on_a_hint_is_not_suspected(answering: NodeId) -> None:
+def test_peer_that_acks_probe_after_disconnect_is_not_suspected(answering: NodeId) -> None:
     me = hinted(ANN, BOB)
     assert me.handle(answering, ProbeAck(1), 0.1) == []
     assert events(me.flush(0.17)) == []
 
 
-def test_what_was_under_way_when_the_connection_broke_is_no_answer() -> None:
+def test_message_in_flight_at_disconnect_does_not_count_as_ack() -> None:
     me = hinted(ANN, BOB)
     me.note_contact(BOB, 0.05)
     assert events(me.flush(0.17)) == [MemberSuspected(member(BOB, status=Status.SUSPECT))]
 
 
 @pytest.mark.parametrize("is_answered", [True, False])
-def test_an_earlier_probe_says_nothing_about_a_connection_that_broke_since(is_answered: bool) -> None:
+def test_ack_of_probe_before_disconnect_does_not_clear_peer(is_answered: bool) -> None:
     """Neither if the answer to it is read late, nor if anything else is."""
     me = machine(BOB)
     probed_at, _, probe = next_probe(me)
@@ -239,7 +239,7 @@ def test_an_earlier_probe_says_nothing_about_a_connection_that_broke_since(is_an
     assert status_of(me, BOB) is Status.DEAD
 
 
-def test_a_peer_whose_connections_broke_here_and_at_another_dies_soon() -> None:
+def test_peer_disconnected_from_two_nodes_is_declared_dead_quickly() -> None:
     me = hinted(ANN, BOB, CAT)
     me.handle(ANN, ProbeNack(1, is_cut_off=True), 0.1)
     effects = me.flush(0.16)
@@ -249,7 +249,7 @@ def test_a_peer_whose_connections_broke_here_and_at_another_dies_soon() -> None:
     assert events(me.flush(0.42)) == [MemberDied(member(BOB, status=Status.DEAD))]
 
 
-def test_a_peer_whose_connection_broke_only_here_gets_the_time_of_any_suspect() -> None:
+def test_peer_disconnected_from_one_node_gets_full_suspicion_timeout() -> None:
     me = hinted(ANN, BOB, CAT)
     me.handle(ANN, ProbeNack(1), 0.1)
     me.handle(CAT, ProbeNack(1), 0.1)
@@ -258,7 +258,7 @@ def test_a_peer_whose_connection_broke_only_here_gets_the_time_of_any_suspect() 
     assert events(me.flush(12.2)) == [MemberDied(member(BOB, status=Status.DEAD))]
 
 
-def test_where_nobody_else_is_left_the_own_broken_connection_is_enough() -> None:
+def test_own_disconnect_suffices_for_quick_death_when_no_witness_is_left() -> None:
     me = machine(ANN, BOB)
     me.disconnected(ANN, 0.01)
     me.disconnected(BOB, 0.01)
@@ -267,7 +267,7 @@ def test_where_nobody_else_is_left_the_own_broken_connection_is_enough() -> None
     assert [each.id for each in me.alive()] == [ME]
 
 
-def test_a_peer_whose_last_witness_dies_a_little_later_does_not_wait_for_it() -> None:
+def test_suspicion_is_shortened_when_last_witness_dies_too() -> None:
     """Both processes are killed, the second just after it was counted on to confirm the first. Alone that would take
     12 s."""
     me = hinted(ANN, BOB)
@@ -278,13 +278,13 @@ def test_a_peer_whose_last_witness_dies_a_little_later_does_not_wait_for_it() ->
     assert [each.id for each in me.alive()] == [ME]
 
 
-def test_a_nack_says_that_the_connection_of_the_helper_broke_as_well() -> None:
+def test_nack_reports_that_helper_is_disconnected_too() -> None:
     me = hinted(ANN, BOB)
     me.handle(ANN, ProbeRequest(70, BOB, 0.1), 0.02)
     assert (ANN, ProbeNack(70, is_cut_off=True)) in sent(me.flush(0.11), ProbeNack)
 
 
-def test_hints_that_tell_nothing_are_ignored() -> None:
+def test_disconnect_of_dead_unknown_or_already_probed_peer_is_ignored() -> None:
     me = hinted(ANN, BOB, CAT)
     me.handle(ANN, gossip(dead(CAT)), 0.02)
     assert me.disconnected(BOB, 0.03) == [], "being looked into"
@@ -294,7 +294,7 @@ def test_hints_that_tell_nothing_are_ignored() -> None:
     assert machine(ANN, BOB, max_pending_probes=1).disconnected(BOB, 0.0) != []
 
 
-def test_hints_have_a_bound() -> None:
+def test_disconnect_probes_are_limited_by_max_pending_probes() -> None:
     me = machine(ANN, BOB, max_pending_probes=1)
     me.disconnected(ANN, 0.01)
     assert me.disconnected(BOB, 0.01) == []
@@ -310,7 +310,7 @@ def test_an_early_tick_does_nothing() -> None:
     assert me.flush(0.0) == []
 
 
-def test_a_node_that_is_alone_has_nothing_to_do_until_somebody_comes() -> None:
+def test_lone_node_has_no_deadline_until_a_peer_joins() -> None:
     me = machine()
     me.update_self(0.0, slots=5)
     assert me.deadline() == math.inf
@@ -321,7 +321,7 @@ def test_a_node_that_is_alone_has_nothing_to_do_until_somebody_comes() -> None:
     assert to == ANN
 
 
-def test_a_late_tick_asks_others_before_it_accuses() -> None:
+def test_late_tick_probes_indirectly_before_suspecting() -> None:
     """The answer may be among what has not been read yet."""
     me = machine(ANN, BOB)
     at, target, _ = next_probe(me)
@@ -330,7 +330,7 @@ def test_a_late_tick_asks_others_before_it_accuses() -> None:
     assert status_of(me, target) is Status.ALIVE
 
 
-def test_time_in_which_this_node_did_not_run_does_not_count_against_others() -> None:
+def test_local_stall_does_not_count_towards_suspicion_timeout() -> None:
     me = machine(ANN, BOB, CAT)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 1.0)
     me.loop_was_late(1000.0, 1010.0)
@@ -345,7 +345,7 @@ def test_time_in_which_this_node_did_not_run_does_not_count_against_others() -> 
 @pytest.mark.parametrize("is_told_first", [True, False])
 @pytest.mark.parametrize("last_words", [gossip(), gossip(suspect(BOB, ANN))], ids=["nothing new", "an accusation"])
 @pytest.mark.parametrize("is_cut_off", [True, False])
-def test_who_died_while_this_node_stood_still_is_found_as_quickly_as_ever(
+def test_death_during_local_stall_is_detected_promptly(
     is_told_first: bool, last_words: Gossip, is_cut_off: bool
 ) -> None:
     """Its last words lay in the socket, and are read before or after the node knows how late it is."""
@@ -368,7 +368,7 @@ def test_who_died_while_this_node_stood_still_is_found_as_quickly_as_ever(
     assert now < woke + 60.0
 
 
-def test_a_little_lateness_is_normal() -> None:
+def test_loop_lateness_below_threshold_is_ignored() -> None:
     me = machine(ANN, BOB)
     before = me.deadline()
     me.loop_was_late(SETTINGS.late_s * 0.99, 1.0)
@@ -385,7 +385,7 @@ def test_without_lifeguard_lateness_changes_nothing() -> None:
 
 
 @given(st.lists(st.tuples(st.floats(0.1, 1e6), st.floats(0.0, 3.0)), max_size=20))
-def test_a_tick_at_the_deadline_always_finds_something_to_do(lateness: list[tuple[float, float]]) -> None:
+def test_tick_at_deadline_always_advances_deadline(lateness: list[tuple[float, float]]) -> None:
     """Rounding must not make the shell spin on a deadline that never passes."""
     me = machine(ANN, BOB)
     me.join(["tcp://10.0.0.9:40000"], 0.0)  # so that there is something to do when both are dead and forgotten
@@ -401,7 +401,7 @@ def test_a_tick_at_the_deadline_always_finds_something_to_do(lateness: list[tupl
 # --- nodes of another mesh ---
 
 
-def test_a_node_that_names_another_mesh_is_refused_and_told_of_once() -> None:
+def test_node_of_another_mesh_is_refused_and_reported_once() -> None:
     """Two names are two meshes, though they may have one key."""
     stranger = replace(member(ANN), mesh="other")
     me = Membership(replace(member(ME), mesh="lab"), SETTINGS, random.Random(1))
@@ -415,7 +415,7 @@ def test_a_node_that_names_another_mesh_is_refused_and_told_of_once() -> None:
 # --- what this node says of itself ---
 
 
-def test_a_change_is_spread_at_a_higher_incarnation() -> None:
+def test_own_record_change_is_gossiped_with_higher_incarnation() -> None:
     me = machine(ANN)
     effects = me.update_self(1.0, queues=("gpu",), is_draining=True)
     changed = member(ME, incarnation=1, queues=("gpu",), is_draining=True)
@@ -423,7 +423,7 @@ def test_a_change_is_spread_at_a_higher_incarnation() -> None:
     assert sent(effects, Gossip) == [(ANN, gossip(changed))]
 
 
-def test_a_record_that_peers_would_not_accept_is_refused_here() -> None:
+def test_oversized_own_record_raises() -> None:
     with pytest.raises(UsageError, match=r"record are 5.* expected at most 4096; serve fewer queues"):
         Membership(member(ME, name="x" * 5000), SETTINGS, random.Random(1))
     me = machine()
@@ -432,7 +432,7 @@ def test_a_record_that_peers_would_not_accept_is_refused_here() -> None:
     assert me.me == member(ME)
 
 
-def test_leaving_tells_several_peers_at_once_and_then_nothing_more() -> None:
+def test_leave_notifies_several_peers_and_then_sends_nothing() -> None:
     me = machine(ANN, BOB, CAT, DAN, leave_fanout=3)
     effects = me.leave(1.0)
     assert len({to for to, _ in sent(effects, Gossip)}) == len(effects) == 3

@@ -50,7 +50,7 @@ steps = st.lists(st.tuples(nodes, messages, st.floats(0.0, 20.0), st.booleans())
 
 
 @given(steps)
-def test_nothing_that_peers_send_can_break_a_node(steps: list[tuple[NodeId, MembershipMessage, float, bool]]) -> None:
+def test_random_messages_keep_membership_valid(steps: list[tuple[NodeId, MembershipMessage, float, bool]]) -> None:
     me = machine(ANN, BOB, max_members=5, max_pending_probes=3)
     now = 0.0
     for sender, message, pause_s, is_broken in steps:

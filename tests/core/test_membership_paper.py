@@ -83,7 +83,7 @@ def test_swim_3_1_one_member_is_probed_per_period_and_an_ack_in_time_ends_it() -
     assert {member.status for member in me.members.values()} == {Status.ALIVE}
 
 
-def test_a_member_that_has_just_spoken_is_not_pinged() -> None:
+def test_recently_heard_member_is_not_pinged() -> None:
     """Ours: it would say no more than what it has said."""
     me = machine(ANN)
     at, _, _ = next_probe(me)
@@ -145,7 +145,7 @@ def test_swim_4_1_news_ride_on_pings_acks_and_requests() -> None:
     assert {request.news for _, request in sent(me.flush(at + 0.4), ProbeRequest)} == {reported}
 
 
-def test_swim_4_1_news_that_were_sent_less_often_go_first_and_each_a_number_of_times_that_grows_with_log_n() -> None:
+def test_swim_4_1_least_sent_updates_go_first_and_transmit_limit_grows_with_log_n() -> None:
     """An element is piggybacked at most lambda log n times, and the younger ones are preferred."""
     assert transmit_limit(4.0, 9) == 8
     assert transmit_limit(4.0, 99) == 12
@@ -243,7 +243,7 @@ def test_lha_probe_interval_and_timeout_grow_with_the_local_health_multiplier() 
     assert health(me) == SETTINGS.max_health_score
 
 
-def test_lha_probe_a_helper_says_that_it_got_no_answer_before_the_asker_gives_up() -> None:
+def test_lha_probe_helper_sends_nack_before_requester_times_out() -> None:
     """The nack is sent at 80 % of the timeout."""
     me = machine(ANN, BOB)
     me.handle(ANN, ProbeRequest(7, BOB, 0.5), 0.0)
@@ -251,7 +251,7 @@ def test_lha_probe_a_helper_says_that_it_got_no_answer_before_the_asker_gives_up
     assert sent(me.flush(0.4), ProbeNack) == [(ANN, ProbeNack(7))]
 
 
-def test_lha_probe_score_rises_when_helpers_are_silent_too_and_falls_with_each_answered_probe() -> None:
+def test_lha_probe_score_rises_on_missed_nacks_and_falls_on_acks() -> None:
     """A missed nack speaks against ourselves. (We add one per failed probe, however many nacks are missing: it loses
     nothing against slow nodes, and a node on one side of a partition finds the other side dead sooner.)"""
     me = machine(ANN, BOB, CAT, DAN)
@@ -263,20 +263,20 @@ def test_lha_probe_score_rises_when_helpers_are_silent_too_and_falls_with_each_a
     assert health(me) == 0
 
 
-def test_lha_probe_without_anyone_to_ask_a_failed_probe_counts() -> None:
+def test_lha_probe_failed_probe_without_helpers_raises_score() -> None:
     me = machine(ANN)
     fail_probe(me, *next_probe(me))
     assert health(me) == 1
 
 
-def test_lha_probe_having_to_refute_and_running_late_speak_against_ourselves() -> None:
+def test_lha_probe_refutation_and_late_loop_raise_score() -> None:
     me = machine(ANN)
     me.handle(ANN, gossip(suspect(ME, ANN)), 0.0)
     me.loop_was_late(1.0, 1.0)
     assert health(me) == 2
 
 
-def test_lha_probe_without_lifeguard_the_score_stays_at_its_best() -> None:
+def test_lha_probe_score_stays_zero_without_lifeguard() -> None:
     me = machine(ANN, has_lifeguard=False)
     fail_probe(me, *next_probe(me))
     me.handle(ANN, gossip(suspect(ME, ANN)), 0.0)
@@ -311,7 +311,7 @@ def test_lha_suspicion_the_first_k_confirmations_are_passed_on() -> None:
 # --- Lifeguard: buddy system ---
 
 
-def test_buddy_a_suspect_is_told_by_the_very_ping_that_asks_whether_it_lives() -> None:
+def test_buddy_ping_to_suspect_carries_its_suspicion() -> None:
     """First of all news, and even when the news was spread often enough."""
     me = machine(BOB, ANN, CAT)
     me.handle(ANN, gossip(suspect(BOB, ANN)), 0.0)
@@ -324,7 +324,7 @@ def test_buddy_a_suspect_is_told_by_the_very_ping_that_asks_whether_it_lives() -
         assert (reported in probe.news.verdicts) is (target == BOB)
 
 
-def test_buddy_the_accuser_tells_the_accused_at_once() -> None:
+def test_buddy_accuser_notifies_suspect_immediately() -> None:
     me = machine(ANN, BOB, CAT)
     at, target, _ = next_probe(me)
     me.flush(at + 0.4)

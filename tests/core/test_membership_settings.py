@@ -20,12 +20,12 @@ from meshflow.errors import UsageError
         ({"suspicion_max_mult": 0.5}, "suspicion_max_mult is 0.5; expected 1 or more"),
     ],
 )
-def test_a_value_that_makes_no_sense_is_refused_with_what_was_expected(wrong: dict[str, float], message: str) -> None:
+def test_invalid_setting_raises_with_expected_value(wrong: dict[str, float], message: str) -> None:
     with pytest.raises(UsageError, match=message):
         MembershipSettings(**wrong)  # type: ignore[arg-type]
 
 
-def test_counts_of_nothing_are_allowed_where_they_make_sense() -> None:
+def test_zero_is_allowed_for_optional_counts() -> None:
     MembershipSettings(indirect_count=0, confirmations=0, max_health_score=0, max_tombstones=0, leave_fanout=0)
 
 
@@ -40,7 +40,7 @@ def test_a_slow_node_of_another_host_has_five_probe_intervals_to_refute(name: st
     assert preset.has_lifeguard
 
 
-def test_one_of_the_same_host_is_probed_less_often_and_has_no_less_time() -> None:
+def test_local_preset_has_no_shorter_suspicion_timeout_than_lan() -> None:
     local, lan = PRESETS["local"], PRESETS["lan"]
     assert local.suspicion_mult * local.probe_interval_s >= lan.suspicion_mult * lan.probe_interval_s
     assert local.has_lifeguard

@@ -60,7 +60,7 @@ def gone(of: Member, status: Status) -> Gossip:
 # --- a run on a mesh of one ---
 
 
-def test_a_node_alone_finds_drives_and_runs_a_workflow_by_itself() -> None:
+def test_single_node_claims_and_completes_a_workflow() -> None:
     noding = Noding()
     noding.submit()
     noding.settle()
@@ -75,7 +75,7 @@ def test_a_node_alone_finds_drives_and_runs_a_workflow_by_itself() -> None:
     assert noding.sent == []
 
 
-def test_what_a_task_prints_is_kept_and_what_it_asks_is_answered() -> None:
+def test_task_output_is_stored_and_task_signal_is_answered() -> None:
     noding = driving()
     noding.node.reported(Output(attempt(0), CHUNK), 0.1)
     noding.node.task_signal(attempt(0), 7, "is_dag_stopped", {"dag_name": "d:1"}, None, 0.1)
@@ -103,7 +103,7 @@ def test_a_node_joins_through_its_seeds() -> None:
     assert (sync.address, type(sync.message)) == ("sim://seed", Sync)
 
 
-def test_a_new_member_is_offered_what_waits() -> None:
+def test_new_member_is_offered_queued_jobs() -> None:
     noding = Noding(queues=("workflow", "dag"))
     noding.submit()
     noding.settle()
@@ -112,7 +112,7 @@ def test_a_new_member_is_offered_what_waits() -> None:
     assert Offer({"task": 1}) in noding.pop_sent(ANN)
 
 
-def test_a_member_that_changes_what_it_serves_is_offered_that() -> None:
+def test_member_that_adds_a_queue_is_offered_its_jobs() -> None:
     noding = Noding(member(ANN, queues=()), queues=("workflow", "dag"))
     noding.submit()
     noding.settle()
@@ -133,14 +133,14 @@ def handed_to_ann() -> Noding:
     return noding
 
 
-def test_what_a_member_had_that_has_left_is_queued_again() -> None:
+def test_jobs_of_departed_member_are_requeued() -> None:
     noding = handed_to_ann()
     noding.handle(ANN, gone(member(ANN), Status.LEFT), 1.0)
     assert MemberLeft in [type(event) for event in noding.events]
     assert noding.node.status.waiting == {"task": 1}
 
 
-def test_what_a_member_had_that_does_not_answer_any_more_is_queued_again() -> None:
+def test_jobs_of_unresponsive_member_are_requeued() -> None:
     noding = handed_to_ann()
     for tenth in range(2, 300):
         noding.do(noding.node.flush(tenth / 10))
@@ -158,7 +158,7 @@ def test_a_broken_connection_makes_the_peer_be_probed() -> None:
 # --- the store's list of nodes ---
 
 
-def test_a_node_registers_now_and_then_but_not_before_the_last_time_was_answered() -> None:
+def test_node_registers_periodically_with_one_request_in_flight() -> None:
     noding = Noding()
 
     def registered(now: float) -> list[RegisterNode]:
@@ -201,7 +201,7 @@ def test_nodes_that_are_gone_keep_the_names_that_the_store_has_of_them() -> None
     assert [effect for effect in noding.others if isinstance(effect, SendTo)] == []
 
 
-def test_only_a_few_nodes_look_through_the_stores_list() -> None:
+def test_only_a_few_nodes_read_node_list_from_store() -> None:
     listing = []
     for others in ("ab", "abc"):
         noding = Noding(*(member(NodeId(name)) for name in others))
@@ -215,7 +215,7 @@ def test_only_a_few_nodes_look_through_the_stores_list() -> None:
 # --- who hears what ---
 
 
-def test_reports_bring_credit_and_are_shown_to_who_watches() -> None:
+def test_reports_are_acknowledged_and_forwarded_to_watchers_once() -> None:
     noding = driving()
     noding.handle(ANN, Watch(WF, 60.0))
     noding.handle(ANN, Reports(RUN, 1, 1, (Output(attempt(0), CHUNK),), 3, 0), 0.1)
@@ -241,7 +241,7 @@ def test_jobs_are_run_and_results_delivered_until_they_are_acknowledged() -> Non
     assert noding.node._worker.is_idle()
 
 
-def test_offers_of_strangers_are_not_taken_up() -> None:
+def test_offers_from_non_members_are_ignored() -> None:
     noding = Noding(member(ANN))
     for sender in (CLIENT, NodeId("stranger")):
         noding.handle(sender, Offer({"task": 1}))
@@ -251,7 +251,7 @@ def test_offers_of_strangers_are_not_taken_up() -> None:
     assert not any(isinstance(message, Demand) for message in noding.pop_sent(ANN))
 
 
-def test_an_owner_may_cancel_and_stop_what_runs_here() -> None:
+def test_owner_can_cancel_and_stop_attempts_on_worker() -> None:
     noding = Noding(member(ANN))
     of = attempt(0, run=RunId("other/d:1"))
     noding.handle(ANN, Work((job(of),), {"digest": b"code"}, 0))
@@ -260,7 +260,7 @@ def test_an_owner_may_cancel_and_stop_what_runs_here() -> None:
     assert Holding((of,), 0, 0, of.run) in [effect.message for effect in noding.node.handle(BOB, Owned(of.run, 9), 0.1)]  # type: ignore[union-attr]
 
 
-def test_what_a_node_holds_is_judged() -> None:
+def test_holding_message_cancels_stale_attempts_and_flags_foreign_runs() -> None:
     noding = driving()
     stale = attempt(0, 7)
     noding.handle(ANN, Holding((stale, attempt(0, run=RunId("other/d:1"))), 0, 0))
@@ -270,21 +270,21 @@ def test_what_a_node_holds_is_judged() -> None:
     assert RunOpen(RunId("other/d:1")) in sent
 
 
-def test_a_hint_leads_to_a_look_at_the_record() -> None:
+def test_run_open_hint_loads_run_record() -> None:
     noding = Noding()
     noding.settle()
     noding.handle(CLIENT, RunOpen(WF))
     assert [ask.requests for ask in noding.asks] == [(LoadRun(WF),)]
 
 
-def test_signals_and_answers_find_their_way() -> None:
+def test_signal_is_answered_and_unsolicited_answer_is_ignored() -> None:
     noding = driving()
     noding.handle(ANN, Signal(WF, "key", "is_dag_completed", {"name": "d:1"}))
     noding.handle(ANN, SignalAnswer("nobody asked", {}))
     assert SignalAnswer("key", {"is_completed": False}) in noding.pop_sent(ANN)
 
 
-def test_a_run_that_does_not_answer_is_located_for_both_ends() -> None:
+def test_run_open_hint_makes_owner_side_and_worker_side_load_record() -> None:
     noding = Noding(member(ANN))
     of = attempt(0, run=RunId("other/d:1"))
     noding.handle(ANN, Work((job(of),), {"digest": b"code"}, 0))
@@ -310,7 +310,7 @@ def test_results_go_to_the_owner_that_the_store_names() -> None:
 # --- clients ---
 
 
-def test_a_client_is_answered_by_the_store_or_told_why_not() -> None:
+def test_client_store_request_returns_answers_or_store_error() -> None:
     noding = Noding()
     noding.settle()
     stop = AskStop(WF, 1, "x")  # type: ignore[arg-type]
@@ -327,7 +327,7 @@ def test_a_client_is_answered_by_the_store_or_told_why_not() -> None:
     assert noding.node.answered(ask.token, [None], 0.0) == []
 
 
-def test_the_status_says_what_a_node_does() -> None:
+def test_node_status_lists_attempts_runs_members_and_store_error() -> None:
     noding = driving()
     noding.node.store_error, noding.node.children = "disk full", (4711,)
     noding.handle(CLIENT, AskStatus(7), 5.0)
@@ -343,7 +343,7 @@ def test_the_status_says_what_a_node_does() -> None:
 @pytest.mark.parametrize(
     "message", [Draining(1), StoreAnswers(1, ()), NodeStatus(1, member(ANN), "", (), {}, (), (), 0, 0.0)]
 )
-def test_what_is_meant_for_clients_means_nothing_to_a_node(message: Message) -> None:
+def test_node_ignores_messages_meant_for_clients(message: Message) -> None:
     noding = Noding(member(ANN))
     assert noding.node.handle(ANN, message, 0.1) == []
 
@@ -351,7 +351,7 @@ def test_what_is_meant_for_clients_means_nothing_to_a_node(message: Message) -> 
 # --- going ---
 
 
-def test_a_node_that_leaves_says_so_to_members_and_store_and_registers_no_more() -> None:
+def test_leaving_node_notifies_members_and_deregisters_from_store() -> None:
     noding = Noding(member(ANN))
     noding.settle()
     effects = noding.node.leave(5.0)

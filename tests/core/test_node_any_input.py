@@ -149,7 +149,7 @@ def live_on(noding: Noding, sender: NodeId, message: Message, now: float) -> Non
 
 @settings(max_examples=30 * OFTEN, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
 @given(STEPS)
-def test_nothing_that_anybody_sends_raises(steps: list[tuple[NodeId, Message, float]]) -> None:
+def test_random_message_sequences_do_not_raise(steps: list[tuple[NodeId, Message, float]]) -> None:
     noding = busy_node()
     now = 0.1
     for sender, message, pause_s in steps:
@@ -163,7 +163,7 @@ def test_nothing_that_anybody_sends_raises(steps: list[tuple[NodeId, Message, fl
 @pytest.mark.parametrize(
     "kind", [Signal, Reports, Holding, Work, Owned, SignalAnswer, StoreAsk], ids=lambda kind: kind.__name__
 )
-def test_nothing_that_much_depends_on_raises(kind: type) -> None:
+def test_random_sequences_of_critical_messages_do_not_raise(kind: type) -> None:
     @settings(max_examples=20 * OFTEN, suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large])
     @given(st.lists(MESSAGES[kind], min_size=1, max_size=8))
     def run(messages: list[Message]) -> None:
@@ -177,7 +177,7 @@ def test_nothing_that_much_depends_on_raises(kind: type) -> None:
 
 @settings(max_examples=6 * OFTEN, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
-def test_no_class_of_message_from_a_member_or_a_stranger_raises(data: st.DataObject) -> None:
+def test_no_message_type_from_member_or_non_member_raises(data: st.DataObject) -> None:
     noding = busy_node()
     for kind, strategy in MESSAGES.items():
         for sender in (ANN, STRANGER):

@@ -26,7 +26,7 @@ def kills(noding: Noding) -> list[Kill]:
     return [effect for effect in noding.others if isinstance(effect, Kill)]
 
 
-def test_clients_are_told_what_is_held_of_them_when_somebody_left_and_one_that_answers_keeps_its_calls() -> None:
+def test_clients_are_probed_after_a_disconnect_and_responsive_one_keeps_its_calls() -> None:
     noding = calling()
     noding.node.connection_lost(0.1)
     noding.do(noding.node.flush(0.1))
@@ -39,7 +39,7 @@ def test_clients_are_told_what_is_held_of_them_when_somebody_left_and_one_that_a
     assert kills(noding) == []
 
 
-def test_the_calls_of_a_client_that_is_not_connected_any_more_are_ended() -> None:
+def test_calls_of_disconnected_client_are_killed() -> None:
     noding = calling()
     noding.node.connection_lost(0.1)
     now = 0.1

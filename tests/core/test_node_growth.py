@@ -62,7 +62,7 @@ def drive_one(noding: Noding, number: int, now: float) -> None:
     assert noding.node.status.owned == ()
 
 
-def test_a_node_that_has_driven_many_runs_keeps_no_more_than_after_the_first() -> None:
+def test_node_state_does_not_grow_with_finished_runs() -> None:
     sub = dag("x y", "x>y", name="sub")
     first = dag("a b", "a>b")
     first = replace(first, tasks=(first.tasks[0]._replace(queue="gpu"), first.tasks[1]))
@@ -77,7 +77,7 @@ def test_a_node_that_has_driven_many_runs_keeps_no_more_than_after_the_first() -
     assert max(sizes[4:]) <= max(sizes[:4])
 
 
-def test_a_node_keeps_nothing_of_members_that_came_and_went_but_that_they_did() -> None:
+def test_node_state_does_not_grow_with_departed_members() -> None:
     noding = Noding()
     sizes = []
     for number in range(40):

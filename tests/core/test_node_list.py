@@ -42,7 +42,7 @@ def test_names_from_the_store_do_not_replace_those_of_members_and_are_dropped_fi
     assert list(names.items()) == [(member(2).id, "gone"), (member(1).id, "now")]
 
 
-def test_no_more_names_come_from_the_store_than_are_kept() -> None:
+def test_names_loaded_from_store_are_limited_to_newest() -> None:
     names: dict[NodeId, str] = {}
 
     add_stored_names(

@@ -21,7 +21,7 @@ def driving() -> Noding:
     return noding
 
 
-def test_who_waits_for_the_end_is_shown_neither_output_nor_logs_of_dag_runs() -> None:
+def test_watcher_without_tasks_gets_no_output_or_dag_run_logs() -> None:
     noding = driving()
     noding.handle(ANN, Watch(WF, 60.0, with_tasks=False))
     noding.handle(ANN, Reports(RUN, 1, 1, (Output(attempt(0), CHUNK),), 3, 0))
@@ -30,7 +30,7 @@ def test_who_waits_for_the_end_is_shown_neither_output_nor_logs_of_dag_runs() ->
     assert not any(isinstance(message, Watched) for message in noding.pop_sent(ANN))
 
 
-def test_a_client_that_watches_is_shown_what_members_show_and_members_what_is_logged_here() -> None:
+def test_watching_client_gets_updates_from_local_node_and_from_members() -> None:
     noding = driving()
     noding.handle(CLIENT, Watch(WF, 60.0))
     assert Watch(WF, 60.0) in noding.pop_sent(ANN)
@@ -45,13 +45,13 @@ def test_a_client_that_watches_is_shown_what_members_show_and_members_what_is_lo
     assert [batch.run for batch in shown if batch is not None][:1] == [RUN]
 
 
-def test_for_the_end_of_a_run_that_another_drives_all_members_are_asked() -> None:
+def test_watch_of_run_owned_elsewhere_is_forwarded_to_members() -> None:
     noding = Noding(member(ANN))
     noding.handle(CLIENT, Watch(WF, 60.0, with_tasks=False))
     assert Watch(WF, 60.0, with_tasks=False) in noding.pop_sent(ANN)
 
 
-def test_of_two_clients_each_is_shown_what_it_asked_for() -> None:
+def test_two_watching_clients_each_get_only_what_they_subscribed_to() -> None:
     noding = driving()
     follower, waiter = NodeId("follower"), NodeId("waiter")
     noding.handle(waiter, Watch(WF, 60.0, with_tasks=False))

@@ -28,7 +28,7 @@ def queued(queue: str = "task") -> TaskView:
 RUNS = TaskView("long", "task", State.RUNNING, node="a", started_at=102.0)
 
 
-def test_a_run_that_no_node_takes_is_late_in_the_words_of_its_reason() -> None:
+def test_unclaimed_run_is_reported_late_with_its_reason() -> None:
     assert wait_notice(run_of(), [], 700.0, 600.0) is None
     late = wait_notice(run_of(), [], 701.0, 600.0)
     assert late is not None
@@ -47,7 +47,7 @@ def test_a_wait_begins_at_the_start_time() -> None:
     assert [may_be_late(replace(RECORD, start_at=5000.0), now, 600.0) for now in (5600.0, 5601.0)] == [False, True]
 
 
-def test_a_run_that_gets_on_is_not_late_however_long_its_other_tasks_wait_for_slots() -> None:
+def test_progressing_run_is_not_late_while_tasks_wait_for_slots() -> None:
     assert wait_notice(run_of(queued(), RUNS), [BUSY], 9000.0, 600.0) is None
     done = TaskView("first", "task", State.COMPLETED, ended_at=8900.0)
     assert wait_notice(run_of(queued(), done), [BUSY], 9000.0, 600.0) is None
@@ -56,7 +56,7 @@ def test_a_run_that_gets_on_is_not_late_however_long_its_other_tasks_wait_for_sl
     assert late.notice.reason == "task 'fit' waits for a slot: all 1 for queue 'task' are busy with other on a"
 
 
-def test_a_task_that_no_node_will_take_is_one_wait_while_others_run_and_after_their_end() -> None:
+def test_unserved_task_keeps_same_notice_key_while_and_after_others_run() -> None:
     first = wait_notice(run_of(queued("gpu"), RUNS), [BUSY], 703.0, 600.0)
     later = wait_notice(
         run_of(queued("gpu"), replace(RUNS, state=State.COMPLETED, ended_at=800.0)), [IDLE], 9000.0, 600.0
@@ -66,13 +66,13 @@ def test_a_task_that_no_node_will_take_is_one_wait_while_others_run_and_after_th
     assert (first.notice.reason, first.key) == ("task 'fit' waits: no node serves queue 'gpu'", later.key)
 
 
-def test_a_run_whose_owner_is_gone_waits_although_its_log_says_that_it_runs() -> None:
+def test_run_without_live_owner_is_late_although_logged_as_running() -> None:
     late = wait_notice(run_of(RUNS), [IDLE._replace(queues=("task",))], 703.0, 600.0)
     assert late is not None
     assert late.notice.reason == "run of 'simple' waits: no node serves queue 'workflow'"
 
 
-def test_a_paused_run_waits_and_an_ended_one_does_not() -> None:
+def test_paused_run_can_be_late_but_ended_run_cannot() -> None:
     run = run_of(queued("gpu"))
     run.paused_at = 200.0
     assert wait_notice(run, [IDLE], 800.0, 600.0) is None

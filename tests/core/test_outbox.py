@@ -38,7 +38,7 @@ def test_new_reports_are_due_at_once_and_together() -> None:
     assert (made.due(0.1), made.next, made.ended) == ([], 9, [each.attempt for each in returned(2)])
 
 
-def test_only_what_is_new_is_sent_until_the_rest_is_late() -> None:
+def test_only_new_reports_are_sent_until_resend_timeout() -> None:
     made = outbox(1)
     made.due(0.0)
     made.add(returned(1, first=1)[0])
@@ -47,7 +47,7 @@ def test_only_what_is_new_is_sent_until_the_rest_is_late() -> None:
     assert made.due(1.0) == [(1, returned(2))]
 
 
-def test_reports_that_keep_coming_do_not_keep_the_first_from_being_sent_again() -> None:
+def test_new_reports_do_not_postpone_resend_of_first() -> None:
     made = outbox(1)
     sent = made.due(0.0)
     for tenth in range(1, 11):
@@ -56,7 +56,7 @@ def test_reports_that_keep_coming_do_not_keep_the_first_from_being_sent_again() 
     assert sent == [(1, returned(11))]
 
 
-def test_it_is_sent_again_ever_less_often_until_something_is_acknowledged() -> None:
+def test_reports_are_resent_with_backoff_until_acknowledged() -> None:
     made = outbox(2)
     assert [second for second in range(40) if made.due(float(second))] == [0, 1, 3, 7, 15, 23, 31, 39]
     made.acknowledge(2)
@@ -79,7 +79,7 @@ def large_outbox() -> Outbox:
     return made
 
 
-def test_no_more_is_sent_ahead_of_acknowledgements_than_an_owner_can_keep() -> None:
+def test_unacknowledged_bytes_in_flight_are_limited() -> None:
     made = large_outbox()
     assert [(first, len(reports)) for first, reports in made.due(0.0)] == [(1, 2)]
     assert (made.due(0.1), made.deadline()) == ([], 1.0)
@@ -89,14 +89,14 @@ def test_no_more_is_sent_ahead_of_acknowledgements_than_an_owner_can_keep() -> N
     assert [(first, len(reports)) for first, reports in made.due(1.2)] == [(2, 2)], "the same again, not more"
 
 
-def test_another_owner_is_sent_as_much_as_the_first() -> None:
+def test_in_flight_window_restarts_for_new_owner() -> None:
     made = large_outbox()
     made.due(0.0)
     made.redirect(BOB, 2)
     assert [(first, len(reports)) for first, reports in made.due(0.1)] == [(1, 2)]
 
 
-def test_a_report_that_is_larger_than_all_that_may_be_ahead_is_sent_alone() -> None:
+def test_report_larger_than_window_is_sent_alone() -> None:
     made = Outbox(RUN, ANN, 1, 1)
     for number in range(2):
         made.add(finished(attempt(number), value=Value(bytes(9 * 1024 * 1024))))
@@ -105,7 +105,7 @@ def test_a_report_that_is_larger_than_all_that_may_be_ahead_is_sent_alone() -> N
     assert [(first, len(reports)) for first, reports in made.due(0.1)] == [(2, 1)]
 
 
-def test_what_is_acknowledged_is_forgotten_and_its_numbers_are_not_used_again() -> None:
+def test_acknowledged_reports_are_dropped_and_numbers_are_not_reused() -> None:
     made = outbox(3)
     made.due(0.0)
     made.acknowledge(3)
@@ -114,7 +114,7 @@ def test_what_is_acknowledged_is_forgotten_and_its_numbers_are_not_used_again() 
     assert made.due(1.5) == [(3, returned(1, first=2))]
 
 
-def test_an_acknowledgement_of_what_is_gone_or_was_never_there_does_no_harm() -> None:
+def test_out_of_range_acknowledgement_is_harmless() -> None:
     made = outbox(2, first=5)
     made.acknowledge(3)
     assert made.first == 5
@@ -122,7 +122,7 @@ def test_an_acknowledgement_of_what_is_gone_or_was_never_there_does_no_harm() ->
     assert (made.is_empty, made.first, made.next) == (True, 7, 7)
 
 
-def test_an_acknowledgement_that_overtakes_the_sending_of_the_rest_sends_only_that() -> None:
+def test_acknowledgement_before_next_send_leaves_only_new_report_due() -> None:
     made = outbox(1)
     made.due(0.0)
     made.add(returned(1, first=1)[0])
@@ -130,7 +130,7 @@ def test_an_acknowledgement_that_overtakes_the_sending_of_the_rest_sends_only_th
     assert made.due(0.1) == [(2, returned(1, first=1))]
 
 
-def test_another_owner_is_sent_everything() -> None:
+def test_new_owner_gets_all_unacknowledged_reports() -> None:
     made = outbox(2)
     made.due(0.0)
     made.redirect(BOB, 2)
@@ -138,7 +138,7 @@ def test_another_owner_is_sent_everything() -> None:
     assert made.due(0.1) == [(1, returned(2))]
 
 
-def test_it_is_stalled_from_the_first_sending_until_something_is_acknowledged() -> None:
+def test_stall_time_runs_from_first_send_until_acknowledgement() -> None:
     made = outbox(2)
     assert made.stalled_s(5.0) == 0.0
     made.due(0.0)
@@ -150,7 +150,7 @@ def test_it_is_stalled_from_the_first_sending_until_something_is_acknowledged() 
     assert made.stalled_s(5.5) == 0.5
 
 
-def test_a_new_report_does_not_hide_that_the_others_are_not_acknowledged() -> None:
+def test_new_report_does_not_reset_stall_time() -> None:
     made = outbox(1)
     made.due(0.0)
     made.add(returned(1, first=1)[0])

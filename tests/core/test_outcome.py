@@ -8,11 +8,11 @@ from meshflow.protocol.records import State
 RISING = [State.COMPLETED, State.STOPPED, State.CANCELLED, State.ABORTED, State.FAILED]
 
 
-def test_an_outcome_is_graver_than_all_before_it_and_not_than_itself() -> None:
+def test_outcomes_are_strictly_ordered_by_severity() -> None:
     for index, state in enumerate(RISING):
         assert [is_more_severe(state, known) for known in RISING] == [known in RISING[:index] for known in RISING]
 
 
 @pytest.mark.parametrize("state", State)
-def test_what_is_not_final_lost_or_skipped_is_no_outcome(state: State) -> None:
+def test_non_final_lost_and_skipped_states_are_not_outcomes(state: State) -> None:
     assert is_outcome(state) == (state in RISING)

@@ -71,7 +71,7 @@ def test_nothing_is_kept_of_runs_that_have_ended() -> None:
     assert owning.asks._purposes == {}
 
 
-def test_dag_runs_that_are_driven_here_stop_before_the_task_hears_that_the_workflow_does() -> None:
+def test_local_dag_runs_stop_before_stop_workflow_is_answered() -> None:
     owning = Owning(Blueprints(dag("a b", "a>b"), dag("c d", "c>d", name="e")))
     owning.submit()
     owning.settle()
@@ -87,7 +87,7 @@ def test_dag_runs_that_are_driven_here_stop_before_the_task_hears_that_the_workf
 # --- finding runs ---
 
 
-def test_open_runs_are_looked_for_every_two_seconds_but_not_before_the_last_look_was_answered() -> None:
+def test_open_runs_are_scanned_every_two_seconds_with_one_request_in_flight() -> None:
     owning = Owning()
     owning.flush(0.0)
     owning.flush(9.0)
@@ -100,7 +100,7 @@ def test_open_runs_are_looked_for_every_two_seconds_but_not_before_the_last_look
     assert owning.scans() == 1
 
 
-def test_when_a_member_is_gone_its_runs_are_looked_for_at_once() -> None:
+def test_member_death_triggers_immediate_scan_for_runs() -> None:
     owning = Owning()
     owning.settle()
     owning.do(owning.runs.node_gone(ANN, 0.5))
@@ -112,7 +112,7 @@ def test_when_a_member_is_gone_its_runs_are_looked_for_at_once() -> None:
     assert owning.scans() == 1, "the answer may be from before BOB was gone"
 
 
-def test_answers_of_the_store_that_make_no_sense_are_nothing() -> None:
+def test_malformed_store_answers_are_ignored() -> None:
     owning = Owning()
     for answer in (None, (None, 7)):
         owning.flush(100.0)
@@ -124,7 +124,7 @@ def test_answers_of_the_store_that_make_no_sense_are_nothing() -> None:
     assert owning.asked() == []
 
 
-def test_a_hint_leads_to_a_look_and_to_the_claim() -> None:
+def test_run_open_hint_loads_and_claims_run() -> None:
     owning = Owning()
     owning.submit()
     owning.do(owning.runs.run_open(NodeId("client"), WF))
@@ -134,14 +134,14 @@ def test_a_hint_leads_to_a_look_and_to_the_claim() -> None:
     assert owning.runs.runs == (WF,)
 
 
-def test_a_hint_at_a_run_that_is_not_there_leads_to_nothing() -> None:
+def test_hint_for_missing_run_is_ignored() -> None:
     owning = Owning()
     owning.do(owning.runs.run_open(ANN, OTHER))
     owning.answer()
     assert (owning.asked(), owning.sent, owning.runs._hinted_by) == ([], [], {})
 
 
-def test_a_hint_at_a_stop_is_sent_on_to_the_owner_if_that_is_alive() -> None:
+def test_stop_hint_is_forwarded_to_live_owner() -> None:
     owning = Owning(members=(member(ME), member(BOB, queues=())))
     owning.submit(owner=BOB, stop=Stop.STOP)
     owning.do(owning.runs.run_open(ANN, WF))
@@ -153,7 +153,7 @@ def test_a_hint_at_a_stop_is_sent_on_to_the_owner_if_that_is_alive() -> None:
     assert (owning.pop_sent(BOB), len(owning.asked())) == ([], 3)
 
 
-def test_a_claim_that_is_refused_leads_to_nothing_and_may_be_tried_again() -> None:
+def test_rejected_claim_can_be_retried() -> None:
     owning = Owning()
     owning.submit()
     owning.flush()
@@ -170,7 +170,7 @@ def test_a_claim_that_is_refused_leads_to_nothing_and_may_be_tried_again() -> No
 # --- a run that another takes over ---
 
 
-def test_a_refused_append_ends_the_driving_at_once() -> None:
+def test_rejected_append_gives_up_run_immediately() -> None:
     owning = driving()
     (job,) = owning.work()
     owning.store.perform([Append(Batch(RUN, 3, "rival", (Claimed(BOB, 2),)))])
@@ -181,7 +181,7 @@ def test_a_refused_append_ends_the_driving_at_once() -> None:
     assert owning.runs.refused_append_count == 1
 
 
-def test_jobs_of_a_run_that_was_lost_wait_no_more() -> None:
+def test_jobs_of_lost_run_are_dequeued() -> None:
     owning = driving()
     assert owning.runs.dispatcher.waiting == {"task": 1}
     taken_over(owning, RUN, 2, owner=ANN)
@@ -190,7 +190,7 @@ def test_jobs_of_a_run_that_was_lost_wait_no_more() -> None:
     assert RunLost(RUN, 1) in owning.events
 
 
-def test_a_run_that_another_took_over_unnoticed_and_ended_is_let_go_and_the_workflow_run_hears_of_it() -> None:
+def test_dag_run_finished_by_another_owner_is_released_and_completes_workflow_run() -> None:
     owning = driving()
     taken_over(owning, RUN, 2, state=State.COMPLETED, total=7, done=7)
     owning.settle(now=9.0)
@@ -198,7 +198,7 @@ def test_a_run_that_another_took_over_unnoticed_and_ended_is_let_go_and_the_work
     assert (owning.record(WF).state, owning.record(WF).total) == (State.COMPLETED, 7)
 
 
-def test_runs_that_were_removed_are_let_go() -> None:
+def test_removed_runs_are_released() -> None:
     owning = driving()
     owning.store.perform([UpdateRun(WF, 9, State.COMPLETED), RemoveRun(WF)])
     owning.settle(now=9.0)
@@ -211,7 +211,7 @@ def test_answers_about_runs_that_are_not_ours_any_more_change_nothing() -> None:
         assert owning.runs.answered(purpose, [True], 0.0) == []
 
 
-def test_a_new_owner_goes_on_where_the_log_ends() -> None:
+def test_new_owner_resumes_run_from_log() -> None:
     first = driving()
     (job,) = first.work()
     second = Owning(first.blueprints, me=BOB, store=first.store, members=(member(BOB), member(ANN, queues=("task",))))
@@ -231,7 +231,7 @@ def test_a_new_owner_goes_on_where_the_log_ends() -> None:
 # --- where input goes ---
 
 
-def test_reports_about_a_run_that_is_not_ours_are_left_to_be_sent_again() -> None:
+def test_reports_for_foreign_run_are_not_acknowledged() -> None:
     owning = driving()
     assert owning.runs.reports(ANN, Reports(OTHER, 1, 1, (), 0, 0), 0.0) == []
     owning.flush()
@@ -245,7 +245,7 @@ def test_reports_about_a_run_of_ours_are_acknowledged() -> None:
     assert ReportsAck(RUN, 2) in owning.pop_sent()
 
 
-def test_attempts_of_runs_that_are_not_ours_are_doubted_and_those_of_ours_are_judged() -> None:
+def test_held_attempts_get_hint_if_foreign_and_cancel_if_stale() -> None:
     owning = driving()
     stale = attempt(0, 9)
     owning.do(owning.runs.on_holding(ANN, [stale, attempt(0, run=OTHER)], 0.0))
@@ -253,7 +253,7 @@ def test_attempts_of_runs_that_are_not_ours_are_doubted_and_those_of_ours_are_ju
     assert owning.pop_sent() == [RunOpen(OTHER), Cancel((stale,))]
 
 
-def test_a_node_that_lists_nothing_lost_what_it_was_handed_and_other_nodes_say_nothing_with_that() -> None:
+def test_empty_holding_list_loses_only_attempts_of_its_sender() -> None:
     owning = driving(lost_s=2.0)
     owning.work()
     owning.do(owning.runs.on_holding(BOB, [], 3.0), now=3.0)
@@ -307,7 +307,7 @@ def only_dag() -> Owning:
     return owning
 
 
-def test_the_owner_of_the_workflow_run_is_found_in_the_store_or_tells() -> None:
+def test_workflow_owner_is_learned_from_store_or_owned_message() -> None:
     owning = only_dag()
     owning.do(owning.runs.signal(ANN, signal(RUN, "start_dag", name="d"), 0.0))
     owning.flush()
@@ -326,7 +326,7 @@ def test_the_owner_of_the_workflow_run_is_found_in_the_store_or_tells() -> None:
     assert [message for message in owning.pop_sent() if isinstance(message, Signal)] == []
 
 
-def test_the_owner_of_a_dag_run_tells_the_owner_of_its_workflow_run() -> None:
+def test_stop_dag_is_hinted_to_announced_dag_run_owner() -> None:
     owning = Owning(members=(member(ME, queues=("workflow",)),))
     owning.submit()
     owning.settle()
@@ -337,7 +337,7 @@ def test_the_owner_of_a_dag_run_tells_the_owner_of_its_workflow_run() -> None:
     assert owning.pop_sent(BOB) == [RunOpen(RUN)]
 
 
-def test_a_stop_in_the_record_reaches_the_run_that_is_driven_here() -> None:
+def test_stop_in_run_record_stops_locally_owned_run() -> None:
     owning = driving()
     owning.store.perform([AskStop(WF, Stop.STOP, "enough")])
     owning.do(owning.runs.run_open(NodeId("client"), WF))
@@ -350,7 +350,7 @@ def test_a_stop_in_the_record_reaches_the_run_that_is_driven_here() -> None:
 # --- when and how much ---
 
 
-def test_runs_of_owners_that_are_gone_are_claimed_as_soon_as_a_node_is_no_longer_young() -> None:
+def test_runs_of_dead_owners_are_claimed_right_after_startup_grace() -> None:
     """Not only with the next look after that: two seconds are long for a run that stands still."""
     owning = Owning()
     owning.submit(owner=NodeId("dead"), epoch=0)
@@ -360,7 +360,7 @@ def test_runs_of_owners_that_are_gone_are_claimed_as_soon_as_a_node_is_no_longer
     assert WF in owning.runs.runs
 
 
-def test_the_runs_of_an_owner_that_a_young_node_sees_die_are_claimed_at_once() -> None:
+def test_new_node_claims_runs_immediately_when_it_sees_owner_die() -> None:
     owning = Owning(members=(member(ME), member(BOB)))
     owning.submit(owner=BOB, epoch=0)
     owning.settle(0.2)
@@ -379,7 +379,7 @@ def test_all_is_settled_when_all_logs_are_written() -> None:
     assert not owning.runs.is_settled
 
 
-def test_a_run_is_looked_at_when_its_time_has_come() -> None:
+def test_run_is_woken_when_retry_delay_expires() -> None:
     owning = driving(Blueprints(dag("a", "", task("a", retries=1, retry_delay_s=10.0))))
     (job,) = owning.work()
     owning.report(job.attempt, first=1, state=State.FAILED)
@@ -389,7 +389,7 @@ def test_a_run_is_looked_at_when_its_time_has_come() -> None:
     assert job.attempt.attempt == 2
 
 
-def test_nothing_is_handed_out_while_the_store_is_far_behind_and_nobody_is_woken_for_it() -> None:
+def test_dispatch_pauses_without_busy_loop_while_log_backlog_is_over_limit() -> None:
     owning = driving(Blueprints(dag("a b c")), max_backlog=2)
     owning.runs._dags[RUN].log.add(Noted("1"), Noted("2"), Noted("3"))
     owning.do(owning.runs.signal(ANN, signal(RUN, "is_dag_stopped", dag_name="d:1"), 0.0))
@@ -404,7 +404,7 @@ def test_nothing_is_handed_out_while_the_store_is_far_behind_and_nobody_is_woken
     assert not owning.runs.is_behind
 
 
-def test_what_was_appended_is_published_for_those_who_watch() -> None:
+def test_appended_batches_are_published_to_watchers() -> None:
     owning = driving()
     published = owning.runs.published
     assert [batch.run for batch in published] == [WF, RUN]
@@ -439,7 +439,7 @@ def test_a_dag_run_whose_definition_is_broken_fails_and_its_workflow_run_with_it
     assert StoreProblem(f"run {RUN} has failed: {reason}") in owning.events
 
 
-def test_two_nodes_that_claim_at_once_do_not_both_drive() -> None:
+def test_only_one_of_two_concurrent_claims_wins() -> None:
     first = Owning(members=(member(ME),))
     second = Owning(first.blueprints, me=BOB, store=first.store, members=(member(BOB),))
     first.submit()
@@ -462,7 +462,7 @@ def test_a_record_is_updated_with_the_claim() -> None:
     assert UpdateRun(WF, 1, State.RUNNING, owner=ME, started_at=2000.0) in owning.asked()
 
 
-def test_who_may_take_what_waits_is_told() -> None:
+def test_queued_jobs_are_offered_to_serving_nodes() -> None:
     owning = Owning(Blueprints(dag("a")))
     owning.submit()
     owning.settle()

@@ -24,13 +24,13 @@ def append(token: int, of: Batch, *requests: Request) -> list[Effect]:
     return [Ask(token, (Append(of), *requests))]
 
 
-def test_nothing_added_is_nothing_to_do() -> None:
+def test_empty_log_is_idle() -> None:
     made = log()
     assert made.flush(1000.0) == []
     assert (made.is_idle, made.backlog_count) == (True, 0)
 
 
-def test_what_was_added_goes_in_one_batch_with_its_requests_behind_the_append() -> None:
+def test_added_entries_go_in_one_batch_followed_by_their_requests() -> None:
     made = log()
     made.add(Noted("a"), Noted("b"), requests=[UPDATE])
     made.add(Noted("c"))
@@ -39,7 +39,7 @@ def test_what_was_added_goes_in_one_batch_with_its_requests_behind_the_append() 
     assert (made.is_idle, made.backlog_count) == (False, 3)
 
 
-def test_what_must_wait_for_the_log_is_released_when_the_log_has_it() -> None:
+def test_deferred_effects_are_released_after_append_succeeds() -> None:
     made = log()
     made.add(Noted("a"), then=[SEND_TO_ANN])
     made.add(then=[SEND_TO_BOB])
@@ -48,7 +48,7 @@ def test_what_must_wait_for_the_log_is_released_when_the_log_has_it() -> None:
     assert (made.is_idle, made.backlog_count, made.next_seq) == (True, 0, 8)
 
 
-def test_what_is_added_while_an_append_is_on_its_way_goes_with_the_next() -> None:
+def test_entries_added_during_append_go_in_next_batch() -> None:
     made = log()
     made.add(Noted("a"))
     made.flush(1000.0)
@@ -59,7 +59,7 @@ def test_what_is_added_while_an_append_is_on_its_way_goes_with_the_next() -> Non
     assert made.flush(1002.0) == append(2, batch(8, Noted("b"), at=1002.0))
 
 
-def test_after_a_refusal_nothing_is_released_or_written() -> None:
+def test_nothing_is_released_or_written_after_rejected_append() -> None:
     made = log()
     made.add(Noted("a"), then=[SEND_TO_ANN])
     made.flush(1000.0)
@@ -70,7 +70,7 @@ def test_after_a_refusal_nothing_is_released_or_written() -> None:
     assert made.flush(1001.0) == []
 
 
-def test_asks_that_a_refusal_keeps_from_being_made_await_no_answer() -> None:
+def test_deferred_store_requests_are_forgotten_after_rejected_append() -> None:
     asks = PendingAsks()
     made = RunLog(RUN, ME, 3, 7, asks)
     made.add(Noted("a"), then=[SEND_TO_ANN, made.final_ask(UPDATE)])
@@ -88,14 +88,14 @@ def test_requests_alone_are_performed_without_an_append() -> None:
     assert (made.is_lost, made.next_seq) == (False, 7)
 
 
-def test_effects_alone_are_released_at_once_if_nothing_is_on_its_way() -> None:
+def test_effects_without_entries_are_released_immediately_when_idle() -> None:
     made = log()
     made.add(then=[SEND_TO_ANN])
     assert made.flush(1000.0) == [SEND_TO_ANN]
     assert made.is_idle
 
 
-def test_effects_that_only_the_true_owner_may_have_wait_for_an_append_even_if_it_is_empty() -> None:
+def test_effects_needing_proof_of_ownership_wait_for_empty_append() -> None:
     made = log()
     made.add(then=[SEND_TO_ANN], checks_ownership=True)
     assert made.flush(1000.0) == append(1, batch(7))
@@ -104,7 +104,7 @@ def test_effects_that_only_the_true_owner_may_have_wait_for_an_append_even_if_it
     assert made.flush(1000.0) == [SEND_TO_BOB]
 
 
-def test_effects_alone_wait_for_what_was_added_before_them() -> None:
+def test_effects_without_entries_wait_for_earlier_entries() -> None:
     made = log()
     made.add(Noted("a"))
     made.flush(1000.0)
@@ -114,7 +114,7 @@ def test_effects_alone_wait_for_what_was_added_before_them() -> None:
     assert made.flush(1001.0) == [SEND_TO_ANN]
 
 
-def test_a_batch_has_so_many_entries_and_the_rest_goes_with_the_next() -> None:
+def test_batch_is_limited_by_entry_count() -> None:
     made = log()
     entries = [Noted(str(number)) for number in range(5000)]
     for entry in entries:
@@ -126,14 +126,14 @@ def test_a_batch_has_so_many_entries_and_the_rest_goes_with_the_next() -> None:
     assert made.flush(1000.0) == append(2, batch(8, *entries[4096:]))
 
 
-def test_a_batch_has_so_many_bytes_and_the_rest_goes_with_the_next() -> None:
+def test_batch_is_limited_by_bytes() -> None:
     made = log()
     for name in "abc":
         made.add(Noted(name), size_bytes=3 * 1024 * 1024)
     assert made.flush(1000.0) == append(1, batch(7, Noted("a"), Noted("b")))
 
 
-def test_an_answer_that_comes_twice_changes_nothing() -> None:
+def test_duplicate_store_answer_is_ignored() -> None:
     made = log()
     made.add(Noted("a"), then=[SEND_TO_ANN])
     made.flush(1000.0)
@@ -142,7 +142,7 @@ def test_an_answer_that_comes_twice_changes_nothing() -> None:
     assert (made.is_lost, made.next_seq) == (False, 8)
 
 
-def test_each_ask_is_known_as_an_append_of_the_run_and_last_words_as_its_closing() -> None:
+def test_store_requests_are_tagged_as_appending_or_closing() -> None:
     asks = PendingAsks()
     made = RunLog(RUN, ME, 3, 7, asks)
     made.add(Noted("a"))

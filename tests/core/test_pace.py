@@ -5,18 +5,18 @@ import pytest
 from meshflow.core.worker.pace import Pace, median_s
 
 
-def test_nothing_is_held_beyond_the_slots_before_anything_was_measured() -> None:
+def test_no_prefetch_before_first_measurement() -> None:
     assert Pace(0.01, 256).prefetch(4) == 0
 
 
 @pytest.mark.parametrize(("took_s", "count"), [(0.001, 40), (0.0001, 256), (0.0, 256), (0.04, 1), (1.0, 0)])
-def test_as_many_jobs_are_held_as_the_slots_do_within_the_horizon(took_s: float, count: int) -> None:
+def test_prefetch_equals_jobs_done_within_horizon(took_s: float, count: int) -> None:
     pace = Pace(0.01, 256)
     pace.note_duration(took_s)
     assert pace.prefetch(4) == count
 
 
-def test_the_average_follows_what_tasks_take() -> None:
+def test_average_tracks_task_duration() -> None:
     pace = Pace(1.0, 1000)
     pace.note_duration(0.1)
     pace.note_duration(0.35)
@@ -26,7 +26,7 @@ def test_the_average_follows_what_tasks_take() -> None:
     assert pace.prefetch(1) > 90
 
 
-def test_kinds_of_work_say_nothing_of_each_other() -> None:
+def test_durations_are_tracked_separately_per_kind_of_work() -> None:
     pace = Pace(0.01, 256)
     pace.note_duration(0.001)
     pace.set_kind("calls")
@@ -37,19 +37,19 @@ def test_kinds_of_work_say_nothing_of_each_other() -> None:
     assert pace.prefetch(4) == 40
 
 
-def test_one_task_that_was_held_up_says_little_about_the_next() -> None:
+def test_one_slow_outlier_barely_changes_prefetch() -> None:
     pace = Pace(0.01, 256)
     pace.note_duration(0.001)
     pace.note_duration(60.0)
     assert pace.prefetch(1) == 6
 
 
-def test_of_tasks_that_followed_each_other_the_one_that_was_held_up_does_not_count() -> None:
+def test_usual_duration_of_chain_ignores_slow_outlier() -> None:
     assert median_s(100.0, (100.25, 100.5, 130.0, 130.25)) == 0.25
     assert median_s(100.0, (100.5,)) == 0.5
 
 
-def test_what_runs_for_longer_than_expected_counts_before_it_has_ended() -> None:
+def test_long_running_task_lowers_prefetch_before_it_ends() -> None:
     pace = Pace(0.01, 256)
     pace.raise_estimate(0.005)
     assert pace.prefetch(4) == 8
@@ -59,7 +59,7 @@ def test_what_runs_for_longer_than_expected_counts_before_it_has_ended() -> None
     assert pace.prefetch(4) == 0
 
 
-def test_what_the_process_measured_counts_where_it_is_less_and_makes_sense() -> None:
+def test_duration_measured_by_process_is_used_if_positive_and_smaller() -> None:
     pace = Pace(horizon_s=1.0, max_prefetch=1000)
     pace.note_duration(0.1, 0.01)
     assert pace.jobs_in(1.0) == 100

@@ -67,7 +67,7 @@ def done(*tasks: int, number: int = 1) -> Completed:
 @pytest.mark.parametrize(
     ("count", "slots", "size"), [(1, 1, 1), (10, 1, 10), (10, 4, 2), (3, 4, 1), (999, 1, 256), (5, 0, 5)]
 )
-def test_each_slot_gets_a_pack_of_what_goes_to_a_node(count: int, slots: int, size: int) -> None:
+def test_pack_size_spreads_tasks_over_node_slots(count: int, slots: int, size: int) -> None:
     assert size_for(count, slots) == size
 
 
@@ -78,12 +78,12 @@ def test_only_tasks_of_one_kind_share_a_pack() -> None:
 
 
 @pytest.mark.parametrize("special", [{"timeout_s": 1.0}, {"at_most_once": True}, {"splits": ("t0",)}])
-def test_a_task_that_needs_a_process_to_itself_is_in_none(special: dict[str, object]) -> None:
+def test_task_needing_own_process_is_not_packed(special: dict[str, object]) -> None:
     driven = side_by_side(3, **special)
     assert all(isinstance(job, TaskJob) for job in driven.owner.make_jobs([0, 1, 2], ANN, 0.0, 32))
 
 
-def test_tasks_with_large_inputs_are_in_none() -> None:
+def test_tasks_with_large_inputs_are_not_packed() -> None:
     given = ended(0, value=Value(b"", "blob", 10**6))
     driven = DrivenDag(dag("a b c", "a>b a>c", task("b", **ALIKE), task("c", **ALIKE)), given)
     assert [type(job) for job in driven.owner.make_jobs([1, 2], ANN, 0.0, 32)] == [TaskJob, TaskJob]
@@ -101,7 +101,7 @@ def test_a_pack_is_one_job_and_one_entry_and_counts_as_an_attempt_at_each_task()
     assert driven.fold.states == [State.RUNNING] * 3
 
 
-def test_what_completed_is_one_entry_and_lets_the_next_tasks_run() -> None:
+def test_completed_pack_is_one_log_entry_and_queues_successors() -> None:
     driven = DrivenDag(dag("a b c", "a>c b>c", task("a", **ALIKE), task("b", **ALIKE)))
     driven.begin()
     driven.queued()
@@ -114,7 +114,7 @@ def test_what_completed_is_one_entry_and_lets_the_next_tasks_run() -> None:
     assert [item.value for item in driven.fold.inputs(2)] == [Value(b"0", size_bytes=1), Value(b"1", size_bytes=1)]
 
 
-def test_of_a_report_only_the_attempts_that_count_are_taken_each_once() -> None:
+def test_pack_report_applies_only_current_attempts_once_each() -> None:
     driven = side_by_side(3)
     driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.owner.make_jobs([2], BOB, 0.0, 32)
@@ -127,7 +127,7 @@ def test_of_a_report_only_the_attempts_that_count_are_taken_each_once() -> None:
     assert driven.owner.active.attempts == (attempt(0), attempt(2))
 
 
-def test_columns_of_different_lengths_are_read_as_far_as_all_go() -> None:
+def test_pack_report_with_uneven_columns_is_cut_to_shortest() -> None:
     driven = side_by_side(2)
     driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.write()
@@ -135,7 +135,7 @@ def test_columns_of_different_lengths_are_read_as_far_as_all_go() -> None:
     assert driven.owner.active.attempts == (attempt(1),)
 
 
-def test_the_tasks_of_a_dead_node_are_queued_again_each_by_itself() -> None:
+def test_packed_tasks_of_dead_node_are_requeued_individually() -> None:
     driven = side_by_side(2)
     driven.owner.make_jobs([0, 1], ANN, 0.0, 32)
     driven.write()
@@ -185,7 +185,7 @@ def quick(**settings: int) -> Working:
     return working
 
 
-def test_a_pack_is_started_as_one_and_each_of_it_ends_once() -> None:
+def test_pack_starts_as_one_job_and_each_task_ends_once() -> None:
     working = quick(slots=1)
     assert taken(working, pack(0, 1, 2)) == [0]
     assert [held for held, _, _ in working.worker.running] == [attempt(0)]
@@ -197,7 +197,7 @@ def test_a_pack_is_started_as_one_and_each_of_it_ends_once() -> None:
     assert working.worker.running == []
 
 
-def test_tasks_that_take_long_here_are_divided() -> None:
+def test_pack_is_split_when_tasks_are_slow_on_worker() -> None:
     working = Working(slots=1)
     taken(working, job(attempt(9)))
     working.worker.finished(finished(attempt(9), started_at=0.0, ended_at=0.003), 0.0031)
@@ -207,7 +207,7 @@ def test_tasks_that_take_long_here_are_divided() -> None:
     assert sizes == {0: 3, 3: 2}
 
 
-def test_jobs_stay_behind_a_long_task_while_nobody_else_is_idle() -> None:
+def test_jobs_behind_long_task_are_returned_only_when_owner_backlog_is_empty() -> None:
     working = quick(slots=1)
     working.offer()
     working.worker.work(ANN, Work((pack(0, 1), pack(2, 3)), {CODE: b"1"}, 7), 0.0)
@@ -216,7 +216,7 @@ def test_jobs_stay_behind_a_long_task_while_nobody_else_is_idle() -> None:
     assert reported(working, 0.1) == [Returned(attempt(2)), Returned(attempt(3))]
 
 
-def test_what_was_not_started_goes_back_whole_and_what_was_one_by_one() -> None:
+def test_drain_returns_unstarted_pack_whole_and_recalls_started_pack_per_task() -> None:
     working = quick(slots=1)
     taken(working, pack(0, 1), pack(2, 3))
     assert working.worker.return_all() == [Recall((attempt(0), attempt(1)))]
@@ -236,13 +236,13 @@ def test_what_was_not_started_goes_back_whole_and_what_was_one_by_one() -> None:
         pack(7, 5),
     ],
 )
-def test_a_pack_that_makes_no_sense_is_ignored(wrong: Job) -> None:
+def test_invalid_pack_is_ignored(wrong: Job) -> None:
     working = quick(slots=2)
     taken(working, job(attempt(5)))
     assert taken(working, wrong) == []
 
 
-def test_a_pack_whose_code_is_missing_goes_back() -> None:
+def test_pack_with_missing_code_is_returned() -> None:
     working = Working()
     working.worker.work(ANN, Work((pack(0, 1),), {}, 0), 0.0)
     lacks = [Returned(attempt(each), lacks_code=True) for each in (0, 1)]

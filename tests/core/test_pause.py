@@ -47,7 +47,7 @@ def test_a_node_that_claims_a_paused_run_starts_nothing() -> None:
     assert (len(noding.node.status.owned), noding.starts) == (2, [])
 
 
-def test_tasks_that_wait_for_a_node_leave_the_queue_and_come_back_without_any_hint() -> None:
+def test_pause_and_resume_dequeue_and_requeue_tasks_without_hint() -> None:
     noding = Noding(queues=("workflow", "dag"))
     noding.submit()
     noding.settle()
@@ -57,7 +57,7 @@ def test_tasks_that_wait_for_a_node_leave_the_queue_and_come_back_without_any_hi
         assert noding.node.status.waiting == waiting
 
 
-def test_only_the_node_that_the_client_has_told_tells_the_others() -> None:
+def test_only_node_contacted_by_client_broadcasts_pause() -> None:
     noding = begun()
     told(noding, PauseRun(WF, 1.0))
     assert noding.pop_sent(ANN).count(RunOpen(WF)) == 1

@@ -49,7 +49,7 @@ def test_ranked_begins_with_the_owner_and_names_each_member_once() -> None:
     assert ranked("a", NODES, 0) == []
 
 
-def test_when_a_member_goes_the_next_in_rank_owns_its_keys_and_nothing_else_moves() -> None:
+def test_only_keys_of_removed_member_move_to_next_in_rank() -> None:
     for key in KEYS[:200]:
         first, second = ranked(key, NODES, 2)
         assert owner_of(key, [node for node in NODES if node != first]) == second
@@ -68,7 +68,7 @@ def test_the_keys_of_a_dead_member_are_spread_over_all_others() -> None:
     assert len(heirs) > 15, heirs
 
 
-def test_nobody_owns_a_key_where_nobody_is() -> None:
+def test_owner_of_raises_without_members() -> None:
     with pytest.raises(UsageError, match="'a' has no owner"):
         owner_of("a", [])
     assert ranked("a", [], 3) == []

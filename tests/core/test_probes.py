@@ -14,7 +14,7 @@ def opened(probes: Probes, *, asks_after_s: float = 0.5, is_hint: bool = False) 
     return probe
 
 
-def test_others_are_asked_when_the_target_is_late_and_then_the_end_is_waited_for() -> None:
+def test_probe_is_due_for_indirect_phase_and_then_for_timeout() -> None:
     probes = Probes(9)
     probe = opened(probes)
     assert (probes.next_at(), probe.has_asked) == (10.5, False)
@@ -24,7 +24,7 @@ def test_others_are_asked_when_the_target_is_late_and_then_the_end_is_waited_for
     assert probes.due(11.0) == [probe]
 
 
-def test_helpers_have_their_time_however_late_they_are_asked() -> None:
+def test_helpers_get_full_timeout_even_when_asked_late() -> None:
     probes = Probes(9)
     probe = opened(probes)
     probes.due(15.0)
@@ -32,7 +32,7 @@ def test_helpers_have_their_time_however_late_they_are_asked() -> None:
     assert probes.next_at() == 15.5
 
 
-def test_a_probe_on_a_hint_asks_at_once() -> None:
+def test_probe_after_disconnect_asks_helpers_immediately() -> None:
     probes = Probes(9)
     probe = opened(probes, asks_after_s=math.inf, is_hint=True)
     assert probes.is_hint_pending(ANN)
@@ -42,7 +42,7 @@ def test_a_probe_on_a_hint_asks_at_once() -> None:
     assert not probes.is_hint_pending(ANN)
 
 
-def test_an_answer_counts_from_the_target_and_from_those_who_were_asked() -> None:
+def test_ack_counts_only_from_target_or_asked_helpers() -> None:
     probes = Probes(9)
     for sender in (ANN, BOB):
         probe = opened(probes)
@@ -54,14 +54,14 @@ def test_an_answer_counts_from_the_target_and_from_those_who_were_asked() -> Non
     assert probes.next_at() == math.inf
 
 
-def test_an_answer_to_nothing_is_ignored() -> None:
+def test_ack_or_nack_for_unknown_probe_is_ignored() -> None:
     probes = Probes(9)
     opened(probes)
     assert probes.acked(77, ANN) is None
     probes.nacked(77, ANN, False)
 
 
-def test_nacks_tell_who_listens_and_who_is_cut_off() -> None:
+def test_nacks_record_which_helpers_answered_and_are_cut_off() -> None:
     probes = Probes(9)
     probe = opened(probes)
     probes.ask(probe, [BOB, CAT], 10.5)
@@ -73,7 +73,7 @@ def test_nacks_tell_who_listens_and_who_is_cut_off() -> None:
     assert not probe.has_missed_nack
 
 
-def test_only_so_many_probes_wait() -> None:
+def test_pending_probes_are_limited() -> None:
     probes = Probes(1)
     probe = opened(probes)
     assert probes.open(BOB, 10.0, 1.0) is None

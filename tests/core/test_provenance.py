@@ -10,7 +10,7 @@ from meshflow.protocol.records import State
 from tests.core.builders import dag, ended
 
 
-def test_tasks_that_ran_are_listed_with_their_times_and_those_that_did_not_are_left_out() -> None:
+def test_provenance_lists_timings_only_of_tasks_that_ran() -> None:
     run = DagRun(dag("a b c", "a>b"))
     run.apply(ended(0, State.FAILED, started_at=10.0, ended_at=12.5, node="box", reason="broken"))
     assert dag_provenance(run, "dag", 9.0, None) == {
@@ -45,7 +45,7 @@ def test_a_run_that_has_ended_has_its_end_and_duration() -> None:
     }
 
 
-def test_dots_in_names_make_levels() -> None:
+def test_dotted_names_are_nested() -> None:
     tree: dict[str, object] = {}
     place(tree, "a.b", {"queue": "task"})
     place(tree, "a.c", {"queue": "gpu"})
@@ -53,7 +53,7 @@ def test_dots_in_names_make_levels() -> None:
 
 
 @pytest.mark.parametrize("names", [("a", "a.b"), ("a.b", "a")])
-def test_a_name_that_is_a_level_of_another_keeps_what_is_below_it(names: tuple[str, str]) -> None:
+def test_name_that_is_prefix_of_another_keeps_nested_entries(names: tuple[str, str]) -> None:
     tree: dict[str, object] = {}
     for name in names:
         place(tree, name, {"queue": name})
@@ -71,5 +71,5 @@ def test_an_instant_is_a_date_in_utc() -> None:
 
 
 @pytest.mark.parametrize(("at", "year"), [(-1e300, 1970), (1e300, 9999)])
-def test_an_instant_that_no_calendar_has_becomes_the_nearest(at: float, year: int) -> None:
+def test_out_of_range_timestamp_is_clamped(at: float, year: int) -> None:
     assert instant(at).year == year

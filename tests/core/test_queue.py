@@ -34,7 +34,7 @@ def test_a_job_that_is_queued_already_keeps_its_place() -> None:
     assert [queue.pop(), queue.pop(), queue.pop()] == [a, b, None]
 
 
-def test_a_removed_job_does_not_come_and_one_that_is_not_there_need_not_be_removed() -> None:
+def test_removed_job_is_not_popped_and_remove_is_idempotent() -> None:
     queue = JobQueue()
     a, b = jobs(2)
     queue.push([a], 0)
@@ -45,7 +45,7 @@ def test_a_removed_job_does_not_come_and_one_that_is_not_there_need_not_be_remov
     assert [queue.pop(), queue.pop()] == [b, None]
 
 
-def test_a_job_that_was_removed_and_came_back_is_last_and_comes_once() -> None:
+def test_removed_and_repushed_job_is_popped_once_and_last() -> None:
     queue = JobQueue()
     a, b = jobs(2)
     queue.push([a], 0)
@@ -55,7 +55,7 @@ def test_a_job_that_was_removed_and_came_back_is_last_and_comes_once() -> None:
     assert [queue.pop(), queue.pop(), queue.pop()] == [b, a, None]
 
 
-def test_jobs_that_come_and_go_behind_one_that_waits_for_ever_leave_nothing_behind() -> None:
+def test_removed_jobs_behind_stuck_job_do_not_leak() -> None:
     queue = JobQueue()
     stuck, *others = jobs(1001)
     queue.push([stuck], 1)
@@ -66,7 +66,7 @@ def test_jobs_that_come_and_go_behind_one_that_waits_for_ever_leave_nothing_behi
     assert [queue.pop(), queue.pop()] == [stuck, None]
 
 
-def test_a_node_gets_the_jobs_whose_inputs_it_has_first_and_then_those_that_are_nowhere_at_home() -> None:
+def test_node_gets_jobs_with_local_inputs_first_then_jobs_without_locality() -> None:
     queue = JobQueue()
     a, b, c, d = jobs(4)
     for job, home in [(a, ANN), (b, NO_NODE), (c, BOB), (d, ANN)]:
@@ -76,7 +76,7 @@ def test_a_node_gets_the_jobs_whose_inputs_it_has_first_and_then_those_that_are_
     assert queue.homes() == {}
 
 
-def test_a_job_is_not_passed_over_for_ever() -> None:
+def test_locality_does_not_starve_a_job() -> None:
     queue = JobQueue()
     stuck, *others = jobs(100)
     queue.push([stuck], 0, ANN)
@@ -89,7 +89,7 @@ ACTIONS = st.tuples(st.sampled_from(["push", "remove", "pop"]), st.integers(0, 9
 
 
 @given(st.lists(ACTIONS), st.randoms(use_true_random=False))
-def test_whatever_is_at_home_where_each_job_comes_once(history: list[tuple[str, int, int]], rng: Random) -> None:
+def test_each_job_is_popped_once_by_priority_for_any_locality(history: list[tuple[str, int, int]], rng: Random) -> None:
     queue = JobQueue()
     there: dict[Waiting, int] = {}
     for action, number, priority in history:
@@ -107,7 +107,7 @@ def test_whatever_is_at_home_where_each_job_comes_once(history: list[tuple[str, 
 
 
 @given(st.lists(ACTIONS))
-def test_any_history_gives_what_a_sorted_list_gives(history: list[tuple[str, int, int]]) -> None:
+def test_queue_matches_sorted_list_model(history: list[tuple[str, int, int]]) -> None:
     queue = JobQueue()
     model: list[tuple[int, int, Waiting]] = []
     for count, (action, number, priority) in enumerate(history):
@@ -126,7 +126,7 @@ def test_any_history_gives_what_a_sorted_list_gives(history: list[tuple[str, int
         assert len(queue) == len(model)
 
 
-def test_tasks_behind_the_front_keep_their_order_and_their_priority() -> None:
+def test_bulk_pushed_tasks_keep_order_and_priority() -> None:
     queue = JobQueue()
     other = RunId("other/d:1")
     queue.push_tasks(other, [7], 0)
@@ -138,7 +138,7 @@ def test_tasks_behind_the_front_keep_their_order_and_their_priority() -> None:
     assert len(queue) == 0
 
 
-def test_a_run_that_is_removed_leaves_the_blocks_of_others() -> None:
+def test_removing_a_run_keeps_queued_tasks_of_other_runs() -> None:
     queue = JobQueue()
     other = RunId("other/d:1")
     queue.push_tasks(RUN, range(10_000), 0)
@@ -158,7 +158,7 @@ def test_the_run_with_the_fewest_jobs_on_nodes_gets_the_next_one() -> None:
     assert [job.run for job in queue.pop_for([ANN, BOB])] == [RUN, other]
 
 
-def test_among_equals_a_run_keeps_its_turn_for_a_while_and_its_dags_share_it() -> None:
+def test_tied_runs_alternate_by_time_slice_shared_by_their_dags() -> None:
     queue, first, second = JobQueue(), RunId("other/d:1"), RunId("other/d:2")
     for run in (first, second, RUN):
         queue.push_tasks(run, range(9), 0)
@@ -166,7 +166,7 @@ def test_among_equals_a_run_keeps_its_turn_for_a_while_and_its_dags_share_it() -
     assert found == [first, first, RUN, second, RUN, first]
 
 
-def test_tasks_that_are_put_first_come_once_and_the_latest_of_them_first() -> None:
+def test_tasks_pushed_to_front_are_popped_once_latest_first() -> None:
     queue = JobQueue()
     queue.push_tasks(RUN, range(3), 0)
     queue.push_tasks(RUN, [7, 2], 0, is_first=True)

@@ -59,7 +59,7 @@ def test_each_state_of_a_task_has_a_reason(task: TaskView, nodes: list[Node], co
     assert reason.code in CODES
 
 
-def test_what_a_task_waits_for_is_followed_to_those_that_wait_for_something_else() -> None:
+def test_pending_upstream_reason_is_traced_to_root_cause() -> None:
     tasks = [TaskView(name, "task") for name in "abcde"]
     tasks[0].state = State.COMPLETED
     tasks[1].state, tasks[1].queue = State.QUEUED, "gpu"
@@ -72,7 +72,7 @@ def test_what_a_task_waits_for_is_followed_to_those_that_wait_for_something_else
     assert why.why(1, [IDLE]) == reason.because[0]
 
 
-def test_tasks_that_wait_for_the_same_are_told_in_one() -> None:
+def test_tasks_with_same_reason_are_grouped() -> None:
     tasks = [waiting(name=f"t{number}", queue="gpu") for number in range(10_000)]
     [reason] = of_tasks([*tasks, TaskView("later")], [IDLE])
     assert reason.subject == "each of 10000 tasks (t0, t1, t2 and 9997 more)"
@@ -102,7 +102,7 @@ def test_each_state_of_a_run_has_a_reason() -> None:
     assert codes(of_run(a_run(state=State.CANCELLED, reason="enough"), [], NOW)) == ("ended_early", [])
 
 
-def test_a_run_that_goes_on_tells_what_is_behind_it() -> None:
+def test_reason_of_active_run_includes_its_causes() -> None:
     part = DagView(RunId(f"{'1' * 24}/d:1"), "d:1", "d", "dag", State.RUNNING)
     run = a_run(state=State.RUNNING, dags={"d:1": part})
     part.tasks = [waiting(queue="gpu"), TaskView("later")]
@@ -122,12 +122,12 @@ def test_a_run_that_failed_names_the_task() -> None:
     assert codes(reason) == ("failed", ["failed"])
 
 
-def test_the_manual_has_every_code() -> None:
+def test_cli_manual_documents_every_reason_code() -> None:
     page = (ROOT / "docs" / "cli.md").read_text()
     assert all(f"| `{code}` | {meaning} |" in page for code, meaning in CODES.items())
 
 
-def test_the_next_attempt_is_told_with_its_time_and_on_another_day_with_its_date() -> None:
+def test_retry_reason_shows_time_and_adds_date_on_another_day() -> None:
     at = datetime(2026, 3, 4, 14, 3, 20).timestamp()
     task = waiting(reason="RuntimeError: lamp is cold\nTraceback", ended_at=at - 60, next_at=at)
     reason = of_task(task, [])
@@ -138,7 +138,7 @@ def test_the_next_attempt_is_told_with_its_time_and_on_another_day_with_its_date
     assert of_run(a_run(start_at=at), [], at - 60).text == "starts at 14:03:20"
 
 
-def test_no_task_is_told_the_error_of_another() -> None:
+def test_tasks_with_different_errors_do_not_share_an_error_text() -> None:
     tasks = [waiting(name=f"t{each}", reason=f"E{each}", next_at=2000.0 - each) for each in range(100)]
     *first, rest = of_tasks(tasks, [])
     assert [(each.subject, each.text[-3:]) for each in first] == [(f"task 't{n}'", f"E{n}") for n in (99, 98, 97)]

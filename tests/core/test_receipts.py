@@ -21,14 +21,14 @@ def test_a_report_is_taken_once_and_none_after_a_gap() -> None:
     assert receipts.due(0.0, is_busy=False) == [(ANN, 3)]
 
 
-def test_who_is_not_busy_acknowledges_at_once_and_owes_nothing_then() -> None:
+def test_idle_owner_acknowledges_immediately() -> None:
     receipts = Receipts()
     receipts.take(ANN, message(1, finished(attempt(0))))
     assert receipts.due(1.0, is_busy=False) == [(ANN, 2)]
     assert (receipts.due(1.0, is_busy=False), receipts.deadline()) == ([], math.inf)
 
 
-def test_who_is_busy_acknowledges_all_together_after_a_pause() -> None:
+def test_busy_owner_batches_acknowledgements() -> None:
     receipts = Receipts()
     receipts.take(ANN, message(1, finished(attempt(0))))
     assert receipts.due(1.0, is_busy=True) == [(ANN, 2)]
@@ -40,7 +40,7 @@ def test_who_is_busy_acknowledges_all_together_after_a_pause() -> None:
     assert receipts.deadline() == math.inf
 
 
-def test_large_reports_do_not_wait() -> None:
+def test_large_reports_are_acknowledged_without_delay() -> None:
     receipts = Receipts()
     receipts.take(ANN, message(1, finished(attempt(0))))
     receipts.due(1.0, is_busy=True)
@@ -49,7 +49,7 @@ def test_large_reports_do_not_wait() -> None:
     assert receipts.due(1.001, is_busy=True) == [(ANN, 18)]
 
 
-def test_a_node_that_is_gone_is_told_nothing() -> None:
+def test_dead_node_gets_no_acknowledgement() -> None:
     receipts = Receipts()
     receipts.take(ANN, message(1, finished(attempt(0))))
     receipts.gone(ANN)

@@ -3,7 +3,7 @@
 from meshflow.core.worker.recent import Recent
 
 
-def test_what_was_noted_longest_ago_is_forgotten_first() -> None:
+def test_least_recently_noted_key_is_evicted_first() -> None:
     recent: Recent[str, int] = Recent(2)
     for key, value in (("a", 1), ("b", 2), ("a", 3), ("c", 4)):
         recent.note(key, value)

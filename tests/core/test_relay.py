@@ -85,7 +85,7 @@ def test_an_unknown_signal_is_refused() -> None:
 
 
 @pytest.mark.parametrize("action", ["start_dag", "stop_dag", "is_dag_completed", "is_dag_stopped", "is_aborted"])
-def test_all_else_is_asked_of_the_workflow_run_and_the_answer_handed_back(action: str) -> None:
+def test_other_signals_are_forwarded_to_workflow_run_and_answer_is_relayed(action: str) -> None:
     relayed = Relayed()
     assert relayed.ask(action, name="sub") == [up(action, name="sub")]
     assert relayed.relay.answered(answer(attempt(0), {"x": 1})) == [Send(ANN, answer(attempt(0), {"x": 1}))]
@@ -122,7 +122,7 @@ def test_data_goes_with_the_signal() -> None:
     ]
 
 
-def test_a_signal_is_sent_again_ever_less_often_until_it_is_answered() -> None:
+def test_signal_is_resent_with_backoff_until_answered() -> None:
     relayed = Relayed()
     relayed.ask("stop_dag", name="d:1")
     sent = []
@@ -136,7 +136,7 @@ def test_a_signal_is_sent_again_ever_less_often_until_it_is_answered() -> None:
     assert relayed.relay.flush(False, 99.0) == []
 
 
-def test_a_signal_that_comes_twice_is_asked_once() -> None:
+def test_duplicate_signal_is_forwarded_once() -> None:
     relayed = Relayed()
     assert len(relayed.ask("start_dag", name="sub")) == 1
     assert relayed.ask("start_dag", now=0.5, name="sub") == []
@@ -153,7 +153,7 @@ def test_the_answer_goes_to_the_node_that_asked_last() -> None:
 # --- who drives the workflow run ---
 
 
-def test_the_store_is_asked_who_drives_the_workflow_run_if_nobody_said() -> None:
+def test_unknown_workflow_owner_is_looked_up_in_store() -> None:
     relayed = Relayed(is_parent_known=False)
     (ask,) = relayed.ask("stop_dag")
     assert isinstance(ask, Ask)
@@ -203,7 +203,7 @@ def test_when_the_owner_is_gone_nothing_is_sent_until_there_is_another() -> None
 
 
 @pytest.mark.parametrize("record", [None, workflow_record(state=State.COMPLETED)])
-def test_when_the_workflow_run_has_ended_or_is_gone_all_are_told_so(record: RunRecord | None) -> None:
+def test_pending_signals_fail_when_workflow_run_ended_or_is_gone(record: RunRecord | None) -> None:
     relayed = Relayed()
     relayed.ask("stop_dag")
     assert relayed.relay.located(record) == [Send(ANN, answer(attempt(0), None, "the workflow run has ended"))]
@@ -236,7 +236,7 @@ def test_a_dag_run_with_a_task_that_waits_for_a_slot_is_not_idle() -> None:
     assert relayed.ask("join_dags", attempt(0), names=None) == [join(attempt(0), is_idle=False)]
 
 
-def test_who_waits_for_dags_by_name_is_not_idle() -> None:
+def test_join_on_named_dags_is_not_idle() -> None:
     relayed = Relayed(dag("a"))
     relayed.hand_out(0)
     assert relayed.ask("join_dags", names=["sub:1"]) == [join(attempt(0), is_idle=False, names=["sub:1"])]
@@ -268,7 +268,7 @@ def own(what: str, action: str, **arguments: object) -> Send:
 
 
 @pytest.mark.parametrize("state", [State.FAILED, State.ABORTED])
-def test_a_run_in_trouble_stops_the_workflow_when_the_log_has_it(state: State) -> None:
+def test_failing_dag_run_stops_workflow_after_failure_is_logged(state: State) -> None:
     relayed = Relayed()
     relayed.hand_out(0, 1)
     relayed.report(finished(attempt(0), state, reason="broken"))
@@ -282,7 +282,7 @@ def test_a_run_in_trouble_stops_the_workflow_when_the_log_has_it(state: State) -
     assert relayed.relay.flush(False, 9.0) == []
 
 
-def test_the_end_is_told_when_the_log_has_it_and_heard_before_all_is_done() -> None:
+def test_dag_end_is_sent_after_log_write_and_resent_until_answered() -> None:
     relayed = Relayed()
     relayed.fold.apply(ended(0, State.STOPPED))
     relayed.fold.apply(RunEnded(State.STOPPED, "enough"))
@@ -296,7 +296,7 @@ def test_the_end_is_told_when_the_log_has_it_and_heard_before_all_is_done() -> N
     assert relayed.relay.is_done
 
 
-def test_what_lost_tasks_have_asked_does_not_outlive_the_dag_run() -> None:
+def test_signals_of_lost_tasks_are_dropped_when_dag_run_ends() -> None:
     relayed = Relayed()
     relayed.ask("join_dags", names=None)
     relayed.fold.apply(started(0))

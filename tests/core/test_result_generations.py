@@ -34,7 +34,7 @@ def clean(store: MemoryStore, at: float, *, clears_cache: bool = False, is_dry: 
     return cleaning
 
 
-def test_a_result_is_found_in_the_period_in_which_it_was_kept_and_in_the_next() -> None:
+def test_cached_result_is_found_in_its_period_and_the_next() -> None:
     store = MemoryStore()
     kept(store, "k", NOW)
     assert found(store, "k", NOW + PERIOD_S - 1) == [b"data", None]
@@ -43,7 +43,7 @@ def test_a_result_is_found_in_the_period_in_which_it_was_kept_and_in_the_next() 
     assert found(store, "other", NOW) == [None, None]
 
 
-def test_a_cleaning_removes_generations_that_nobody_looks_into_any_more() -> None:
+def test_cleanup_removes_expired_cache_generations() -> None:
     store = MemoryStore()
     for number in range(4):
         kept(store, f"k{number}", NOW + number * PERIOD_S)
@@ -55,7 +55,7 @@ def test_a_cleaning_removes_generations_that_nobody_looks_into_any_more() -> Non
     assert clean(store, NOW + 30 * PERIOD_S, is_dry=True).row_count == 0
 
 
-def test_all_are_removed_if_that_is_asked_for() -> None:
+def test_clearing_cache_removes_all_generations() -> None:
     store = MemoryStore()
     kept(store, "k", NOW)
     assert clean(store, NOW, clears_cache=True).row_count == 1
@@ -64,7 +64,7 @@ def test_all_are_removed_if_that_is_asked_for() -> None:
     assert found(store, "k", NOW) == [b"data", None]
 
 
-def test_no_run_is_taken_for_a_generation() -> None:
+def test_run_id_is_never_mistaken_for_generation() -> None:
     assert is_generation(generation(NOW))
     rng = random.Random(1)
     assert len(generation(NOW)) == len(GENERATIONS) == len(new_run_id(rng)) == 24
@@ -73,7 +73,7 @@ def test_no_run_is_taken_for_a_generation() -> None:
     assert outdated([None, "x"], NOW, is_all=True) == []
 
 
-def test_to_keep_a_result_is_to_make_its_generation_first() -> None:
+def test_caching_a_result_creates_its_generation_first() -> None:
     first: Request = save_requests("k", b"", NOW)[0]
     assert isinstance(first, CreateRun)
     assert first.record.state.is_final

@@ -58,13 +58,13 @@ class Bench:
         return len(found)
 
 
-def test_it_is_off_unless_something_was_said() -> None:
+def test_retention_is_off_by_default() -> None:
     assert Bench(RetentionSettings()).retention.deadline() == math.inf
     assert Bench(RetentionSettings()).flush(1e9) == []
 
 
 @pytest.mark.parametrize("settings", [RetentionSettings(runs_s=5000.0), RetentionSettings(runs_s=5000.0, keep=0)])
-def test_runs_go_when_they_are_old_enough_and_it_is_told_once(settings: RetentionSettings) -> None:
+def test_expired_runs_are_removed_and_reported_once(settings: RetentionSettings) -> None:
     bench = Bench(settings)
     bench.run_until(4900.0)
     assert (bench.runs, bench.events) == (1, [])
@@ -78,13 +78,13 @@ def test_the_newest_are_kept_however_old() -> None:
     assert bench.runs == 1
 
 
-def test_output_may_go_earlier() -> None:
+def test_output_can_expire_before_its_run() -> None:
     bench = Bench(RetentionSettings(output_s=100.0))
     bench.run_until(10_000.0)
     assert (bench.runs, bench.events) == (1, [StoreCleaned(1, 1, 7)])
 
 
-def test_it_is_the_work_of_the_lowest_node_that_stays() -> None:
+def test_only_lowest_non_draining_node_cleans() -> None:
     bench = Bench(RetentionSettings(keep=0))
     bench.run_until(50_000.0, LOWER, HIGHER)
     assert bench.runs == 1
@@ -92,7 +92,7 @@ def test_it_is_the_work_of_the_lowest_node_that_stays() -> None:
     assert bench.runs == 0
 
 
-def test_a_node_that_leaves_does_not_begin_and_goes_no_further() -> None:
+def test_draining_node_neither_starts_nor_continues_cleanup() -> None:
     leaving = member(ME.id, is_draining=True)
     bench = Bench(RetentionSettings(keep=0))
     assert bench.flush(5000.0, me=leaving) == []
@@ -104,7 +104,7 @@ def test_a_node_that_leaves_does_not_begin_and_goes_no_further() -> None:
     assert bench.retention.deadline() == math.inf
 
 
-def test_it_waits_for_the_store_and_pauses_between_steps() -> None:
+def test_cleanup_waits_for_store_and_pauses_between_steps() -> None:
     bench = Bench(RetentionSettings(keep=0, first_s=60.0, pause_s=0.05))
     assert bench.flush(59.0) == []
     (asked,) = bench.flush(60.0)
@@ -114,7 +114,7 @@ def test_it_waits_for_the_store_and_pauses_between_steps() -> None:
     assert bench.retention.deadline() == 1000.05
 
 
-def test_an_answer_that_nobody_waits_for_changes_nothing() -> None:
+def test_unexpected_store_answer_is_ignored() -> None:
     bench = Bench(RetentionSettings())
     bench.retention.answered([True], 5.0)
     assert bench.retention.deadline() == math.inf

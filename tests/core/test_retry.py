@@ -111,7 +111,7 @@ class Old:
         return self.perform(GetBlob(NEW, key))[0]
 
 
-def test_the_new_run_begins_where_the_old_one_has_left_off() -> None:
+def test_retry_run_reuses_completed_tasks_of_old_run() -> None:
     old = Old()
     record = old.retry()
     assert (record.run, record.state, record.retry_of, record.reused) == (NEW, State.QUEUED, WF, 4)
@@ -140,7 +140,7 @@ def test_the_old_run_stays_as_it_was() -> None:
     assert old.perform(*reads) == untouched.perform(*reads)
 
 
-def test_only_dag_runs_that_completed_have_a_record_before_the_run_is_driven() -> None:
+def test_only_completed_dag_runs_get_a_record_before_retry_starts() -> None:
     old = Old()
     old.retry()
     (records,) = old.perform(ListRuns(parent=NEW))
@@ -157,7 +157,7 @@ def test_the_document_is_copied_and_its_meta_section_is_new() -> None:
     assert sorted(answer[1]) == ["name", "queue", "start_time"]
 
 
-def test_a_sub_dag_that_failed_is_open_with_what_was_given_to_it() -> None:
+def test_failed_sub_dag_is_reopened_with_its_input() -> None:
     old = Old()
     old.log(WF, DagStarted("sub:2", "sub", f"{WF}/d:1/0/start/2", Value(b"given")), DagEnded("sub:2", FAILED, "", 2, 2))
     old.log(dag_run_id(WF, "sub:2"), Claimed(NodeId("me"), 1), ended(0), ended(1, FAILED), RunEnded(FAILED, "boom"))
@@ -178,7 +178,7 @@ def recorded(old: Old) -> Iterator[Sequence[Request]]:
             return
 
 
-def test_the_record_comes_last_and_everything_may_be_asked_twice() -> None:
+def test_retry_writes_run_record_last_and_is_idempotent() -> None:
     old, twice = Old(), Old()
     kinds = []
     for requests in recorded(old):
@@ -209,14 +209,14 @@ def test_a_retry_can_be_retried() -> None:
     ]
 
 
-def test_a_task_that_was_refused_a_dag_run_runs_again() -> None:
+def test_task_whose_start_dag_was_refused_reruns() -> None:
     old = Old()
     old.log(WF, DagRefused("sub", f"{WF}/d:1/1/start/1"))
     assert old.retry().reused == 3
     assert old.entries("d:1") == [ended(0)]
 
 
-def test_a_dag_run_that_completed_with_a_refused_task_is_driven_again() -> None:
+def test_completed_dag_run_with_refused_start_dag_is_reopened() -> None:
     old = Old()
     old.log(WF, DagRefused("d", f"{WF}/sub:1/1/start/1"))
     old.retry()
@@ -233,7 +233,7 @@ def test_a_record_that_lags_behind_its_log_does_not_matter() -> None:
 ONCE = dag("a b f z", "a>f b>z f>z", task("f", at_most_once=True))
 
 
-def test_what_may_run_at_most_once_and_may_have_run_is_run_again_only_on_request() -> None:
+def test_possibly_started_at_most_once_task_reruns_only_on_request() -> None:
     old = Old()
     old.perform(PutBlob(WF, "dag/d", wire.encode(definition(ONCE))))
     with pytest.raises(NotRetryable, match=r"'f' of d:1; .*--rerun-at-most-once"):
@@ -266,14 +266,14 @@ def refusals() -> Iterator[tuple[str, Old, str]]:
 
 
 @pytest.mark.parametrize(("old", "text"), [pytest.param(old, text, id=what) for what, old, text in refusals()])
-def test_what_cannot_be_retried_says_why_and_there_is_no_new_run(old: Old, text: str) -> None:
+def test_non_retryable_run_raises_with_reason_and_creates_no_run(old: Old, text: str) -> None:
     with pytest.raises(NotRetryable, match=text):
         old.retry()
     assert old.perform(LoadRun(NEW)) == [None]
 
 
 @pytest.mark.parametrize("step", range(1, 30))
-def test_a_run_that_is_removed_meanwhile_is_not_retried_or_is_retried_wholly(step: int) -> None:
+def test_retry_is_all_or_nothing_when_old_run_is_removed_concurrently(step: int) -> None:
     old, whole = Old(), Old()
     whole.retry()
     try:
@@ -306,7 +306,7 @@ def test_long_logs_are_written_in_batches() -> None:
     assert [batch.seq for batch in batches] == [0, 1, 2]
 
 
-def test_a_document_that_somebody_changes_later_is_not_shared() -> None:
+def test_later_change_of_new_document_does_not_affect_old_run() -> None:
     old = Old()
     old.retry()
     old.perform(SetFields(NEW, "data", {"put": []}))
@@ -339,7 +339,7 @@ def keys(old: Old) -> list[str]:
     return [entry.key.removeprefix(f"{NEW}/") for entry in started[2:]]
 
 
-def test_instances_keep_their_ends_and_their_numbers() -> None:
+def test_instances_keep_their_results_and_numbers() -> None:
     small = (Value(b"0"), Value(b"1"))
     old = mapped_run(small)
     assert old.retry().reused == 4 + 10  # A mapped task counts as its instances.
@@ -349,7 +349,7 @@ def test_instances_keep_their_ends_and_their_numbers() -> None:
     assert keys(old) == [f"d:1/{instance}/start/1" for instance in (M0, M1, N0, N1)]
 
 
-def test_instances_behind_those_of_a_list_that_is_split_again_get_other_numbers_and_so_do_their_keys() -> None:
+def test_instances_after_resplit_map_are_renumbered_with_their_keys() -> None:
     old = mapped_run([Value(b"0"), Value(b"", "value/row", 70_000)])
     assert old.retry().reused == 3 + 10
     small = (Value(b"0"), Value(b"1"))
@@ -388,7 +388,7 @@ def test_values_that_nothing_needs_are_copied_only_if_data_are_kept() -> None:
         assert old.entries("d:1") == [large(2), ended(1), ended(3)]
 
 
-def test_results_that_stay_as_long_as_their_run_are_copied_and_what_nodes_held_is_sought_in_the_store() -> None:
+def test_run_results_are_copied_and_node_held_values_are_read_from_store() -> None:
     result, held = Value(b"", f"result/{WF}/d:1/2", 70_000), Value(b"", key(0), 70_000, NodeId("ann"))
     old = Old(ends=(ended(2, value=result), ended(0, value=held), ended(1), ended(3, FAILED)))
     old.perform(PutBlob(WF, result.blob, b"2"), PutBlob(WF, key(0), b"0"))

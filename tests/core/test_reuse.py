@@ -39,7 +39,7 @@ def not_started(index: int, state: State = STOPPED) -> TaskEnded:
 FAN = dag("a b c z", "a>b a>c b>z c>z")
 
 
-def test_what_failed_and_what_hangs_on_it_is_open() -> None:
+def test_failed_task_and_its_descendants_rerun() -> None:
     found = past(FAN, ended(0), ended(1, FAILED), not_started(3), ended(2))
     found.open()
     assert kept(found) == "a c"
@@ -47,19 +47,19 @@ def test_what_failed_and_what_hangs_on_it_is_open() -> None:
 
 
 @pytest.mark.parametrize("state", [State.ABORTED, State.CANCELLED, State.LOST, FAILED])
-def test_no_other_end_is_kept(state: State) -> None:
+def test_unsuccessful_end_states_are_not_kept(state: State) -> None:
     found = past(FAN, ended(0, state))
     found.open()
     assert kept(found) == ""
 
 
-def test_an_attempt_that_was_tried_again_is_no_end() -> None:
+def test_task_that_succeeded_on_later_attempt_is_kept() -> None:
     found = past(FAN, ended(0, FAILED, retry=True), ended(0, attempt=2))
     found.open()
     assert kept(found) == "a"
 
 
-def test_a_task_that_ended_itself_early_keeps_its_end_unless_the_run_was_stopping() -> None:
+def test_self_stopped_task_is_kept_unless_run_was_stopping() -> None:
     by_itself = past(FAN, ended(0, STOPPED))
     assert kept(by_itself) == "a"
     asked = past(FAN, StopAsked(Stop.STOP, STOPPED, "enough"), ended(0, STOPPED))
@@ -68,7 +68,7 @@ def test_a_task_that_ended_itself_early_keeps_its_end_unless_the_run_was_stoppin
     assert kept(after_failure) == "a"
 
 
-def test_a_task_whose_value_was_lost_keeps_the_end_that_it_had_after_that() -> None:
+def test_task_with_lost_value_is_kept_only_with_its_recomputed_result() -> None:
     lost = past(FAN, blob(0), ended(1), ValuesLost((0,)), not_started(3))
     assert kept(lost) == "b"
     again = past(FAN, blob(0), ended(1), ValuesLost((0,)), ended(0, attempt=2), ended(2, FAILED))
@@ -77,7 +77,7 @@ def test_a_task_whose_value_was_lost_keeps_the_end_that_it_had_after_that() -> N
     assert [again.keeps(ended(0), place) for place in (0, 3)] == [False, True]
 
 
-def test_a_skipped_task_is_judged_anew_if_one_of_its_parents_runs_again() -> None:
+def test_skipped_task_is_reevaluated_if_a_parent_reruns() -> None:
     spec = dag("a b x y", "a>x b>x x>y")
     found = past(spec, ended(0, limit=()), ended(1, limit=()), not_started(2, SKIPPED), not_started(3, SKIPPED))
     found.open()
@@ -86,21 +86,21 @@ def test_a_skipped_task_is_judged_anew_if_one_of_its_parents_runs_again() -> Non
     assert kept(found) == "a"
 
 
-def test_only_values_that_open_tasks_need_are_asked_for_and_each_once() -> None:
+def test_only_values_needed_by_rerun_tasks_are_requested_once() -> None:
     found = past(FAN, blob(0), blob(1), ended(2, FAILED))
     assert found.open() == {"value/0": (0, blob(0).value), "value/1": (1, blob(1).value)}
     assert found.open([]) == {}
     assert found.other_blobs == ()
 
 
-def test_values_that_nothing_needs_are_the_others() -> None:
+def test_unneeded_values_are_listed_as_other_blobs() -> None:
     spec = dag("a b c", "a>b")
     found = past(spec, blob(0), blob(1), ended(2, FAILED))
     assert found.open() == {}
     assert [value.blob for value in found.other_blobs] == ["value/0", "value/1"]
 
 
-def test_a_task_whose_value_is_gone_runs_again_and_what_it_needs_is_asked_for() -> None:
+def test_task_with_missing_value_reruns_and_its_inputs_are_requested() -> None:
     spec = dag("a b c side", "a>b b>c b>side")
     found = past(spec, blob(0), blob(1), blob(3), ended(2, FAILED))
     assert list(found.open()) == ["value/1"]
@@ -109,7 +109,7 @@ def test_a_task_whose_value_is_gone_runs_again_and_what_it_needs_is_asked_for() 
     assert kept(found) == "side"
 
 
-def test_a_task_that_was_refused_a_dag_run_runs_again() -> None:
+def test_task_whose_start_dag_was_refused_reruns() -> None:
     found = past(FAN, ended(0), ended(1), ended(2, FAILED))
     found.refuse(1)
     found.open()
@@ -135,15 +135,13 @@ ONCE = dag("a b", "", task("a", at_most_once=True))
         ([started(1), ended(1, FAILED)], ()),
     ],
 )
-def test_what_may_run_at_most_once_is_named_if_it_may_have_run(
-    entries: list[Entry], may_have_run: tuple[str, ...]
-) -> None:
+def test_possibly_started_at_most_once_tasks_are_listed(entries: list[Entry], may_have_run: tuple[str, ...]) -> None:
     found = past(ONCE, *entries)
     found.open()
     assert found.ran_at_most_once == may_have_run
 
 
-def test_whether_a_root_is_open_is_told() -> None:
+def test_has_open_root_is_true_only_if_a_root_task_reruns() -> None:
     found = past(FAN, ended(0), ended(1, FAILED))
     found.open()
     assert not found.has_open_root
@@ -174,7 +172,7 @@ def played(rng: random.Random, spec: DagSpec) -> list[Entry]:
 
 
 @pytest.mark.parametrize("seed", range(300))
-def test_a_log_of_the_ends_that_are_kept_folds_to_a_run_in_which_the_open_tasks_are_ready_in_turn(seed: int) -> None:
+def test_replaying_kept_results_makes_rerun_tasks_ready_in_dependency_order(seed: int) -> None:
     rng = random.Random(seed)
     spec = random_spec(rng, rng.randint(1, 9))
     log = played(rng, spec)
@@ -215,7 +213,7 @@ def split(*rows: Value) -> TaskEnded:
     return ended(FIT, rows=rows)
 
 
-def test_instances_of_a_mapped_task_keep_their_ends_one_by_one() -> None:
+def test_map_instances_keep_their_results_individually() -> None:
     log: list[Entry] = [
         blob(LIST),
         blob(OTHER),
@@ -247,7 +245,7 @@ def test_a_mapped_task_that_was_not_split_as_the_run_was_stopping_runs_again() -
     assert found.ran_at_most_once == ()
 
 
-def test_a_list_without_elements_was_split_all_the_same() -> None:
+def test_split_of_empty_list_is_kept() -> None:
     found = past(MAPPED, ended(LIST), ended(OTHER), split(), ended(SUM, FAILED))
     found.open()
     assert len(found.kept) == 3

@@ -24,12 +24,12 @@ def test_every_round_probes_each_peer_once_in_another_order() -> None:
     assert first != second
 
 
-def test_nobody_is_probed_where_nobody_is() -> None:
+def test_empty_rotation_yields_no_peer() -> None:
     assert rotation().next() is None
     assert rotation().sample(3) == []
 
 
-def test_who_is_gone_is_not_probed_and_the_others_still_are_once_a_round() -> None:
+def test_removed_peer_is_skipped_and_others_are_probed_once_per_round() -> None:
     peers = rotation(*PEERS)
     probed = turns(peers, 3)
     gone = [peer for peer in PEERS if peer not in probed][:2]
@@ -41,7 +41,7 @@ def test_who_is_gone_is_not_probed_and_the_others_still_are_once_a_round() -> No
     assert sorted(turns(peers, 8)) == sorted(set(PEERS) - set(gone))
 
 
-def test_when_half_are_gone_the_round_goes_on_with_the_others() -> None:
+def test_round_continues_after_most_peers_are_removed() -> None:
     peers = rotation(*PEERS)
     probed = turns(peers, 4)
     waiting = [peer for peer in PEERS if peer not in probed]
@@ -51,7 +51,7 @@ def test_when_half_are_gone_the_round_goes_on_with_the_others() -> None:
     assert sorted(turns(peers, 3)) == sorted([probed[3], *waiting[4:]])
 
 
-def test_all_may_go() -> None:
+def test_rotation_is_empty_after_all_peers_are_removed() -> None:
     peers = rotation(*PEERS)
     for peer in PEERS:
         peers.remove(peer)
@@ -60,14 +60,14 @@ def test_all_may_go() -> None:
     assert len(peers) == 0
 
 
-def test_who_comes_back_before_it_was_missed_is_there_once() -> None:
+def test_removed_and_readded_peer_appears_once() -> None:
     peers = rotation(*PEERS)
     peers.remove(PEERS[0])
     peers.add(PEERS[0])
     assert sorted(turns(peers, 10)) == sorted(PEERS)
 
 
-def test_newcomers_come_into_the_round_at_a_random_place() -> None:
+def test_new_peer_joins_round_at_random_position() -> None:
     """SWIM, section 4.3. Half-way through a round about half of them are still to come in it."""
     still_to_come = 0
     for seed in range(200):
@@ -89,7 +89,7 @@ def test_a_sample_has_different_peers_and_not_the_excluded_one() -> None:
             assert PEERS[1] not in sample
 
 
-def test_a_sample_reaches_everyone_equally() -> None:
+def test_sample_is_uniform() -> None:
     """1,000 draws of one of ten: 100 each, standard deviation 10."""
     peers = rotation(*PEERS)
     drawn = [peers.sample(1)[0] for _ in range(1000)]

@@ -78,7 +78,7 @@ class Bench:
         return sorted(record.start_at - WALL_S for record in found)
 
 
-def test_a_run_is_made_at_each_time_and_is_a_copy_in_all() -> None:
+def test_schedule_creates_full_copy_of_run_at_each_time() -> None:
     bench = Bench()
     bench.run(99.9)
     assert bench.runs() == []
@@ -99,7 +99,7 @@ def test_a_run_is_made_at_each_time_and_is_a_copy_in_all() -> None:
     assert bench.runs() == [100.0, 200.0, 300.0]
 
 
-def test_others_make_it_only_if_the_one_whose_turn_it_was_has_not() -> None:
+def test_other_node_creates_run_only_if_responsible_node_did_not() -> None:
     other = Bench(me=SECOND)
     other.run(104.9)
     assert other.runs() == []
@@ -107,7 +107,7 @@ def test_others_make_it_only_if_the_one_whose_turn_it_was_has_not() -> None:
     assert other.runs() == [100.0]
 
 
-def test_who_comes_too_late_makes_it_not_again_although_it_was_removed() -> None:
+def test_late_node_does_not_recreate_removed_scheduled_run() -> None:
     bench = Bench()
     late = Bench(me=SECOND, store=bench.store)
     (ask,) = late.schedules.flush(late.me, NODES, 106.0)
@@ -126,7 +126,7 @@ def test_who_comes_too_late_makes_it_not_again_although_it_was_removed() -> None
     ("missed", "runs"),
     [(Missed.LATEST, [500.0, 600.0]), (Missed.SKIP, [600.0]), (Missed.ALL, [100.0, 200.0, 300.0, 400.0, 500.0, 600.0])],
 )
-def test_what_was_missed_is_made_up_for_as_the_schedule_says(missed: Missed, runs: list[float]) -> None:
+def test_missed_times_follow_schedule_catch_up_policy(missed: Missed, runs: list[float]) -> None:
     bench = Bench(missed=missed)
     bench.flush(570.0)
     bench.run(601.0)
@@ -139,7 +139,7 @@ def test_a_time_that_has_just_passed_was_not_missed() -> None:
     assert bench.runs() == [500.0]
 
 
-def test_of_very_many_missed_times_the_last_hundred_get_runs() -> None:
+def test_catch_up_is_limited_to_last_hundred_missed_times() -> None:
     bench = Bench(missed=Missed.ALL)
     bench.flush(50_000.0)
     bench.run(50_001.0)
@@ -155,7 +155,7 @@ def test_without_overlaps_the_next_run_waits_for_the_end_of_the_last() -> None:
     assert bench.runs() == [100.0, 300.0]
 
 
-def test_without_overlaps_the_last_run_counts_also_if_there_was_a_pause() -> None:
+def test_overlap_check_considers_last_run_before_pause() -> None:
     bench = Bench(overlaps=False)
     bench.run(100.0)
     for state in (State.STOPPED, State.COMPLETED):
@@ -174,7 +174,7 @@ def test_a_paused_schedule_makes_no_runs() -> None:
     assert bench.runs() == []
 
 
-def test_a_schedule_that_cannot_be_read_is_told_of_once() -> None:
+def test_invalid_schedule_is_reported_once() -> None:
     bench = Bench("daily")
     bench.run(100.0)
     (reported,) = bench.effects
@@ -182,18 +182,18 @@ def test_a_schedule_that_cannot_be_read_is_told_of_once() -> None:
     assert f"schedule {PLAN} of 'fit' makes no runs: 'daily' is no number" in str(reported.event)
 
 
-def test_a_schedule_without_a_time_costs_nothing_but_looks() -> None:
+def test_schedule_without_due_time_is_only_polled() -> None:
     bench = Bench("0")
     bench.run(20.0)
     assert (bench.runs(), bench.schedules.deadline()) == ([], 25.0)
 
 
-def test_who_is_about_to_leave_makes_no_runs() -> None:
+def test_draining_node_creates_no_scheduled_runs() -> None:
     bench = Bench()
     bench.me = replace(bench.me, is_draining=True)
     bench.flush(100.0)
     assert (bench.runs(), bench.schedules.deadline()) == ([], math.inf)
 
 
-def test_a_node_without_a_calendar_looks_after_no_schedules() -> None:
+def test_node_without_calendar_ignores_schedules() -> None:
     assert Schedules(FIRST, PendingAsks(), None, 0.0).deadline() == math.inf

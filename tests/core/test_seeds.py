@@ -24,7 +24,7 @@ def test_each_contact_doubles_the_time_to_the_next_up_to_a_limit() -> None:
     assert waits == [0.5, 1.0, 2.0, 3.0, 3.0]
 
 
-def test_a_seed_that_is_a_member_is_looked_at_again_later_and_then_without_delay() -> None:
+def test_seed_that_is_a_member_is_rechecked_later_with_backoff_reset() -> None:
     seeds = Seeds(0.5, 3.0)
     seeds.add(["a"], now=0.0)
     seeds.back_off("a", 0.0)

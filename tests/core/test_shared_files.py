@@ -49,7 +49,7 @@ def sharing(build: int = SINCE_BUILD) -> tuple[Calling, Work]:
     return calling, work
 
 
-def test_a_file_goes_along_with_the_first_call_only() -> None:
+def test_shared_file_is_sent_with_first_call_only() -> None:
     calling, first = sharing()
     (job,) = first.jobs
     assert job.calls == (b"a",)
@@ -70,12 +70,12 @@ def test_a_file_that_a_node_has_dropped_is_sent_again() -> None:
     assert (again.jobs[0].calls, again.codes) == ((b"a",), first.codes)
 
 
-def test_earlier_nodes_get_calls_whole() -> None:
+def test_older_nodes_get_shared_file_inline_with_each_call() -> None:
     _, work = sharing(build=SINCE_BUILD - 1)
     assert (work.jobs[0].calls, work.codes) == ((b"largea",), {SQUARE.digest: CODE})
 
 
-def test_a_file_goes_apart_only_if_all_fits_and_all_calls_have_it() -> None:
+def test_file_is_sent_separately_only_if_all_calls_share_it_and_fit() -> None:
     one, other = File(b"large"), File(b"other")
     calls = [Call(SQUARE, Sharing(one, b"a")), Call(SQUARE, Sharing(one, b"b"))]
     room_bytes = len(CODE + b"large" + b"ab")

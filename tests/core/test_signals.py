@@ -29,7 +29,7 @@ def test_a_call_is_sent_as_a_signal_to_the_run_of_the_task() -> None:
     assert (call.attempt, made.is_empty) == (attempt(0), False)
 
 
-def test_a_call_that_is_not_answered_is_sent_again_ever_less_often() -> None:
+def test_unanswered_signal_is_resent_with_exponential_backoff() -> None:
     made = calls("stop_dag")
     assert made.deadline() == -math.inf
     assert [second for second in range(30) if made.due(float(second))] == [0, 1, 3, 7, 15, 23]
@@ -44,11 +44,11 @@ def test_an_answer_goes_to_the_task_once() -> None:
     assert [call.signal.action for call in made.due(0.0)] == ["flush"]
 
 
-def test_nothing_open_is_nothing_to_wait_for() -> None:
+def test_no_deadline_without_pending_signals() -> None:
     assert (PendingSignals().is_empty, PendingSignals().due(0.0), PendingSignals().deadline()) == (True, [], math.inf)
 
 
-def test_starts_of_dags_are_named_by_their_number_whatever_the_attempt() -> None:
+def test_start_dag_keys_are_numbered_independently_of_attempt() -> None:
     made = calls("start_dag", "flush", "start_dag")
     made.add(attempt(1, 2), 1, "start_dag", {}, None)
     starts = [call.signal.key for call in made.due(0.0) if call.signal.action == "start_dag"]
@@ -79,7 +79,7 @@ def test_only_the_calls_of_a_run_that_has_ended_are_forgotten() -> None:
     assert [call.attempt.run for call in made.due(0.0)] == [OTHER]
 
 
-def test_only_the_calls_of_a_run_that_has_another_owner_are_sent_at_once() -> None:
+def test_only_signals_of_run_with_new_owner_are_resent_immediately() -> None:
     made = calls("stop_dag")
     made.add(attempt(0, run=OTHER), 1, "stop_dag", {}, None)
     made.due(0.0)

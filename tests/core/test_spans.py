@@ -17,7 +17,7 @@ def test_a_traceparent_is_read_and_written() -> None:
 @pytest.mark.parametrize(
     "text", ["", "hello", GIVEN[:-1], GIVEN.replace("af", "xy"), "ff" + GIVEN[2:], GIVEN[:36] + "0" * 16 + "-01"]
 )
-def test_without_a_valid_one_the_trace_is_named_after_the_run(text: str) -> None:
+def test_trace_id_derives_from_run_id_without_valid_traceparent(text: str) -> None:
     parent = parent_of(RUN, text)
     assert (f"{parent.trace:032x}"[:24], parent.span, parent.is_sampled) == (RUN, 0, True)
 

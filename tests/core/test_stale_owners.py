@@ -13,7 +13,7 @@ from tests.core.owning import WALL_OFFSET_S
 from tests.core.working import CODE, Working, begun, job, reports, sent
 
 
-def test_an_attempt_that_another_owner_had_ended_is_lost_and_has_not_failed() -> None:
+def test_attempt_cancelled_by_another_owner_counts_as_lost_not_failed() -> None:
     driven = DrivenDag(dag("a"))
     driven.begin()
     driven.hand_out(0)
@@ -33,7 +33,7 @@ def test_an_attempt_that_ended_because_its_run_is_cancelled_is_cancelled() -> No
     assert driven.fold.states == [State.CANCELLED]
 
 
-def test_an_attempt_that_is_told_to_end_is_not_adopted_afterwards() -> None:
+def test_cancelled_attempt_is_not_adopted_later() -> None:
     """When it was listed, its parent's end was on its way; when it is listed again, its own is."""
     driven = takeover(names="a b", edges="a>b")
     assert driven.owner.on_holding(ANN, [attempt(1)], 0.1) == []
@@ -42,14 +42,14 @@ def test_an_attempt_that_is_told_to_end_is_not_adopted_afterwards() -> None:
     assert not driven.owner.active.is_current(attempt(1), ANN)
 
 
-def test_a_job_that_ended_here_is_not_run_again_when_its_double_comes_late() -> None:
+def test_late_duplicate_of_finished_job_is_not_run() -> None:
     working = Working(slots=1)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.01)
     assert begun(working.get(attempt(0), now=0.02)) == []
 
 
-def test_a_job_that_was_given_back_is_not_run_when_its_double_comes_late() -> None:
+def test_late_duplicate_of_returned_job_is_not_run() -> None:
     working = Working(slots=1)
     working.get(attempt(0), attempt(1))
     working.worker.cancel([attempt(1)])
@@ -57,7 +57,7 @@ def test_a_job_that_was_given_back_is_not_run_when_its_double_comes_late() -> No
     assert begun(working.get(attempt(1), now=0.02)) == []
 
 
-def test_an_attempt_that_was_ended_on_order_is_reported_as_cancelled_unless_it_was_quicker() -> None:
+def test_killed_attempt_is_reported_cancelled_unless_it_completed_first() -> None:
     working = Working()
     working.run(0, 1)
     working.worker.cancel([attempt(0), attempt(1)])
@@ -69,7 +69,7 @@ def test_an_attempt_that_was_ended_on_order_is_reported_as_cancelled_unless_it_w
     ]
 
 
-def test_the_owner_of_a_job_that_came_after_the_news_of_its_death_is_looked_for() -> None:
+def test_owner_is_looked_up_in_store_for_job_from_dead_node() -> None:
     noding = Noding()
     noding.settle()
     noding.handle(BOB, Work((job(attempt(0)),), {CODE: b"code"}, 0), 1.0)
@@ -78,7 +78,7 @@ def test_the_owner_of_a_job_that_came_after_the_news_of_its_death_is_looked_for(
     assert LoadRun(RUN) in [request for ask in noding.asks for request in ask.requests]
 
 
-def test_who_lists_attempts_to_a_node_that_does_not_drive_their_run_is_told_to_look() -> None:
+def test_holding_list_sent_to_non_owner_is_answered_with_hint() -> None:
     noding = Noding(member(ANN))
     noding.settle()
     noding.pop_sent(ANN)
@@ -95,7 +95,7 @@ def test_a_node_that_lost_all_others_finds_them_in_the_list_of_the_store() -> No
     assert [effect.address for effect in noding.others if isinstance(effect, SendTo)] == ["sim://ann"]
 
 
-def test_hints_at_one_run_do_not_pile_up_while_the_store_is_away() -> None:
+def test_hints_for_one_run_are_coalesced_while_store_request_is_pending() -> None:
     """They are one question, and one more for all that came after it was asked: its answer may be older than they."""
     noding = Noding()
     hints = [noding.node.handle(ANN, RunOpen(RUN), 5.0) for _ in range(100)]

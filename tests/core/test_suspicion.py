@@ -33,7 +33,7 @@ def test_the_first_confirmations_shorten_a_suspicion_most(confirmations: int, wa
     assert suspicion_s(confirmations, wanted, shortest_s=2.0, longest_s=12.0) == pytest.approx(expected)
 
 
-def test_a_lone_accuser_waits_longest() -> None:
+def test_unconfirmed_suspicion_has_longest_timeout() -> None:
     cases = opened()
     assert accuse(cases, "bob")
     assert cases.next_at() == 112.0
@@ -42,7 +42,7 @@ def test_a_lone_accuser_waits_longest() -> None:
     assert cases.due(112.0) == [], "told once"
 
 
-def test_each_confirmation_shortens_and_the_last_one_wanted_brings_the_shortest() -> None:
+def test_each_confirmation_shortens_timeout_down_to_minimum() -> None:
     cases, ends_at = opened(), []
     for accuser in "bcde":
         accuse(cases, accuser)
@@ -58,7 +58,7 @@ def test_an_accuser_counts_once() -> None:
     assert cases.next_at() == 112.0
 
 
-def test_more_confirmations_than_wanted_are_no_news() -> None:
+def test_surplus_confirmations_are_not_gossiped() -> None:
     """So they are not passed on: Lifeguard re-gossips the first ones only."""
     cases = opened()
     assert accuse(cases, *"bcde")
@@ -66,7 +66,7 @@ def test_more_confirmations_than_wanted_are_no_news() -> None:
 
 
 @pytest.mark.parametrize(("members", "expected"), [(2, 102.0), (3, 112.0), (100, 124.0), (1000, 136.0)])
-def test_a_large_mesh_waits_longer_and_one_without_others_does_not_wait_for_them(members: int, expected: float) -> None:
+def test_suspicion_timeout_depends_on_mesh_size(members: int, expected: float) -> None:
     cases = opened(members)
     accuse(cases, "bob")
     assert cases.next_at() == expected
@@ -85,7 +85,7 @@ def test_without_lifeguard_every_suspicion_is_the_shortest() -> None:
     assert cases.next_at() == 102.0
 
 
-def test_two_who_were_cut_off_leave_little_time() -> None:
+def test_two_disconnected_accusers_shorten_timeout_sharply() -> None:
     cases = opened()
     accuse(cases, "bob", cut_off=True)
     assert cases.next_at() == 112.0
@@ -93,7 +93,7 @@ def test_two_who_were_cut_off_leave_little_time() -> None:
     assert cases.next_at() == 101.25
 
 
-def test_one_who_learns_later_that_it_is_cut_off_counts_as_such() -> None:
+def test_accuser_that_disconnects_later_counts_as_disconnected() -> None:
     cases = opened()
     accuse(cases, "bob")
     assert accuse(cases, "bob", cut_off=True, quorum=1, now=101.0)
@@ -102,7 +102,7 @@ def test_one_who_learns_later_that_it_is_cut_off_counts_as_such() -> None:
     assert cases.next_at() == 101.25
 
 
-def test_when_all_who_could_say_the_same_are_gone_one_who_was_cut_off_is_enough() -> None:
+def test_one_disconnected_accuser_suffices_when_no_other_witness_is_left() -> None:
     cases = opened()
     accuse(cases, "bob", cut_off=True)
     assert cases.next_at() == 112.0
@@ -110,7 +110,7 @@ def test_when_all_who_could_say_the_same_are_gone_one_who_was_cut_off_is_enough(
     assert cases.next_at() == 101.25
 
 
-def test_cut_off_accusers_are_heard_when_there_are_enough_others() -> None:
+def test_disconnected_accusers_count_even_after_enough_confirmations() -> None:
     cases = opened()
     accuse(cases, *"bcde")
     assert accuse(cases, "f", cut_off=True)
@@ -147,7 +147,7 @@ def test_a_prolonged_suspicion_starts_again_with_its_accusers() -> None:
     assert cases.next_at() == 202.0, "that connections broke before it was heard again proves nothing"
 
 
-def test_a_closed_case_is_not_due() -> None:
+def test_dropped_suspicion_is_not_due() -> None:
     cases = opened()
     accuse(cases, "bob")
     assert cases.suspects() == [ANN]

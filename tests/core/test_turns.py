@@ -9,7 +9,7 @@ ONE, TWO, URGENT = Function("1", "one"), Function("2", "two"), Function("3", "ur
 OTHER = Function("4", "other", queue="gpu")
 
 
-def test_the_largest_priority_goes_first_and_then_who_came_first() -> None:
+def test_functions_are_ordered_by_priority_then_arrival() -> None:
     turns = RoundRobin()
     for function in (ONE, TWO, URGENT, OTHER, ONE):
         turns.join(function)
@@ -23,7 +23,7 @@ def test_the_largest_priority_goes_first_and_then_who_came_first() -> None:
     assert turns.all_of("task") == {TWO: None, ONE: None}
 
 
-def test_all_may_be_in_one_line() -> None:
+def test_single_queue_mode_orders_all_functions_together() -> None:
     turns = RoundRobin(has_one_queue=True)
     for function in (OTHER, ONE, URGENT):
         turns.join(function)
@@ -35,7 +35,7 @@ def test_all_may_be_in_one_line() -> None:
     assert list(turns.in_order()) == []
 
 
-def test_a_queue_without_functions_is_none() -> None:
+def test_queue_without_functions_is_removed() -> None:
     turns = RoundRobin()
     turns.leave(ONE)
     assert (turns.queues, turns.all_of("task")) == ((), {})
@@ -45,7 +45,7 @@ def test_a_queue_without_functions_is_none() -> None:
     assert turns.queues == ()
 
 
-def test_a_turn_costs_the_same_however_many_wait() -> None:
+def test_turn_cost_does_not_depend_on_number_of_functions() -> None:
     def seconds(count: int) -> float:
         turns = RoundRobin()
         for number in range(count):

@@ -27,7 +27,7 @@ def view(*known: Member, **settings: int) -> View:
 @pytest.mark.parametrize("status", Status)
 @pytest.mark.parametrize("known_status", Status)
 @pytest.mark.parametrize(("incarnation", "expected"), [(4, False), (6, True)])
-def test_another_incarnation_decides_alone(
+def test_higher_incarnation_wins_regardless_of_status(
     incarnation: int, status: Status, known_status: Status, expected: bool
 ) -> None:
     assert is_newer(incarnation, status, member(ANN, incarnation=5, status=known_status)) is expected
@@ -35,7 +35,7 @@ def test_another_incarnation_decides_alone(
 
 @pytest.mark.parametrize("status", Status)
 @pytest.mark.parametrize("known_status", Status)
-def test_at_one_incarnation_the_worse_claim_holds(status: Status, known_status: Status) -> None:
+def test_worse_status_wins_at_equal_incarnation(status: Status, known_status: Status) -> None:
     assert is_newer(5, status, member(ANN, incarnation=5, status=known_status)) is (status > known_status)
 
 
@@ -51,7 +51,7 @@ def test_at_one_incarnation_the_worse_claim_holds(status: Status, known_status: 
         {"queues": ("",) * (MAX_RECORD_LENGTH + 1)},
     ],
 )
-def test_a_record_that_would_do_harm_is_not_acceptable(change: dict[str, object]) -> None:
+def test_invalid_member_record_is_not_acceptable(change: dict[str, object]) -> None:
     assert not is_acceptable(replace(member(ANN), **change))  # type: ignore[arg-type]
 
 
@@ -62,7 +62,7 @@ def test_a_record_within_the_limits_is_acceptable() -> None:
     assert is_acceptable(full)
 
 
-def test_the_living_are_the_alive_and_the_suspect_in_the_order_in_which_they_became_known() -> None:
+def test_living_lists_alive_and_suspect_members_in_discovery_order() -> None:
     known = view(member(ANN), member(BOB))
     known.put(member(ANN, status=Status.SUSPECT), now=1.0)
     assert [each.id for each in known.living()] == [ANN, BOB, ME]
@@ -75,7 +75,7 @@ def test_the_living_are_the_alive_and_the_suspect_in_the_order_in_which_they_bec
     assert known.living_count == 3
 
 
-def test_the_dead_and_the_gone_are_remembered_for_a_while() -> None:
+def test_tombstones_of_dead_and_departed_members_expire() -> None:
     known = view(member(ANN), member(BOB))
     known.put(member(ANN, status=Status.LEFT), now=1.0)
     known.put(member(BOB, status=Status.DEAD), now=2.0)
@@ -87,14 +87,14 @@ def test_the_dead_and_the_gone_are_remembered_for_a_while() -> None:
     assert known.oldest_tombstone() == BOB
 
 
-def test_only_so_many_of_them_are_remembered_and_the_oldest_go_first() -> None:
+def test_oldest_tombstones_over_limit_are_evicted() -> None:
     known = view(max_tombstones=2)
     for number in range(4):
         known.put(member(NodeId(f"n{number}"), status=Status.DEAD), now=float(number))
     assert known.outdated(now=5.0) == ["n0", "n1"]
 
 
-def test_who_comes_back_to_life_has_no_tombstone() -> None:
+def test_revived_member_has_no_tombstone() -> None:
     known = view()
     known.put(member(ANN, status=Status.DEAD), now=1.0)
     known.put(member(ANN, status=Status.LEFT), now=2.0)
@@ -126,7 +126,7 @@ def test_views_are_compared_part_by_part() -> None:
     assert len(one.in_parts(parts)) < 50
 
 
-def test_digests_of_another_form_differ_everywhere() -> None:
+def test_malformed_digests_differ_in_all_parts() -> None:
     assert view().differing((1, 2, 3)) == list(range(DIGEST_PARTS))
 
 

@@ -13,11 +13,11 @@ BATCH = Batch(RUN, 3, "token", (Noted("hm"),))
 OUTPUT = WriteOutput(RUN, "a", 1, "stdout", 0, b"hello")
 
 
-def test_nobody_is_told_if_nobody_watches() -> None:
+def test_nothing_is_sent_without_watchers() -> None:
     assert Watchers().notify(RUN, BATCH, (), 0.0) == []
 
 
-def test_who_watches_a_workflow_run_is_told_of_its_dag_runs_and_of_no_other() -> None:
+def test_workflow_run_watcher_gets_only_that_run_and_its_dag_runs() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(WF, 5.0), now=0.0)
     assert watchers.notify(RUN, BATCH, (), 1.0) == [Send(ANN, Watched(BATCH))]
@@ -25,7 +25,7 @@ def test_who_watches_a_workflow_run_is_told_of_its_dag_runs_and_of_no_other() ->
     assert watchers.notify(RunId("other/d:1"), BATCH, (), 1.0) == []
 
 
-def test_who_watches_all_is_told_of_every_run_and_once() -> None:
+def test_watcher_of_all_runs_gets_each_update_once() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(ALL, 5.0), now=0.0)
     watchers.watch(ANN, Watch(WF, 5.0), now=0.0)
@@ -42,7 +42,7 @@ def test_a_watch_ends_unless_it_is_renewed() -> None:
     assert watchers.notify(RUN, BATCH, (), 9.9) != []
 
 
-def test_who_is_gone_is_told_no_more() -> None:
+def test_forgotten_watcher_gets_no_updates() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(ALL, 5.0), now=0.0)
     watchers.watch(BOB, Watch(ALL, 5.0), now=0.0)
@@ -50,13 +50,13 @@ def test_who_is_gone_is_told_no_more() -> None:
     assert watchers.notify(RUN, BATCH, (), 1.0) == [Send(BOB, Watched(BATCH))]
 
 
-def test_nobody_watches_for_ever() -> None:
+def test_watch_duration_is_capped() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(ALL, 1e300), now=0.0)
     assert watchers.notify(RUN, BATCH, (), 3600.0) == []
 
 
-def test_a_new_watch_replaces_the_one_that_was_not_renewed_for_longest() -> None:
+def test_new_watch_over_limit_evicts_least_recently_renewed() -> None:
     """A program that waits for many short runs in a row must hear of the last as quickly as of the first."""
     watchers = Watchers()
     for number in (*range(10_000), 0, 10_000):
@@ -65,7 +65,7 @@ def test_a_new_watch_replaces_the_one_that_was_not_renewed_for_longest() -> None
     assert reported == [0, *range(2, 10_001)]
 
 
-def test_who_does_not_want_the_tasks_is_told_of_the_workflow_run_alone() -> None:
+def test_watcher_without_tasks_gets_only_workflow_run_updates() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(WF, 5.0, with_tasks=False), now=0.0)
     watchers.watch(BOB, Watch(ALL, 5.0, with_tasks=False), now=0.0)
@@ -74,7 +74,7 @@ def test_who_does_not_want_the_tasks_is_told_of_the_workflow_run_alone() -> None
     assert watchers.notify(RUN, None, [OUTPUT], 1.0) == []
 
 
-def test_two_watches_of_a_peer_stand_beside_each_other_and_each_ends_by_itself() -> None:
+def test_two_watches_of_one_peer_expire_independently() -> None:
     watchers = Watchers()
     watchers.watch(ANN, Watch(WF, 5.0), now=0.0)
     watchers.watch(ANN, Watch(WF, 9.0, with_tasks=False), now=1.0)

@@ -43,7 +43,7 @@ def test_a_slot_that_becomes_free_gets_the_next_job() -> None:
     assert working.worker.done_count == 1
 
 
-def test_the_code_of_a_job_that_waits_stays_with_it_whatever_else_comes() -> None:
+def test_queued_job_keeps_its_code_despite_cache_eviction() -> None:
     working = Working(slots=1, max_code_bytes=4)
     working.get(attempt(0), attempt(1))
     working.worker.work(ANN, Work((), {"large": bytes(100)}, 0), 0.0)
@@ -51,7 +51,7 @@ def test_the_code_of_a_job_that_waits_stays_with_it_whatever_else_comes() -> Non
     assert begun(working.worker.flush(0.01)) == [1]
 
 
-def test_a_job_that_comes_twice_runs_once_even_if_the_double_comes_after_its_end() -> None:
+def test_duplicate_job_runs_once_even_after_it_ended() -> None:
     working = Working(slots=1)
     working.get(attempt(0))
     assert working.get(attempt(0)) == []
@@ -70,7 +70,7 @@ def test_attempts_that_ended_are_remembered_up_to_a_bound() -> None:
     assert len(working.worker._ended) == 4096
 
 
-def test_a_job_whose_code_is_not_at_hand_goes_back_and_says_so() -> None:
+def test_job_with_missing_code_is_returned_with_lacks_code() -> None:
     working = Working()
     effects = working.get(attempt(0), codes=())
     assert sent(effects) == [reports(Returned(attempt(0), lacks_code=True))]
@@ -83,7 +83,7 @@ def test_an_owner_that_offers_is_granted_the_free_slots() -> None:
     assert Working(slots=2).offer() == [Demand(2, 0)]
 
 
-def test_jobs_that_wait_behind_long_tasks_go_back_and_no_more_are_taken() -> None:
+def test_jobs_queued_behind_long_task_are_returned_and_no_credit_is_granted() -> None:
     working = Working(slots=1, stale_s=0.05)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.001)
@@ -95,7 +95,7 @@ def test_jobs_that_wait_behind_long_tasks_go_back_and_no_more_are_taken() -> Non
     assert working.offer(now=1.06) == []
 
 
-def test_jobs_stay_while_tasks_end_however_long_they_wait() -> None:
+def test_queued_jobs_are_kept_while_tasks_keep_finishing() -> None:
     """A node that is slow for others' sake would give back what it is about to run, and get it again."""
     working = Working(slots=1, horizon_s=1.0, stale_s=0.05)
     working.run(0)
@@ -107,7 +107,7 @@ def test_jobs_stay_while_tasks_end_however_long_they_wait() -> None:
     assert "Returned" in str(working.worker.flush(0.2))
 
 
-def test_a_node_that_is_well_supplied_with_short_tasks_gathers_what_it_has_to_tell() -> None:
+def test_worker_with_many_short_jobs_batches_its_messages() -> None:
     working = Working(slots=1, horizon_s=0.01, gather_s=0.004)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.001)
@@ -124,13 +124,13 @@ def test_a_node_that_is_well_supplied_with_short_tasks_gathers_what_it_has_to_te
     assert len(sent(effects, Reports)) == 1, "what is left here may not last as long"
 
 
-def test_what_is_held_takes_up_credit() -> None:
+def test_held_jobs_reduce_credit() -> None:
     working = Working(slots=2)
     working.run(0)
     assert working.offer() == [Demand(1, 0)]
 
 
-def test_short_tasks_have_jobs_held_beyond_the_slots() -> None:
+def test_short_tasks_are_prefetched_beyond_slots() -> None:
     working = Working(slots=2, horizon_s=0.01)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.001)
@@ -138,7 +138,7 @@ def test_short_tasks_have_jobs_held_beyond_the_slots() -> None:
     assert working.offer(now=0.001) == [Demand(22, 0)]
 
 
-def test_credit_is_told_with_reports_if_there_are_any() -> None:
+def test_credit_is_piggybacked_on_reports() -> None:
     working = Working(slots=1)
     working.offer()
     working.get(attempt(0), backlog=1)
@@ -163,7 +163,7 @@ def test_a_lent_slot_is_granted_to_owners_too(action: str) -> None:
     assert working.offer() == [Demand(1, 0)]
 
 
-def test_a_task_that_wants_its_slot_back_has_it() -> None:
+def test_slot_reclaimed_by_task_is_not_granted() -> None:
     working = Working(slots=1)
     working.run(0)
     for action in (LEND_SLOT, RECLAIM_SLOT, RECLAIM_SLOT):
@@ -171,7 +171,7 @@ def test_a_task_that_wants_its_slot_back_has_it() -> None:
     assert working.offer() == []
 
 
-def test_a_task_that_ends_while_it_waits_gives_its_own_slot_back_only() -> None:
+def test_task_ending_while_its_slot_is_lent_frees_only_one_slot() -> None:
     working = Working(slots=1)
     working.run(0)
     working.worker.signal(attempt(0), 1, "join_dags", {}, None, 0.0)
@@ -182,7 +182,7 @@ def test_a_task_that_ends_while_it_waits_gives_its_own_slot_back_only() -> None:
 # --- what tasks do ---
 
 
-def test_a_result_and_what_was_printed_are_delivered_in_order_until_they_are_acknowledged() -> None:
+def test_output_and_result_are_resent_in_order_until_acknowledged() -> None:
     working = Working()
     working.run(0)
     chunk = WriteOutput(RUN, "a", 1, "stdout", 0, b"hello")
@@ -203,7 +203,7 @@ def test_a_result_and_what_was_printed_are_delivered_in_order_until_they_are_ack
     assert working.worker.deadline() == math.inf
 
 
-def test_what_is_not_acknowledged_yet_is_kept() -> None:
+def test_unacknowledged_reports_are_kept() -> None:
     working = Working()
     working.run(0, 1)
     for each in (attempt(0), attempt(1)):
@@ -239,7 +239,7 @@ def test_starts_of_dags_are_named_by_their_number_within_the_task() -> None:
     assert keys == [start_key(attempt(0), 1), start_key(attempt(0), 2)]
 
 
-def test_what_an_attempt_asked_is_forgotten_when_it_has_ended() -> None:
+def test_signals_of_ended_attempt_are_dropped() -> None:
     working = Working()
     working.run(0, 1)
     for each in (attempt(0), attempt(1)):
@@ -284,7 +284,7 @@ def test_a_task_with_several_waits_lends_one_slot_until_the_last_is_over() -> No
 # --- stopping ---
 
 
-def test_cancelled_attempts_are_killed_if_they_run_and_go_back_if_not() -> None:
+def test_cancel_kills_running_attempts_and_returns_queued_ones() -> None:
     working = Working(slots=1, kill_grace_s=7.0)
     working.get(attempt(0), attempt(1))
     kill = Kill(attempt(0), "cancelled", 7.0)
@@ -293,7 +293,7 @@ def test_cancelled_attempts_are_killed_if_they_run_and_go_back_if_not() -> None:
     assert sent(working.worker.flush(0.0), Reports) == [reports(Returned(attempt(1)))]
 
 
-def test_what_a_cancelled_attempt_reports_is_no_failure_unless_it_came_to_its_end() -> None:
+def test_failure_of_cancelled_attempt_is_reported_as_cancelled_but_success_is_kept() -> None:
     working = Working(slots=2)
     working.run(0, 1)
     working.worker.cancel([attempt(0), attempt(1)])
@@ -303,13 +303,13 @@ def test_what_a_cancelled_attempt_reports_is_no_failure_unless_it_came_to_its_en
     assert sent(working.worker.flush(0.0), Reports) == [reported]
 
 
-def test_only_the_running_tasks_of_a_run_that_stops_are_told() -> None:
+def test_stop_notifies_only_running_tasks_of_that_run() -> None:
     working = Working(slots=2)
     working.get(attempt(0), attempt(0, run=OTHER_RUN), attempt(1))
     assert working.worker.stopping(RUN) == [NotifyStopping(attempt(0))]
 
 
-def test_a_node_that_drains_gives_back_what_has_not_started_and_takes_nothing() -> None:
+def test_draining_worker_returns_unstarted_jobs_and_accepts_none() -> None:
     working = Working(slots=1)
     working.get(attempt(0), attempt(1))
     working.worker.return_all()
@@ -326,7 +326,7 @@ def test_a_node_that_drains_gives_back_what_has_not_started_and_takes_nothing() 
 # --- telling what is held ---
 
 
-def test_owners_are_told_every_second_what_is_held_as_long_as_something_is() -> None:
+def test_held_attempts_are_listed_to_owners_every_second() -> None:
     working = Working(slots=1, holding_s=1.0)
     working.get(attempt(0), attempt(1))
     working.get(attempt(0, run=OTHER_RUN), of=BOB)
@@ -342,7 +342,7 @@ def test_owners_are_told_every_second_what_is_held_as_long_as_something_is() -> 
 
 
 @pytest.mark.parametrize("settings", [{"holding_s": 1.0}, {"holding_s": 5.0}])
-def test_nothing_is_told_when_nothing_is_held(settings: dict[str, float]) -> None:
+def test_no_holding_message_is_due_without_attempts(settings: dict[str, float]) -> None:
     working = Working(**settings)
     working.worker.flush(0.0)
     assert working.worker.deadline() == math.inf
@@ -351,7 +351,7 @@ def test_nothing_is_told_when_nothing_is_held(settings: dict[str, float]) -> Non
 # --- owners that change, die, or do not answer ---
 
 
-def test_a_new_owner_is_told_what_is_held_and_gets_all_that_was_not_acknowledged() -> None:
+def test_new_owner_gets_held_attempts_and_all_unacknowledged_messages() -> None:
     working = busy()
     assert working.worker.owned(BOB, RUN, 2) == [Send(BOB, Holding((attempt(1), attempt(0)), 0, 0, RUN))]
     effects = working.worker.flush(0.02)
@@ -361,21 +361,21 @@ def test_a_new_owner_is_told_what_is_held_and_gets_all_that_was_not_acknowledged
     assert receivers(working.worker.flush(0.03), Reports) == [BOB]
 
 
-def test_an_owner_of_an_earlier_epoch_is_told_what_is_held_for_it_and_believed_no_more() -> None:
+def test_owner_of_older_epoch_gets_empty_holding_list_and_no_reports() -> None:
     working = busy()
     working.worker.owned(BOB, RUN, 2)
     assert working.worker.owned(ANN, RUN, 1) == [Send(ANN, Holding((), 0, 0, RUN))]
     assert receivers(working.worker.flush(5.0), Reports) == [BOB]
 
 
-def test_so_many_epochs_are_remembered() -> None:
+def test_remembered_epochs_are_bounded() -> None:
     working = Working()
     for number in range(5000):
         working.worker.owned(ANN, RunId(f"{number}/d:1"), 1)
     assert len(working.worker._epochs) == 4096
 
 
-def test_when_an_owner_is_gone_the_store_is_asked_unless_the_next_one_tells() -> None:
+def test_dead_owner_triggers_store_lookup_unless_new_owner_announces_itself() -> None:
     working = busy()
     working.worker.owner_gone(ANN, 0.02)
     assert asked(working.worker.flush(3.01)) == []
@@ -386,7 +386,7 @@ def test_when_an_owner_is_gone_the_store_is_asked_unless_the_next_one_tells() ->
     assert asked(working.worker.flush(3.0)) == []
 
 
-def test_an_owner_that_does_not_acknowledge_makes_the_store_be_asked() -> None:
+def test_missing_acknowledgement_triggers_owner_lookup() -> None:
     working = busy()
     assert asked(working.worker.flush(3.0)) == []
     assert asked(working.worker.flush(3.1)) == [(LoadRun(RUN),)]
@@ -396,7 +396,7 @@ def test_an_owner_that_does_not_acknowledge_makes_the_store_be_asked() -> None:
     assert asked(working.worker.flush(12.0)) == [(LoadRun(RUN),)]
 
 
-def test_a_node_that_says_the_run_is_not_its_own_makes_the_store_be_asked() -> None:
+def test_hint_from_non_owner_triggers_one_owner_lookup() -> None:
     working = busy()
     working.worker.check_owner(OTHER_RUN, 0.02)
     working.worker.check_owner(RUN, 0.02)
@@ -404,7 +404,7 @@ def test_a_node_that_says_the_run_is_not_its_own_makes_the_store_be_asked() -> N
     assert asked(working.worker.flush(0.02)) == [(LoadRun(RUN),)]
 
 
-def test_nobody_is_looked_for_once_nothing_is_left_to_tell() -> None:
+def test_owner_lookup_is_dropped_when_nothing_is_left_to_report() -> None:
     working = Working()
     working.run(0)
     working.worker.check_owner(RUN, 0.02)
@@ -415,14 +415,14 @@ def test_nobody_is_looked_for_once_nothing_is_left_to_tell() -> None:
 
 
 @pytest.mark.parametrize("fields", [{"owner": BOB, "epoch": 0}, {"owner": None, "epoch": 9}])
-def test_a_record_that_knows_less_changes_nothing(fields: dict[str, object]) -> None:
+def test_outdated_run_record_does_not_change_owner(fields: dict[str, object]) -> None:
     working = busy()
     working.worker.located(RUN, dag_record(state=State.RUNNING, **fields))
     assert receivers(working.worker.flush(0.02), Reports) == []
 
 
 @pytest.mark.parametrize("record", [None, dag_record(state=State.FAILED)])
-def test_a_run_that_has_ended_or_is_gone_wants_nothing_more(record: RunRecord | None) -> None:
+def test_ended_or_missing_run_has_its_attempts_killed_and_signals_dropped(record: RunRecord | None) -> None:
     working = busy()
     working.get(attempt(0, run=OTHER_RUN), attempt(2), now=0.02)
     working.worker.signal(attempt(0, run=OTHER_RUN), 1, "stop_dag", {}, None, 0.02)
@@ -452,7 +452,7 @@ def test_the_owner_that_the_store_names_gets_everything_again(epoch: int) -> Non
     assert (receivers(effects, Reports), receivers(effects, Signal)) == ([BOB], [BOB])
 
 
-def test_what_is_due_next_is_known() -> None:
+def test_deadline_is_earliest_pending_timer() -> None:
     working = busy()
     assert working.worker.deadline() == 1.0
     working.worker.owner_gone(ANN, -2.5)
@@ -474,20 +474,20 @@ def test_the_credit_of_an_owner_that_is_gone_goes_to_others() -> None:
     assert working.offer(BOB) == [Demand(2, 0)]
 
 
-def test_other_owners_runs_are_none_of_its_business() -> None:
+def test_death_of_unrelated_owner_triggers_no_lookup() -> None:
     working = busy()
     working.worker.owner_gone(BOB, 0.02)
     assert asked(working.worker.flush(2.9)) == []
 
 
-def test_an_acknowledgement_does_not_end_a_doubt_for_it_may_be_that_of_a_stale_owner() -> None:
+def test_acknowledgement_does_not_cancel_owner_lookup() -> None:
     working = busy()
     working.worker.check_owner(RUN, 0.02)
     working.worker.acknowledged(ANN, RUN, 2)
     assert asked(working.worker.flush(0.03)) == [(LoadRun(RUN),)]
 
 
-def test_jobs_far_beyond_what_is_worth_holding_go_back_at_once() -> None:
+def test_jobs_far_beyond_prefetch_limit_are_returned_immediately() -> None:
     """Tasks take longer than the whole horizon, so nothing is worth holding; the second job came by crossed credit."""
     working = Working(slots=1)
     working.run(0)
@@ -498,7 +498,7 @@ def test_jobs_far_beyond_what_is_worth_holding_go_back_at_once() -> None:
     assert reports(Returned(attempt(2)), first=2) in sent(effects, Reports)
 
 
-def test_a_batch_that_goes_on_with_some_of_its_calls_gives_back_the_others() -> None:
+def test_partly_returned_batch_reports_begun_count_and_then_its_result() -> None:
     working = Working(slots=1)
     working.run(0)
     working.worker.returned(attempt(0), started_count=2)
@@ -531,19 +531,19 @@ def recalls(effects: object) -> list[Recall]:
     return [effect for effect in effects if isinstance(effect, Recall)]
 
 
-def test_nothing_is_handed_out_ahead_before_anything_was_measured() -> None:
+def test_no_job_is_sent_ahead_to_processes_before_first_measurement() -> None:
     working = Working(slots=1, ahead_s=1.0)
     assert begun(working.get(attempt(0), attempt(1))) == [0]
 
 
-def test_as_many_are_ahead_as_are_done_in_a_few_milliseconds() -> None:
+def test_jobs_sent_ahead_to_processes_cover_a_few_milliseconds() -> None:
     working = short()
     assert begun(working.get(*many(8), now=0.001)) == [1, 2, 3, 4]
     working.worker.finished(finished(attempt(1)), 0.002)
     assert begun(working.worker.flush(0.002)) == [5]
 
 
-def test_the_wait_for_those_before_does_not_count_as_the_duration_of_a_task() -> None:
+def test_queueing_time_does_not_count_as_task_duration() -> None:
     """Each of four takes a millisecond; the last has been there for four."""
     working = short()
     working.get(*many(4), now=0.001)
@@ -567,7 +567,7 @@ def test_jobs_behind_a_task_that_turns_out_long_are_taken_back_and_returned() ->
     assert begun(working.get(attempt(9), attempt(10), now=0.06)) == [], "tasks are known to be long now"
 
 
-def test_what_a_task_process_has_begun_in_the_meantime_stays() -> None:
+def test_recalled_job_that_already_started_completes() -> None:
     working = short()
     working.get(*many(2), now=0.001)
     working.worker.flush(0.052)
@@ -577,13 +577,13 @@ def test_what_a_task_process_has_begun_in_the_meantime_stays() -> None:
     assert working.worker.done_count == 3
 
 
-def test_while_no_more_than_the_slots_are_busy_nothing_is_recalled_however_long_they_are() -> None:
+def test_nothing_is_recalled_while_jobs_do_not_exceed_slots() -> None:
     working = short(slots=2)
     working.get(*many(2), now=0.001)
     assert recalls(working.worker.flush(10.0)) == []
 
 
-def test_a_slot_that_goes_through_its_jobs_keeps_them() -> None:
+def test_nothing_is_recalled_while_slot_makes_progress() -> None:
     """More are there than slots, all the time, but none of them for long."""
     working = short()
     working.get(*many(8), now=0.001)
@@ -593,7 +593,7 @@ def test_a_slot_that_goes_through_its_jobs_keeps_them() -> None:
     assert recalls(working.worker.flush(0.052)) == []
 
 
-def test_a_recall_in_vain_is_repeated_only_later() -> None:
+def test_unsuccessful_recall_is_repeated_after_delay() -> None:
     """The jobs are on their way to the store for their inputs, or have just begun."""
     working = short()
     working.get(*many(2), now=0.001)
@@ -602,19 +602,19 @@ def test_a_recall_in_vain_is_repeated_only_later() -> None:
     assert len(recalls(working.worker.flush(0.103))) == 1
 
 
-def test_a_cancelled_job_that_is_ahead_is_killed_by_who_knows_whether_it_has_begun() -> None:
+def test_cancelling_job_sent_ahead_emits_kill() -> None:
     working = short()
     working.get(*many(3), now=0.001)
     assert working.worker.cancel([attempt(3)]) == [Kill(attempt(3), "cancelled", 3.0)]
 
 
-def test_a_drain_recalls_what_has_not_begun() -> None:
+def test_drain_recalls_unstarted_jobs() -> None:
     working = short()
     working.get(*many(8), now=0.001)
     assert working.worker.return_all() == [Recall(tuple(many(4)))]
 
 
-def test_a_task_that_waits_for_dags_lends_its_slot_to_the_task_processes() -> None:
+def test_task_waiting_for_dags_grows_process_pool_by_its_slot() -> None:
     working = Working(slots=1)
     working.run(0)
     working.worker.signal(attempt(0), 1, "join_dags", {"names": []}, None, 0.0)
@@ -628,7 +628,7 @@ def test_a_task_that_waits_for_dags_lends_its_slot_to_the_task_processes() -> No
 # --- what waits to be told ---
 
 
-def test_few_reports_wait_for_more() -> None:
+def test_small_report_batch_is_delayed_to_gather_more() -> None:
     working = Working(slots=1, horizon_s=0.04, gather_s=0.004, ahead_s=0.05)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.001)
@@ -642,7 +642,7 @@ def test_few_reports_wait_for_more() -> None:
     assert len(sent(working.worker.flush(0.005), Reports)) == 1
 
 
-def test_few_reports_do_not_wait_when_another_owner_is_to_hear_of_its_credit() -> None:
+def test_small_report_batch_is_not_delayed_when_another_owner_awaits_credit() -> None:
     working = Working(slots=1, horizon_s=0.04, gather_s=0.004)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.001)
@@ -655,7 +655,7 @@ def test_few_reports_do_not_wait_when_another_owner_is_to_hear_of_its_credit() -
     assert [type(message) for message in sent(working.worker.flush(0.005))] == [Reports, Demand]
 
 
-def test_a_later_report_of_a_run_has_a_number_of_its_own() -> None:
+def test_report_numbers_continue_after_acknowledgement() -> None:
     working = Working(slots=1)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.0)
@@ -669,7 +669,7 @@ def test_a_later_report_of_a_run_has_a_number_of_its_own() -> None:
 # --- beyond the free slots ---
 
 
-def test_less_is_wanted_beside_tasks_that_are_long_already_however_short_those_before_were() -> None:
+def test_prefetch_shrinks_while_a_long_task_runs() -> None:
     working = Working(slots=2, horizon_s=0.02, stale_s=0.05)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.01)
@@ -682,7 +682,7 @@ def test_less_is_wanted_beside_tasks_that_are_long_already_however_short_those_b
     assert working.offer(now=0.08) == [Demand(6, 2)]  # with one that runs, more than 2 + 2 already
 
 
-def test_a_job_that_crossed_with_the_withdrawal_of_its_credit_goes_back_unless_a_slot_is_free() -> None:
+def test_job_arriving_after_credit_revocation_is_returned_if_no_slot_is_free() -> None:
     working = Working(slots=1)
     assert working.offer(share=1) == [Demand(1, 0)]
     assert [each.granted for each in working.offer(BOB, now=1.0, share=1)] == [0, 1]
@@ -691,7 +691,7 @@ def test_a_job_that_crossed_with_the_withdrawal_of_its_credit_goes_back_unless_a
     assert sent(effects, Reports) == [Reports(RUN, 1, 1, (Returned(attempt(1)),), 0, 1)]
 
 
-def test_a_job_that_was_to_wait_for_a_slot_waits() -> None:
+def test_prefetched_job_waits_for_a_slot() -> None:
     working = Working(slots=1)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.01)
@@ -701,7 +701,7 @@ def test_a_job_that_was_to_wait_for_a_slot_waits() -> None:
     assert (begun(effects), "Returned" in str(effects)) == ([1], False)
 
 
-def test_a_client_is_told_once_that_another_owner_waits_for_the_slot_of_its_lease() -> None:
+def test_client_is_notified_once_that_others_wait_for_its_leased_slot() -> None:
     working = Working(slots=1)
     working.offer(ANN)
     working.worker.work(ANN, Work((LeaseJob(attempt=attempt(0), name="f", queue="task", socket="socket"),), {}, 5), 0.0)
@@ -710,7 +710,7 @@ def test_a_client_is_told_once_that_another_owner_waits_for_the_slot_of_its_leas
     assert sent(working.worker.flush(0.02), Demand) == []
 
 
-def test_jobs_that_wait_in_the_task_processes_are_not_said_to_run() -> None:
+def test_jobs_queued_in_task_processes_are_not_listed_as_running() -> None:
     working = Working(slots=2, horizon_s=0.02, ahead_s=0.01)
     working.run(0)
     working.worker.finished(finished(attempt(0)), 0.001)

@@ -37,7 +37,7 @@ def creation(started: DagStarted) -> CreateRun:
 # --- taking charge ---
 
 
-def test_the_dags_that_start_by_themselves_are_logged_and_then_created() -> None:
+def test_autostart_dags_are_logged_and_then_created() -> None:
     driven = Driven()
     assert driven.begin() == []
     entries, requests, released = driven.flush()
@@ -46,7 +46,7 @@ def test_the_dags_that_start_by_themselves_are_logged_and_then_created() -> None
     assert asked(released) == [creation(MAIN)]
 
 
-def test_a_workflow_without_a_dag_that_starts_by_itself_says_so_and_ends() -> None:
+def test_workflow_without_autostart_dag_logs_a_note_and_completes() -> None:
     driven = Driven(autostart="")
     driven.begin()
     entries, _, _ = driven.flush()
@@ -66,14 +66,14 @@ def test_the_dags_of_a_scheduled_run_start_only_when_its_loader_has_completed(st
     assert driven.flush()[0][-1] == (MAIN if state is State.COMPLETED else RunEnded(State.FAILED, ""))
 
 
-def test_who_takes_over_after_the_end_of_the_loader_starts_the_dags() -> None:
+def test_takeover_after_loader_completed_starts_the_dags() -> None:
     driven = Driven(DagStarted("sub:1", "sub", "autostart/sub"), DagEnded("sub:1", State.COMPLETED), epoch=2)
     driven.fold.spec = replace(driven.fold.spec, loader="sub")
     driven.begin(is_takeover=True)
     assert driven.flush()[0] == [MAIN]
 
 
-def test_who_takes_over_tells_all_and_creates_what_the_log_calls_for() -> None:
+def test_takeover_notifies_members_and_creates_open_dag_runs_from_log() -> None:
     driven = Driven(MAIN, SUB, DagEnded("sub:1", State.COMPLETED), epoch=2)
     effects = driven.begin(is_takeover=True)
     assert effects[:2] == [Send(ME, Owned(WF, 2)), Send(ANN, Owned(WF, 2))]
@@ -82,7 +82,7 @@ def test_who_takes_over_tells_all_and_creates_what_the_log_calls_for() -> None:
     assert driven.flush()[0] == []
 
 
-def test_a_created_dag_run_is_pointed_out_to_this_node_until_its_owner_is_known() -> None:
+def test_hint_for_created_dag_run_goes_to_local_node_until_owner_is_known() -> None:
     driven = Driven(MAIN)
     run = dag_run_id(WF, "d:1")
     assert driven.owner.created("d:1") == [Send(ME, RunOpen(run))]
@@ -90,7 +90,7 @@ def test_a_created_dag_run_is_pointed_out_to_this_node_until_its_owner_is_known(
     assert driven.owner.created("d:1") == [Send(BOB, RunOpen(run))]
 
 
-def test_a_record_that_was_under_way_when_the_stop_came_is_told_of_it_afterwards() -> None:
+def test_stop_during_dag_run_creation_is_applied_after_creation() -> None:
     driven = Driven(MAIN)
     assert driven.owner.ask_stop(Stop.STOP, "enough") == []
     assert driven.owner.created("d:1") == []
@@ -98,14 +98,14 @@ def test_a_record_that_was_under_way_when_the_stop_came_is_told_of_it_afterwards
     assert driven.owner.created("d:1") == [Send(ME, RunOpen(dag_run_id(WF, "d:1")))]
 
 
-def test_who_takes_over_a_run_that_stops_creates_dag_runs_that_stop() -> None:
+def test_takeover_of_stopping_run_creates_and_stops_its_dag_runs() -> None:
     driven = Driven(MAIN, StopAsked(Stop.CANCEL, State.CANCELLED, ""), epoch=2)
     effects = driven.begin(is_takeover=True)
     stop = AskStop(dag_run_id(WF, "d:1"), Stop.CANCEL, "the workflow was stopped")
     assert asked(effects) == [creation(MAIN), stop]
 
 
-def test_a_run_that_was_stopped_before_it_began_ends_without_a_complaint_about_its_dags() -> None:
+def test_run_cancelled_before_start_ends_without_note_about_missing_dags() -> None:
     driven = Driven(record=workflow_record(stop=Stop.CANCEL, stop_reason="never mind"))
     driven.begin()
     entries, _, _ = driven.flush()
@@ -118,7 +118,7 @@ def test_a_run_that_was_stopped_before_it_began_ends_without_a_complaint_about_i
 # --- starting and joining dags ---
 
 
-def test_a_start_is_answered_when_the_log_has_it_and_after_the_record_is_asked_for() -> None:
+def test_start_dag_is_answered_after_log_write_and_create_request() -> None:
     driven = Driven(MAIN)
     data = Value(b"data")
     assert driven.signal("start_dag", data=data, name="sub") == []
@@ -129,7 +129,7 @@ def test_a_start_is_answered_when_the_log_has_it_and_after_the_record_is_asked_f
     assert released[1:] == [answer(dag_name="sub:1")]
 
 
-def test_a_start_that_is_asked_for_again_is_answered_again_and_done_once() -> None:
+def test_duplicate_start_dag_is_answered_again_and_starts_nothing() -> None:
     driven = Driven(MAIN, SUB)
     driven.signal("start_dag", name="sub")
     assert driven.flush() == ([], [], [answer(dag_name="sub:1")])
@@ -148,7 +148,7 @@ def test_a_start_while_the_run_stops_starts_nothing_and_is_no_error() -> None:
     assert driven.flush() == ([DagRefused("sub", "key")], [], [answer(dag_name=None)])
 
 
-def test_a_join_of_names_is_answered_when_they_have_ended_and_the_log_has_it() -> None:
+def test_join_on_names_is_answered_after_their_end_is_logged() -> None:
     driven = Driven(MAIN, SUB)
     assert driven.signal("join_dags", key="join", caller="d:1", names=["sub:1", "unknown:1"]) == []
     assert driven.flush() == ([], [], [])
@@ -164,7 +164,7 @@ def test_a_join_that_is_met_already_is_answered_at_once() -> None:
     assert driven.signal_proven("join_dags", caller="d:1", names=None) == [answer()]
 
 
-def test_a_stale_owner_answers_no_join_for_it_does_not_know_the_latest_dag_runs() -> None:
+def test_stale_owner_does_not_answer_join() -> None:
     driven = Driven(MAIN)
     assert driven.signal("join_dags", caller="d:1", names=("sub:1",)) == []
     (ask,) = driven.owner.flush(WALL)
@@ -173,13 +173,13 @@ def test_a_stale_owner_answers_no_join_for_it_does_not_know_the_latest_dag_runs(
     assert driven.log.is_lost
 
 
-def test_dags_that_only_wait_for_each_other_do_not_wait_for_ever() -> None:
+def test_dag_runs_joining_each_other_do_not_deadlock() -> None:
     driven = Driven(MAIN, SUB)
     assert driven.signal("join_dags", key="one", caller="d:1", names=None, idle=True) == []
     assert driven.signal_proven("join_dags", key="two", caller="sub:1", idle=True) == [answer("one"), answer("two")]
 
 
-def test_a_dag_run_that_only_waits_is_not_waited_for() -> None:
+def test_join_all_does_not_wait_for_idle_dag_run() -> None:
     driven = Driven(MAIN, SUB)
     assert driven.signal("join_dags", key="one", caller="d:1", names=None, idle=True) == []
     assert driven.signal_proven("join_dags", key="two", caller="sub:1", names=None, idle=False) == [answer("two")]
@@ -202,20 +202,20 @@ def test_a_join_of_a_dag_run_that_is_not_open_waits_for_nothing(caller: object) 
 
 
 @pytest.mark.parametrize(("name", "is_completed"), [("d:1", False), ("sub:1", True)])
-def test_a_dag_run_is_completed_unless_it_is_open(name: object, is_completed: bool) -> None:
+def test_is_dag_completed_is_true_unless_dag_run_is_open(name: object, is_completed: bool) -> None:
     driven = Driven(MAIN, SUB, DagEnded("sub:1", State.FAILED))
     assert driven.signal("is_dag_completed", name=name) == [answer(is_completed=is_completed)]
 
 
 @pytest.mark.parametrize("name", ["unknown", None])
-def test_a_dag_run_is_unknown_only_if_the_true_owner_does_not_know_it(name: object) -> None:
+def test_unknown_dag_run_counts_as_completed_only_after_ownership_is_proven(name: object) -> None:
     assert Driven(MAIN).signal_proven("is_dag_completed", name=name) == [answer(is_completed=True)]
 
 
 @pytest.mark.parametrize(
     ("name", "is_stopped"), [("d:1", False), ("sub:1", True), ("sub:2", False), ("unknown", False)]
 )
-def test_a_dag_run_that_ended_early_was_stopped(name: str, is_stopped: bool) -> None:
+def test_is_dag_stopped_is_true_for_dag_run_that_ended_early(name: str, is_stopped: bool) -> None:
     second = DagStarted("sub:2", "sub", "other key")
     driven = Driven(MAIN, SUB, second, DagEnded("sub:1", State.STOPPED), DagEnded("sub:2", State.COMPLETED))
     assert driven.signal("is_dag_stopped", dag_name=name) == [answer(is_stopped=is_stopped)]
@@ -235,7 +235,7 @@ def test_an_unknown_signal_is_refused() -> None:
 # --- stopping ---
 
 
-def test_a_person_who_stops_the_run_stops_its_open_dag_runs_and_the_log_has_it() -> None:
+def test_user_stop_is_logged_and_stops_open_dag_runs() -> None:
     driven = Driven()
     driven.open(MAIN, SUB)
     assert driven.owner.ask_stop(Stop.CANCEL, "at once") == []
@@ -254,7 +254,7 @@ def test_a_stop_that_did_not_reach_the_log_stops_no_dag_run() -> None:
     assert driven.log.answered([False]) == (None, [])
 
 
-def test_a_stop_that_changes_nothing_does_nothing() -> None:
+def test_repeated_stop_is_noop() -> None:
     driven = Driven()
     driven.open(MAIN)
     driven.owner.ask_stop(Stop.STOP, "enough")
@@ -281,7 +281,7 @@ def test_a_task_that_stops_the_workflow_aborts_it_and_is_answered_when_the_log_h
     assert released[1:] == [answer()]
 
 
-def test_a_dag_run_in_trouble_stops_the_workflow_in_its_state() -> None:
+def test_stop_from_failing_dag_run_logs_its_state_and_reason() -> None:
     driven = Driven()
     driven.open(MAIN)
     driven.signal("stop_workflow", state="failed", reason="task 'a' failed: broken")
@@ -290,7 +290,7 @@ def test_a_dag_run_in_trouble_stops_the_workflow_in_its_state() -> None:
 
 @pytest.mark.parametrize("action", ["stop_workflow", "dag_ended"])
 @pytest.mark.parametrize("state", ["skipped", "running", "lost", "nonsense", 7, None, ["completed"]])
-def test_a_state_in_which_no_run_can_end_is_refused(action: str, state: object) -> None:
+def test_signal_with_invalid_end_state_is_rejected(action: str, state: object) -> None:
     driven = Driven(MAIN)
     (refusal,) = driven.signal(action, name="d:1", state=state)
     assert isinstance(refusal, Send)
@@ -299,7 +299,7 @@ def test_a_state_in_which_no_run_can_end_is_refused(action: str, state: object) 
     assert driven.flush() == ([], [], [])
 
 
-def test_one_dag_run_can_be_stopped_and_the_workflow_goes_on() -> None:
+def test_stopping_one_dag_run_lets_workflow_complete() -> None:
     driven = Driven()
     driven.open(MAIN, SUB)
     effects = driven.signal("stop_dag", name="sub:1")
@@ -321,7 +321,7 @@ def test_stopping_a_dag_run_that_is_not_open_does_nothing(name: str) -> None:
 
 
 @pytest.mark.parametrize("state", [State.FAILED, State.ABORTED])
-def test_a_dag_run_that_failed_or_aborted_ends_the_workflow_so(state: State) -> None:
+def test_failed_or_aborted_dag_run_ends_workflow_in_same_state(state: State) -> None:
     driven = Driven()
     driven.open(MAIN, SUB)
     driven.signal("dag_ended", name="sub:1", state=state.value, reason="broken")
@@ -332,7 +332,7 @@ def test_a_dag_run_that_failed_or_aborted_ends_the_workflow_so(state: State) -> 
     assert driven.flush()[0][-1] == RunEnded(state, "broken (in sub:1)")
 
 
-def test_when_no_dag_run_is_open_the_end_is_logged_and_then_the_record_becomes_final_and_the_document_goes() -> None:
+def test_last_dag_run_end_logs_run_end_then_finalizes_record_and_removes_document() -> None:
     driven = Driven(MAIN, SUB, DagEnded("sub:1", State.COMPLETED, "", 3, 3))
     driven.signal("dag_ended", name="d:1", state="completed", total=2, done=1)
     entries, _, released = driven.flush()
@@ -364,7 +364,7 @@ def test_a_document_that_is_kept_gets_its_end_and_duration() -> None:
     assert asked(released)[0] == times
 
 
-def test_an_end_that_is_told_twice_is_answered_twice_and_recorded_once() -> None:
+def test_duplicate_dag_ended_is_answered_twice_and_logged_once() -> None:
     driven = Driven(MAIN, SUB)
     driven.signal("dag_ended", key="one", name="sub:1", state="completed")
     driven.signal("dag_ended", key="two", name="sub:1", state="failed")
@@ -376,7 +376,7 @@ def test_an_end_that_is_told_twice_is_answered_twice_and_recorded_once() -> None
 # --- what is not heard, and what is let go ---
 
 
-def test_dag_runs_that_are_not_open_in_the_store_any_more_are_missing_once_their_record_was_there() -> None:
+def test_dag_run_counts_as_missing_only_after_its_record_was_created() -> None:
     driven = Driven(MAIN, SUB)
     driven.owner.created("sub:1")
     assert driven.owner.missing_dags({dag_run_id(WF, "d:1"): None}) == ("sub:1",)
@@ -398,13 +398,13 @@ def test_nothing_is_kept_of_a_dag_run_that_has_ended() -> None:
     assert (owner._created, owner._joins) == ({}, {})
 
 
-def test_a_run_without_a_time_of_its_start_counts_from_its_submission() -> None:
+def test_start_time_defaults_to_submission_time() -> None:
     driven = Driven(record=workflow_record())
     driven.begin()
     assert driven.flush()[1] == [SetFields(WF, "meta", {"start_time": instant(1000.0)})]
 
 
-def test_counts_that_are_no_numbers_count_as_none() -> None:
+def test_non_numeric_task_counts_become_zero() -> None:
     driven = Driven(MAIN, SUB)
     driven.signal("dag_ended", name="sub:1", state="completed", total="many", done=None)
     assert driven.flush()[0] == [DagEnded("sub:1", State.COMPLETED, "", 0, 0)]

@@ -37,7 +37,7 @@ def fold(*entries: Entry, autostart: str = "d", others: str = "sub") -> Workflow
 # --- starting ---
 
 
-def test_dags_that_start_by_themselves_are_missing_until_the_log_has_them() -> None:
+def test_autostart_dags_are_missing_until_logged() -> None:
     run = fold(autostart="a b")
     first, second = run.missing_autostart()
     assert (first, second) == (DagStarted("a:1", "a", "autostart/a"), DagStarted("b:1", "b", "autostart/b"))
@@ -47,7 +47,7 @@ def test_dags_that_start_by_themselves_are_missing_until_the_log_has_them() -> N
     assert run.missing_autostart() == ()
 
 
-def test_nothing_starts_by_itself_once_the_run_stops() -> None:
+def test_no_autostart_once_run_is_stopping() -> None:
     assert fold(StopAsked(Stop.STOP, State.STOPPED, "enough")).missing_autostart() == ()
 
 
@@ -59,7 +59,7 @@ def test_runs_of_a_dag_are_numbered_in_the_order_in_which_they_are_logged() -> N
     assert run.start_dag("d", "key 3", None) == DagStarted("d:1", "d", "key 3")
 
 
-def test_a_request_that_is_in_the_log_finds_what_it_started_then_even_while_the_run_stops() -> None:
+def test_repeated_start_dag_returns_logged_dag_run_even_while_stopping() -> None:
     entry = dag_started("sub:1", key="key")
     run = fold(entry, StopAsked(Stop.STOP, State.STOPPED, "enough"))
     assert run.start_dag("sub", "key", None) == entry
@@ -106,19 +106,19 @@ def test_the_end_of_a_dag_run_is_recorded_once_and_only_of_one_that_was_started(
     assert run.ends == {"d:1": first}
 
 
-def test_what_was_given_to_a_dag_run_is_let_go_when_it_has_ended() -> None:
+def test_dag_run_input_is_released_when_it_ends() -> None:
     run = fold(dag_started("d:1", data=DATA))
     assert run.dags["d:1"].data == DATA
     run.apply(DagEnded("d:1", State.COMPLETED))
     assert run.dags["d:1"].data is None
 
 
-def test_the_end_of_the_run_is_folded() -> None:
+def test_run_ended_entry_sets_outcome() -> None:
     run = fold(RunEnded(State.ABORTED, "so"))
     assert (run.ended, run.outcome()) == (State.ABORTED, (State.ABORTED, "so"))
 
 
-def test_the_gravest_of_several_reasons_to_end_early_names_the_outcome() -> None:
+def test_most_severe_stop_reason_sets_outcome() -> None:
     run = fold(StopAsked(Stop.STOP, State.STOPPED, "enough"))
     assert run.outcome() == (State.STOPPED, "enough")
     run.apply(StopAsked(Stop.STOP, State.FAILED, "broken"))
@@ -126,7 +126,7 @@ def test_the_gravest_of_several_reasons_to_end_early_names_the_outcome() -> None
     assert run.outcome() == (State.FAILED, "broken")
 
 
-def test_a_cancel_stays_one() -> None:
+def test_later_stop_does_not_downgrade_cancel() -> None:
     run = fold(StopAsked(Stop.CANCEL, State.CANCELLED, "at once"), StopAsked(Stop.STOP, State.STOPPED, "enough"))
     assert (run.stop, run.outcome()) == (Stop.CANCEL, (State.CANCELLED, "at once"))
 
@@ -141,7 +141,7 @@ def test_a_join_of_names_is_met_when_none_of_them_is_open() -> None:
     assert run.is_joined("d:1", (), {})
 
 
-def test_a_join_of_all_waits_for_all_but_the_caller_and_those_that_wait_likewise() -> None:
+def test_join_all_ignores_caller_and_idle_dag_runs() -> None:
     run = fold(dag_started("d:1"), dag_started("sub:1"))
     assert not run.is_joined("d:1", None, {})
     assert run.is_joined("d:1", None, ("sub:1",))
@@ -157,12 +157,12 @@ def test_a_join_of_all_waits_for_all_but_the_caller_and_those_that_wait_likewise
     [Claimed(ANN, 2), Noted("hm"), TasksQueued((0,)), started(0), ended(0)],
     ids=lambda each: type(each).__name__,
 )
-def test_entries_about_other_things_change_nothing(entry: Entry) -> None:
+def test_unrelated_log_entries_are_ignored(entry: Entry) -> None:
     run = fold(entry)
     assert (run.dags, run.ends, run.stop, run.ended) == ({}, {}, Stop.NONE, None)
 
 
-def test_what_is_no_entry_is_refused() -> None:
+def test_unknown_entry_type_raises() -> None:
     with pytest.raises(AssertionError):
         fold().apply(object())  # type: ignore[arg-type]
 
@@ -176,7 +176,7 @@ ENTRIES = st.one_of(
 
 
 @given(st.lists(ENTRIES, max_size=20))
-def test_a_log_that_is_folded_twice_over_gives_the_same_state(log: list[Entry]) -> None:
+def test_replaying_log_twice_gives_same_state(log: list[Entry]) -> None:
     log.sort(key=lambda entry: isinstance(entry, DagEnded))  # a dag run ends after its start
     once, twice = fold(*log), fold(*log, *log)
     assert (once.dags, once.ends, once.open_dags) == (twice.dags, twice.ends, twice.open_dags)

@@ -13,11 +13,11 @@ from tests.source_tree import ROOT
 TEXT = (ROOT / "docs/executors.md").read_text()
 
 
-def test_32_the_published_schema_is_that_of_the_code() -> None:
+def test_32_published_schema_matches_code() -> None:
     assert json.loads((ROOT / "docs/executors.schema.json").read_text()) == POOL_SCHEMA
 
 
-def test_the_examples_place_tasks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_examples_assign_tasks_to_executors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     blocks = re.findall(r"^```(\w+)\n(.*?)^```", TEXT, re.MULTILINE | re.DOTALL)
     (tmp_path / "pool.yaml").write_text("".join(text for language, text in blocks if language == "yaml"))

@@ -38,7 +38,7 @@ class NoStop:
         """There is none."""
 
 
-def test_an_executor_for_a_task_that_is_not_there_is_told() -> None:
+def test_executor_mapping_for_unknown_task_warns() -> None:
     pool = ExecutorPool([LAB], {"cuont": "lab", "sort": "lab"})
     with pytest.warns(UserWarning, match="no such task") as told:
         pool.check([ShellTask("count", "true"), ShellTask("other", "true")])
@@ -48,7 +48,7 @@ def test_an_executor_for_a_task_that_is_not_there_is_told() -> None:
     ]
 
 
-def test_an_executor_is_what_it_is_made_to() -> None:
+def test_create_worker_accepts_executor_or_mapping() -> None:
     assert create_worker(LAB) is LAB
     assert create_worker({"name": "a", "type": "code"}) == Code("a")
 
@@ -74,7 +74,7 @@ def test_19_a_task_gets_the_executor_that_it_is_mapped_to_or_else_its_own() -> N
     assert pool.get(ShellTask("other", "true", executor=own)) == own
 
 
-def test_19_an_executor_that_is_not_declared_is_named() -> None:
+def test_19_undeclared_executor_raises() -> None:
     with pytest.raises(UnknownExecutor, match="'task' is to run on executor 'moon'; declared are: 'lab'"):
         ExecutorPool([LAB], {"task": "moon"}).check([ShellTask("task", "true")])
 
@@ -84,14 +84,14 @@ def test_19_an_executor_of_the_wrong_kind_is_refused() -> None:
         ExecutorPool([LAB], {"task": "lab"}).check([FunctionTask("task", len)])
 
 
-def test_a_task_of_a_kind_without_executors_stays_as_it_is() -> None:
+def test_task_type_without_executors_is_left_unchanged() -> None:
     task = PythonTask("task")
     assert ExecutorPool().place(task) is task
     with pytest.raises(UsageError, match="PythonTask, which runs without an executor"):
         ExecutorPool().get(task)
 
 
-def test_22_names_are_checked_with_those_that_steps_hand_on() -> None:
+def test_22_name_check_includes_outputs_of_earlier_steps() -> None:
     pool = ExecutorPool([LAB], {"fit": "lab"})
     tasks = [FunctionTask("read", lambda path: path, arg="sample"), ShellTask("fit", "fit $site $sample")]
     pool.check(tasks, ["path"])
@@ -101,7 +101,7 @@ def test_22_names_are_checked_with_those_that_steps_hand_on() -> None:
         pool.check(tasks[1:], ["path"])
 
 
-def test_31_runs_of_one_template_do_not_influence_each_other() -> None:
+def test_31_placements_of_one_task_do_not_influence_each_other() -> None:
     template = ShellTask("task", "echo $site $value ${THREADS_SEEN} $$THREADS", arg="out")
     special = ExecutorPool([LAB], {"task": "lab"}).place(template)
     first, second = FakeDocument(), FakeDocument()
@@ -144,7 +144,7 @@ def test_a_pool_is_the_same_from_a_file_a_text_and_a_mapping(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("source", ["[]", "a: b: c", "pool: 1", "executors: {}", "tasks: [a]", "tasks: {a: 1}", "5\n"])
-def test_what_is_no_pool_is_refused(source: str) -> None:
+def test_invalid_pool_document_is_rejected(source: str) -> None:
     with pytest.raises((BadExecutor, BadDocument)):
         ExecutorPool.from_yaml(source)
 
@@ -152,7 +152,7 @@ def test_what_is_no_pool_is_refused(source: str) -> None:
 @pytest.mark.parametrize(
     ("make", "kind"), [(Code, "code"), (Subprocess, "subprocess"), (Docker, "docker"), (Notebook, "notebook")]
 )
-def test_the_names_of_flowserv_make_executors(make: Callable[..., Executor], kind: str) -> None:
+def test_flowserv_aliases_create_executors(make: Callable[..., Executor], kind: str) -> None:
     made = make(identifier="a", volume="disk")
     assert made == WorkerSpec(kind, "a", volume="disk") == Executor("a", kind, volume="disk")
     assert make().name != make().name

@@ -52,19 +52,19 @@ BAD_VOLUMES: list[Any] = [
 ]
 
 
-def test_32_the_schema_is_one() -> None:
+def test_32_pool_schema_is_valid_json_schema() -> None:
     jsonschema.Draft202012Validator.check_schema(POOL_SCHEMA)
 
 
 @pytest.mark.parametrize("executor", GOOD, ids=str)
-def test_32_schema_and_code_accept(executor: dict[str, Any]) -> None:
+def test_32_schema_and_code_accept_valid_executor(executor: dict[str, Any]) -> None:
     document = {"executors": [executor], "tasks": {"fit": "lab"}}
     jsonschema.validate(document, POOL_SCHEMA)
     ExecutorPool.from_document(document)
 
 
 @pytest.mark.parametrize("executor", BAD, ids=str)
-def test_32_schema_and_code_reject(executor: Any) -> None:
+def test_32_schema_and_code_reject_invalid_executor(executor: Any) -> None:
     document = {"executors": [executor]}
     with pytest.raises(jsonschema.ValidationError):
         jsonschema.validate(document, POOL_SCHEMA)

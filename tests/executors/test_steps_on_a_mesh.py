@@ -37,7 +37,7 @@ def client() -> Iterator[Client]:
         yield client
 
 
-def test_20_21_a_code_is_the_reason_of_the_failure_and_the_node_survives(client: Client, tmp_path: Path) -> None:
+def test_20_21_exit_code_is_failure_reason_and_node_survives(client: Client, tmp_path: Path) -> None:
     path = tmp_path / "ending.py"
     path.write_text(FLOW)
 

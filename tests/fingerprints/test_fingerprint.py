@@ -110,7 +110,7 @@ def fingerprints_in(folder: Path, script: str = SCRIPT, helpers: str = HELPERS, 
 
 
 @pytest.mark.slow
-def test_what_the_same_code_makes_is_the_same_in_every_process(tmp_path: Path) -> None:
+def test_fingerprint_is_stable_across_processes(tmp_path: Path) -> None:
     found = fingerprints_in(tmp_path)
     assert all(found.values())
     assert found["one"] == found["two"]
@@ -159,7 +159,7 @@ def test_what_the_same_code_makes_is_the_same_in_every_process(tmp_path: Path) -
         ("shifted", "moved", "late"),
     ],
 )
-def test_a_change_counts_for_the_tasks_that_make_use_of_it(
+def test_code_change_alters_fingerprints_of_tasks_that_use_it(
     tmp_path: Path, before: str, after: str, changed: str
 ) -> None:
     texts = [SCRIPT, HELPERS, DEEPER]
@@ -190,7 +190,7 @@ def main(): by_module(1), by_name(1), other(1)
 """
 
 
-def test_a_module_that_was_compiled_anew_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recompiled_extension_module_changes_fingerprint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     spec = find_spec("xxlimited")  # Comes with Python, to be tried.
     if spec is None or spec.origin is None:
         pytest.skip("this Python has no extension module to copy")
@@ -236,7 +236,7 @@ def main():
 """
 
 
-def test_models_of_pydantic_are_known_by_their_fields(tmp_path: Path) -> None:
+def test_pydantic_models_are_fingerprinted_by_fields(tmp_path: Path) -> None:
     assert fingerprints_in(tmp_path, MODELS) == fingerprints_in(tmp_path, MODELS)
     assert fingerprints_in(tmp_path, MODELS) != fingerprints_in(tmp_path, MODELS.replace("x: int", "x: float"))
 
@@ -259,7 +259,7 @@ def main():
 """
 
 
-def test_parents_count_by_their_order_and_not_by_their_names(tmp_path: Path) -> None:
+def test_fingerprint_depends_on_parent_order_not_names(tmp_path: Path) -> None:
     def pair(before: str = "", after: str = "") -> str:
         return fingerprints_in(tmp_path, PAIRS.replace(before, after))["pair"]
 

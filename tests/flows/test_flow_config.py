@@ -45,14 +45,14 @@ def test_the_environment_may_be_a_list_or_a_mapping() -> None:
         ({"A=B": ""}, "env has 'A=B', which is no name"),
     ],
 )
-def test_what_is_no_environment_is_told(env: object, words: str) -> None:
+def test_invalid_environment_is_rejected(env: object, words: str) -> None:
     with pytest.raises(FlowInvalid, match=words):
         FlowConfig(env=env)  # type: ignore[arg-type]
     with pytest.raises(FlowInvalid, match=f"flow: .*{words}"):
         Flow.read({"name": "a", "env": env})
 
 
-def test_all_tasks_of_a_flow_know_it(config: Config, tmp_path: Path) -> None:
+def test_flow_env_and_image_apply_to_all_its_tasks(config: Config, tmp_path: Path) -> None:
     """Those of a decorated function, too; and the workflow by itself stays as it was."""
     (tmp_path / "steps.py").write_text(STEPS)
     for name in ("steps", "acquire"):
@@ -63,7 +63,7 @@ def test_all_tasks_of_a_flow_know_it(config: Config, tmp_path: Path) -> None:
             assert (task.flow_env, task.flow_image) == ({}, None)
 
 
-def test_a_flow_goes_before_the_flow_of_flows(config: Config) -> None:
+def test_flow_config_overrides_flow_of_flows_config(config: Config) -> None:
     """Variable by variable."""
     given = {
         **{"name": "both", "image": "base:1", "env": ["A=1", "B=1"]},
@@ -78,7 +78,7 @@ def test_a_flow_goes_before_the_flow_of_flows(config: Config) -> None:
     }
 
 
-def test_a_container_without_any_image_says_so(config: Config, tmp_path: Path) -> None:
+def test_container_task_without_image_raises(config: Config, tmp_path: Path) -> None:
     (tmp_path / "steps.py").write_text(STEPS)
     fit = tasks_of(Flow("steps").pack(config=config))["fit"]
     with pytest.raises(WorkflowError, match="'fit' names no image, and neither does its flow; give it image="):

@@ -43,20 +43,20 @@ composing_flows:
 """
 
 
-def test_01_an_unknown_parent_flow(composed: Composer) -> None:
+def test_01_unknown_parent_flow_raises(composed: Composer) -> None:
     with pytest.raises(ParentFlowNotInFlowsError) as caught:
         composed("acquire", mapped("reduce", "image", "aquire", "frame"))
     assert (caught.value.flow_name, caught.value.flows) == ("aquire", ("acquire", "reduce"))
     assert all(name in str(caught.value) for name in ("'aquire'", "'acquire'", "'reduce'"))
 
 
-def test_02_an_unknown_parameter(composed: Composer) -> None:
+def test_02_unknown_parameter_raises(composed: Composer) -> None:
     with pytest.raises(ParameterNotInFlowError, match="'reduce' has no parameter 'picture'") as caught:
         composed("acquire", mapped("reduce", "picture", "acquire", "frame"))
     assert (caught.value.parameter_name, caught.value.flow_name) == ("picture", "reduce")
 
 
-def test_03_an_unknown_task(composed: Composer) -> None:
+def test_03_unknown_task_raises(composed: Composer) -> None:
     with pytest.raises(TaskNotInFlowError, match="'acquire' has no task 'fram'") as caught:
         composed("acquire", mapped("reduce", "image", "acquire", "fram"))
     problem = caught.value
@@ -64,7 +64,7 @@ def test_03_an_unknown_task(composed: Composer) -> None:
     assert str(pickle.loads(pickle.dumps(problem))) == str(problem)
 
 
-def test_04_of_several_faults_the_first_is_told(composed: Composer) -> None:
+def test_04_first_of_several_errors_is_raised(composed: Composer) -> None:
     """Parameter, parent, task; and the flows in the listed order, whatever is wrong with later ones."""
     with pytest.raises(ParameterNotInFlowError):
         composed("acquire", mapped("reduce", "picture", "aquire", "fram"))
@@ -74,7 +74,7 @@ def test_04_of_several_faults_the_first_is_told(composed: Composer) -> None:
         composed(mapped("reduce", "image", "acquire", "fram"), mapped("acquire", "no", "reduce", "keep"))
 
 
-def test_05_flows_are_sorted_and_must_not_wait_for_themselves(composed: Composer) -> None:
+def test_05_flows_are_sorted_topologically_and_cycles_are_rejected(composed: Composer) -> None:
     plan = composed(mapped("reduce", "image", "acquire", "frame"), "check", "acquire").compose()
     assert [step.flow for step in plan.steps] == ["check", "acquire", "reduce"]
     with pytest.raises(CompositionInvalid, match="'reduce' would have to wait for itself"):
@@ -85,7 +85,7 @@ def test_05_flows_are_sorted_and_must_not_wait_for_themselves(composed: Composer
         composed("acquire", "acquire")
 
 
-def test_06_the_form_of_a_mapping_is_checked() -> None:
+def test_06_malformed_parameter_mapping_is_rejected() -> None:
     names = {"parent_flow_name": "a", "parent_task_name": "t"}
     assert MappedParameter.read(names, "x") == MappedParameter("a", "t", "raw")
     for wrong in ("xml", ""):
@@ -99,7 +99,7 @@ def test_06_the_form_of_a_mapping_is_checked() -> None:
         MappedParameter.read(3, "x")
 
 
-def test_09_a_part_of_a_value_is_selected_in_either_form() -> None:
+def test_09_attribute_index_selects_part_of_value_in_both_forms() -> None:
     names = {"parent_flow_name": "a", "parent_task_name": "t", "map_type": "db"}
     head = MappedParameter.read({**names, "attribute_index": ["outputs", "mean", 0]}, "x")
     seed = MappedParameter.read({**names, "attribute": "outputs", "attribute_index": ["mean", 0]}, "x")
@@ -123,7 +123,7 @@ def test_13_only_parameters_without_mapping_are_exposed(composed: Composer) -> N
         composed("reduce").pack()
 
 
-def test_14_a_file_a_text_and_a_dictionary_are_the_same(config: Config, tmp_path: Path) -> None:
+def test_14_file_text_and_dict_give_equal_flows(config: Config, tmp_path: Path) -> None:
     path = tmp_path / "nightly.yaml"
     path.write_text(YAML)
     first = FlowOfFlows.from_yaml(YAML, config=config)
@@ -133,7 +133,7 @@ def test_14_a_file_a_text_and_a_dictionary_are_the_same(config: Config, tmp_path
     assert first.compose().steps[1].mapped["image"].attribute_index == ("outputs", "mean", 0)
 
 
-def test_scripts_beside_the_file_are_found_from_any_folder(composed: Composer, tmp_path: Path) -> None:
+def test_scripts_next_to_yaml_file_are_found_from_any_folder(composed: Composer, tmp_path: Path) -> None:
     (path := tmp_path / "nightly.yaml").write_text(YAML)
     assert FlowOfFlows.from_yaml(path, config=Config()) == FlowOfFlows.from_yaml(str(path))
     (tmp_path / "acquire.py").unlink()
@@ -141,7 +141,7 @@ def test_scripts_beside_the_file_are_found_from_any_folder(composed: Composer, t
         FlowOfFlows.from_yaml(path)
 
 
-def test_what_cannot_be_read_says_where(config: Config, tmp_path: Path) -> None:
+def test_invalid_flow_document_error_names_location(config: Config, tmp_path: Path) -> None:
     for source, words in (
         ("name: [", "cannot be read: the document is not valid YAML: (?s:.)* line 1"),
         ("gone.yaml", "cannot be read: .* 'gone.yaml'"),
@@ -155,7 +155,7 @@ def test_what_cannot_be_read_says_where(config: Config, tmp_path: Path) -> None:
         FlowOfFlows("a", [{"name": "aquire"}], config=config)
 
 
-def test_a_project_is_a_folder(composed: Composer, tmp_path: Path) -> None:
+def test_project_name_selects_subfolder(composed: Composer, tmp_path: Path) -> None:
     (tmp_path / "beamline").mkdir()
     (tmp_path / "acquire.py").rename(tmp_path / "beamline/acquire.py")
     with pytest.raises(WorkflowNotFound):
@@ -167,7 +167,7 @@ def test_a_project_is_a_folder(composed: Composer, tmp_path: Path) -> None:
         composed(entry, mapped("reduce", "image", "acquire", "frame", parent_project_name="other"))
 
 
-def test_two_parameters_cannot_have_one_name(composed: Composer, tmp_path: Path) -> None:
+def test_colliding_parameter_names_are_rejected(composed: Composer, tmp_path: Path) -> None:
     for name, parameter in (("a", "b-c"), ("a-b", "c")):
         script = f"from meshflow.models import *\nd = Dag('d', schema={{}})\np = Parameters([Option({parameter!r})])\n"
         (tmp_path / f"{name}.py").write_text(script)
@@ -175,7 +175,7 @@ def test_two_parameters_cannot_have_one_name(composed: Composer, tmp_path: Path)
         composed("a", "a-b")
 
 
-def test_the_queues_of_flows_are_known(composed: Composer, tmp_path: Path) -> None:
+def test_queues_include_those_of_all_flows(composed: Composer, tmp_path: Path) -> None:
     """So that a mesh can be made that runs all of them."""
     script = tmp_path / "acquire.py"
     script.write_text(script.read_text().replace("@task\n", '@task(queue="camera")\n', 1))
@@ -183,12 +183,12 @@ def test_the_queues_of_flows_are_known(composed: Composer, tmp_path: Path) -> No
     assert flows.queues == ("workflow", "dag", "task", "gpu", "camera")
 
 
-def test_a_flow_is_no_path(composed: Composer, tmp_path: Path) -> None:
+def test_path_as_flow_name_is_rejected(composed: Composer, tmp_path: Path) -> None:
     with pytest.raises(CompositionInvalid, match=r"no '\.' or '/'"):
         composed(str(tmp_path / "acquire.py"))
 
 
-def test_what_follows_a_failed_flow_is_not_waited_for(composed: Composer) -> None:
+def test_flows_downstream_of_failed_flow_are_not_pending(composed: Composer) -> None:
     plan = composed("acquire", mapped("reduce", "image", "acquire", "frame"), "check").compose()
     assert plan.pending(ended=[], failed=["acquire"]) == ("check",)
     assert plan.pending(ended=["check"], failed=["acquire"]) == ()
@@ -210,31 +210,31 @@ def test_what_follows_a_failed_flow_is_not_waited_for(composed: Composer) -> Non
         (lambda: FlowOfFlows.from_yaml(None), "cannot be read: .*NoneType"),  # type: ignore[arg-type]
     ],
 )
-def test_what_is_wrong_in_python_is_told_like_in_a_file(make: Callable[[], object], words: str) -> None:
+def test_python_arguments_are_validated_like_yaml(make: Callable[[], object], words: str) -> None:
     with pytest.raises(FlowInvalid, match=words):
         make()
 
 
-def test_a_flow_takes_mappings_as_a_file_has_them() -> None:
+def test_flow_accepts_mapped_parameters_as_dicts() -> None:
     mapping = {"parent_flow_name": "a", "parent_task_name": "t", "attribute_index": ["x", 1]}
     flow = Flow("b", mapped_parameters={"value": mapping})  # type: ignore[dict-item]
     assert flow.mapped_parameters == {"value": MappedParameter("a", "t", attribute_index=("x", 1))}
 
 
-def test_15_a_task_that_no_flow_has_is_told_before_anything_starts(composed: Composer) -> None:
+def test_15_unknown_result_task_raises_before_run_starts(composed: Composer) -> None:
     nobody: Any = SimpleNamespace(config=None)
     with pytest.raises(TaskNotInFlowError, match="'nightly' has no task 'fram'; it has 'frame', 'nothing'"):
         composed("acquire", "reduce").run_and_return(client=nobody, task_name="fram")
 
 
-def test_a_run_of_a_file_says_where_a_retry_finds_it(config: Config, tmp_path: Path) -> None:
+def test_run_from_file_records_path_for_retry(config: Config, tmp_path: Path) -> None:
     path = tmp_path / "nightly.yaml"
     path.write_text("name: nightly\ncomposing_flows:\n  - name: acquire\n")
     submitted = prepare(config, path, {"acquire-count": "2"}).spec.submitted
     assert submitted == Submitted(str(path), given=("acquire-count",))
 
 
-def test_a_template_that_is_run_by_its_file_has_its_files_beside_it(config: Config, tmp_path: Path) -> None:
+def test_template_run_from_file_uses_its_folder_as_volume(config: Config, tmp_path: Path) -> None:
     path = tmp_path / "count.yaml"
     path.write_text(
         "workflow:\n  files: {inputs: [a.txt], outputs: [b.txt]}\n"

@@ -19,7 +19,7 @@ TEXT = (ROOT / "docs/flows.md").read_text()
 FILES = ("acquire.py", "judge.py", "survey.yaml", "first.py", "fit.py", "peaks.yaml", "second.py")
 
 
-def test_the_examples_print_what_the_page_says(tmp_path: Path) -> None:
+def test_documented_examples_print_documented_output(tmp_path: Path) -> None:
     blocks = re.findall(r"^```(?:python|yaml)\n(.*?)^```", TEXT, re.MULTILINE | re.DOTALL)
     for name, block in zip(FILES, blocks, strict=True):
         (tmp_path / name).write_text(block)

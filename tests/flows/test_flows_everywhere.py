@@ -110,7 +110,7 @@ def given(folder: Path, expected: str = "to be or not") -> dict[str, str]:
     }
 
 
-def test_10_the_chain_of_three_flows_ends_with_true(client: Client, chain: FlowOfFlows, tmp_path: Path) -> None:
+def test_10_chain_of_three_flows_returns_last_result(client: Client, chain: FlowOfFlows, tmp_path: Path) -> None:
     """And a second time, when the result is there already."""
     for expected, answer in (("to be or not", True), ("to be", False)):
         parameters = given(tmp_path, expected)
@@ -140,7 +140,7 @@ keeping.define({PythonTask("keep", keep): None})
 """
 
 
-def test_09_18_what_a_task_has_saved_is_selected_from(client: Client, composed: Composer, tmp_path: Path) -> None:
+def test_09_18_mapped_parameter_selects_from_saved_result(client: Client, composed: Composer, tmp_path: Path) -> None:
     """In both forms of the index; and it is there once, though two runs have saved it."""
     (tmp_path / "fitting.py").write_text(FITTING)
     parent = {"parent_flow_name": "fitting", "parent_task_name": "fit", "map_type": "db"}
@@ -164,7 +164,7 @@ def test_09_18_what_a_task_has_saved_is_selected_from(client: Client, composed: 
         ("keep", [], "returned no saved result there"),
     ],
 )
-def test_09_a_wrong_path_is_told(
+def test_09_invalid_attribute_path_fails_flow(
     client: Client, composed: Composer, tmp_path: Path, task: str, path: list[str], words: str
 ) -> None:
     (tmp_path / "fitting.py").write_text(FITTING)
@@ -173,7 +173,7 @@ def test_09_a_wrong_path_is_told(
         flows.run_and_return({"fitting-count": 4}, client=client, timeout_s=PATIENCE_S)
 
 
-def test_09_a_reference_may_lie_in_the_data_of_a_task(client: Client, composed: Composer, tmp_path: Path) -> None:
+def test_09_result_reference_inside_task_data_is_resolved(client: Client, composed: Composer, tmp_path: Path) -> None:
     (tmp_path / "fitting.py").write_text(FITTING)
     path = ["kept", "outputs", "best"]
     flows = composed("fitting", mapped("reduce", "image", "fitting", "keep", map_type="db", attribute_index=path))
@@ -190,7 +190,7 @@ def test_14_a_registered_flow_runs_without_its_files(client: Client, chain: Flow
     assert again.run_and_return(given(tmp_path), client=client, task_name="check", timeout_s=PATIENCE_S) is True
 
 
-def test_15_results_are_asked_for_by_exact_names(client: Client, composed: Composer, tmp_path: Path) -> None:
+def test_15_results_are_selected_by_exact_task_name(client: Client, composed: Composer, tmp_path: Path) -> None:
     """One match gives the value, several a list; a None that was returned is a value, and can be mapped."""
     (tmp_path / "again.py").write_text((tmp_path / "acquire.py").read_text())
     flows = composed("acquire", "again", mapped("reduce", "image", "acquire", "nothing"))
@@ -207,7 +207,7 @@ def test_15_results_are_asked_for_by_exact_names(client: Client, composed: Compo
         result("fram")
 
 
-def test_a_host_that_borrows_its_store_registers_and_saves(
+def test_host_with_remote_store_registers_flows_and_saves_results(
     pair: tuple[RealMesh, RealMesh], chain: FlowOfFlows, tmp_path: Path
 ) -> None:
     """Its tasks save, and select from, results that the other host keeps."""

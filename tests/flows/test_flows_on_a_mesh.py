@@ -53,7 +53,7 @@ CHAIN = (
 )
 
 
-def test_flows_may_start_later(client: Client, composed: Composer, config: Config) -> None:
+def test_flows_accept_scheduled_start_time(client: Client, composed: Composer, config: Config) -> None:
     at = datetime(2100, 1, 1, tzinfo=UTC)
     later = FlowRunConfig(scheduled_start_time=at)
     with Client(config, mesh=client.mesh.clone()) as own:
@@ -64,7 +64,7 @@ def test_flows_may_start_later(client: Client, composed: Composer, config: Confi
             assert run.wait(PATIENCE_S) is State.CANCELLED
 
 
-def test_07_09_15_values_go_from_flow_to_flow(client: Client, composed: Composer) -> None:
+def test_07_09_15_values_are_passed_between_flows(client: Client, composed: Composer) -> None:
     """As they are, also None; or the part of them that is selected."""
     flows = composed(*CHAIN)
     values = flows.run_and_return({"acquire-count": 4}, client=client, timeout_s=PATIENCE_S)
@@ -90,7 +90,7 @@ def failing(path: str):
 """
 
 
-def test_12_a_failed_flow_ends_what_follows_it_and_nothing_else(
+def test_12_failed_flow_blocks_only_downstream_flows(
     client: Client, composed: Composer, config: Config, tmp_path: Path
 ) -> None:
     """And a retry runs it again with what follows it."""
@@ -118,7 +118,7 @@ def test_12_a_failed_flow_ends_what_follows_it_and_nothing_else(
     assert all_values(client.run(retry.result("acquire")), "acquire") == {"frame": frame, "nothing": None}
 
 
-def test_a_flow_with_a_task_that_may_run_at_most_once_is_only_repeated_on_request(
+def test_flow_with_at_most_once_task_is_retried_only_on_request(
     client: Client, composed: Composer, tmp_path: Path
 ) -> None:
     (tmp_path / "failing.py").write_text(FAILING.replace("@task", "@task(at_most_once=True)"))
@@ -172,7 +172,7 @@ def test_11_flows_without_mappings_run_once_and_at_the_same_time(composed: Compo
         assert client.run().record.name == "nightly", "the last run is never part of another"
 
 
-def test_16_a_run_that_takes_too_long_is_cancelled(client: Client, composed: Composer, waiting: Path) -> None:
+def test_16_run_is_cancelled_on_timeout_unless_disabled(client: Client, composed: Composer, waiting: Path) -> None:
     """Unless it is to go on."""
     flows = composed("left")
     given = {"left-folder": str(waiting), "left-other": "nobody"}
@@ -185,7 +185,7 @@ def test_16_a_run_that_takes_too_long_is_cancelled(client: Client, composed: Com
         assert run.wait(PATIENCE_S) is (State.CANCELLED if is_cancelled else State.COMPLETED)
 
 
-def test_what_flows_print_is_told_while_they_run(client: Client, composed: Composer, waiting: Path) -> None:
+def test_flow_output_is_streamed_while_running(client: Client, composed: Composer, waiting: Path) -> None:
     run = composed("left").run({"left-folder": str(waiting), "left-other": "nobody"}, client=client)
     lines = run.logs(follow=True)
     told = sorted((next(lines), next(lines)), key=lambda line: line.flow)  # Two runs tell of them.
@@ -202,7 +202,7 @@ def test_what_flows_print_is_told_while_they_run(client: Client, composed: Compo
 
 
 @pytest.mark.parametrize("way", ["cancel", "stop"])
-def test_ending_the_run_ends_its_flows(client: Client, composed: Composer, waiting: Path, way: str) -> None:
+def test_stop_and_cancel_propagate_to_flows(client: Client, composed: Composer, waiting: Path, way: str) -> None:
     run = composed("left").run({"left-folder": str(waiting), "left-other": "nobody"}, client=client)
     eventually((waiting / "left").exists, "the flow runs")
     flow = client.run(flow_run_id(run.id, "left"))
@@ -216,7 +216,7 @@ def test_ending_the_run_ends_its_flows(client: Client, composed: Composer, waiti
         assert (flow.wait(PATIENCE_S), run.wait(PATIENCE_S)) == (State.STOPPED, State.STOPPED)
 
 
-def test_a_flow_is_started_once_though_the_node_dies_that_waits_for_it(
+def test_flow_starts_once_even_if_node_waiting_for_it_dies(
     make_mesh: MakeMesh, composed: Composer, waiting: Path
 ) -> None:
     mesh = make_mesh()
@@ -240,7 +240,7 @@ def test_a_flow_is_started_once_though_the_node_dies_that_waits_for_it(
     assert sorted(record.name for record in client.runs()) == ["left", "nightly"]
 
 
-def test_a_flow_is_cancelled_though_no_task_waits_for_it(store_client: Client, composed: Composer) -> None:
+def test_cancel_reaches_flow_that_no_task_waits_for(store_client: Client, composed: Composer) -> None:
     """As its node has died."""
     run = composed("acquire").run(client=store_client)
     part, other = (
@@ -251,7 +251,7 @@ def test_a_flow_is_cancelled_though_no_task_waits_for_it(store_client: Client, c
     assert (part.record.stop, part.record.stop_reason, other.record.stop) == (Stop.CANCEL, "no beam", Stop.NONE)
 
 
-def test_flows_start_in_the_mesh_that_their_node_was_told_by_an_option(make_mesh: MakeMesh, composed: Composer) -> None:
+def test_flows_start_in_mesh_named_by_node_option(make_mesh: MakeMesh, composed: Composer) -> None:
     mesh = make_mesh()
     mesh.start("a", ("workflow", "dag", "task"), 1, "--mesh", "lab")
     mesh.await_ready()
@@ -261,7 +261,7 @@ def test_flows_start_in_the_mesh_that_their_node_was_told_by_an_option(make_mesh
         assert composed("acquire").run({}, client=client).wait(PATIENCE_S) is State.COMPLETED
 
 
-def test_a_flow_runs_by_itself_too(client: Client, config: Config) -> None:
+def test_single_flow_runs_standalone(client: Client, config: Config) -> None:
     acquire = Flow("acquire")
     with Client(config, mesh=client.mesh.clone()) as own:
         assert acquire.run_and_return({"count": "3"}, client=own, task_name="frame") == {"outputs": {"mean": [30, 7]}}
@@ -285,7 +285,9 @@ main.define({say: PythonTask("look", look)})
 """
 
 
-def test_a_flow_has_an_environment(client: Client, config: Config, tmp_path: Path) -> None:
+def test_flow_environment_is_overridden_by_executor_and_task_and_does_not_leak(
+    client: Client, config: Config, tmp_path: Path
+) -> None:
     """Its executors go before it, its tasks before these; and the next flow does not see it."""
     (tmp_path / "environment.py").write_text(ENVIRONMENT)
     env = dict.fromkeys(("BEAM", "EXECUTOR", "TASK"), "flow")
@@ -312,7 +314,7 @@ def large():
 """
 
 
-def test_07_large_values_arrive_too(client: Client, composed: Composer, tmp_path: Path) -> None:
+def test_07_large_values_are_passed_between_flows(client: Client, composed: Composer, tmp_path: Path) -> None:
     (tmp_path / "large.py").write_text(BULK)
     flows = composed("large", mapped("reduce", "image", "large", "bulk"))
     assert flows.run_and_return(client=client, task_name="keep", timeout_s=PATIENCE_S)["image"] == bytes(3_000_000)

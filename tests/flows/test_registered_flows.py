@@ -39,9 +39,7 @@ def remove_scripts(folder: Path) -> None:
         (folder / f"{name}.py").unlink()
 
 
-def test_14_what_is_registered_comes_back_with_its_mappings(
-    store_client: Client, composed: Composer, tmp_path: Path
-) -> None:
+def test_14_registered_flow_round_trips_with_mappings(store_client: Client, composed: Composer, tmp_path: Path) -> None:
     flows = composed("acquire", mapped("reduce", "image", "acquire", "frame", **FIRST))
     assert str(flows.register(client=store_client)) == "nightly@1"
     remove_scripts(tmp_path)
@@ -52,7 +50,7 @@ def test_14_what_is_registered_comes_back_with_its_mappings(
     assert again.register(client=store_client).version == 1
 
 
-def test_other_content_is_another_version(store_client: Client, composed: Composer, tmp_path: Path) -> None:
+def test_changed_content_registers_new_version(store_client: Client, composed: Composer, tmp_path: Path) -> None:
     """Of the mappings, or of the code."""
     first, whole = (composed("acquire", mapped("reduce", "image", "acquire", "frame", **more)) for more in (FIRST, {}))
     assert [each.register(client=store_client).version for each in (first, whole, first)] == [1, 2, 1]
@@ -76,7 +74,7 @@ def test_a_single_flow_can_be_registered_and_be_part_of_others(store_client: Cli
     assert [option.name for option in flows.parameters][:2] == ["acquire-count", "reduce-image"]
 
 
-def test_what_is_not_registered_is_told_with_what_is(store_client: Client, composed: Composer) -> None:
+def test_unregistered_flow_raises_and_lists_registered_ones(store_client: Client, composed: Composer) -> None:
     with pytest.raises(FlowNotRegistered, match="no flow 'nightly' is registered; registered are none"):
         FlowOfFlows.registered("nightly", client=store_client)
     composed("acquire").register(client=store_client)
@@ -88,7 +86,7 @@ def test_what_is_not_registered_is_told_with_what_is(store_client: Client, compo
         Flow.registered("nightly", client=store_client)
 
 
-def test_a_flow_of_another_python_is_not_loaded(
+def test_flow_registered_with_other_python_version_is_rejected(
     store_client: Client, composed: Composer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     composed("acquire").register(client=store_client)
@@ -97,7 +95,7 @@ def test_a_flow_of_another_python_is_not_loaded(
         FlowOfFlows.registered("nightly", client=store_client)
 
 
-def test_who_registers_at_the_same_time_gets_the_next_version(
+def test_concurrent_registration_gets_next_version(
     mesh: FakeMesh, store_client: Client, composed: Composer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Or the same one, if it is of the same content."""
@@ -133,7 +131,7 @@ for name in sys.argv[2:]:
 
 
 @pytest.mark.slow
-def test_content_is_the_same_in_every_process_and_folder(tmp_path: Path, config: object) -> None:
+def test_content_key_is_stable_across_processes_and_folders(tmp_path: Path, config: object) -> None:
     """Otherwise each registration would be a new version."""
     (other := tmp_path / "other/place").mkdir(parents=True)
     for name in SCRIPTS:
@@ -152,7 +150,7 @@ def test_content_is_the_same_in_every_process_and_folder(tmp_path: Path, config:
     assert len(set(keys[0])) == len(SCRIPTS)
 
 
-def test_no_cleaning_removes_a_registered_flow(mesh: FakeMesh, store_client: Client, composed: Composer) -> None:
+def test_gc_keeps_registered_flows(mesh: FakeMesh, store_client: Client, composed: Composer) -> None:
     composed("acquire").register(client=store_client)
     for days in (1, 3, 5):
         wall_at = time.time() + days * ORPHAN_S
@@ -162,9 +160,7 @@ def test_no_cleaning_removes_a_registered_flow(mesh: FakeMesh, store_client: Cli
     assert store_client.runs() == store_client.open_jobs() == []
 
 
-def test_versions_can_be_removed_and_their_numbers_are_not_given_again(
-    mesh: FakeMesh, store_client: Client, composed: Composer
-) -> None:
+def test_removed_version_numbers_are_not_reused(mesh: FakeMesh, store_client: Client, composed: Composer) -> None:
     first, second = composed("acquire"), composed("acquire", "check")
     for flows in (first, second):
         flows.register(client=store_client)

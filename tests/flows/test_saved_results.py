@@ -35,7 +35,7 @@ OUTPUTS: dict[str, Any] = {
 }
 
 
-def test_18_the_same_result_is_there_once(store_client: Client) -> None:
+def test_18_identical_result_is_stored_once(store_client: Client) -> None:
     """Whatever the order of its keys."""
     before = datetime.now(UTC)
     refs = [
@@ -50,7 +50,7 @@ def test_18_the_same_result_is_there_once(store_client: Client) -> None:
     assert before <= found.saved_at <= datetime.now(UTC)
 
 
-def test_another_result_is_another_record(store_client: Client) -> None:
+def test_different_results_get_different_references(store_client: Client) -> None:
     """If any part of it differs, or only its type."""
     parts: list[tuple[str, dict[str, Any], dict[str, Any]]] = [
         *(("a", {}, {}), ("b", {}, {}), ("a", {"x": 1}, {}), ("a", {}, {"x": 1})),
@@ -63,7 +63,7 @@ def test_another_result_is_another_record(store_client: Client) -> None:
 
 
 @pytest.mark.slow
-def test_arrays_and_numbers_of_numpy_come_back(store_client: Client) -> None:
+def test_numpy_arrays_and_scalars_round_trip(store_client: Client) -> None:
     """Also those too large for a document of MongoDB."""
     arrays = {
         "image": numpy.arange(3_000_000, dtype="f8").reshape(3, -1),
@@ -88,7 +88,7 @@ def test_arrays_and_numbers_of_numpy_come_back(store_client: Client) -> None:
         ({"a": 2**70}, "of type int with 71 bits"),
     ],
 )
-def test_what_cannot_be_kept_is_named(store_client: Client, outputs: dict[str, Any], words: str) -> None:
+def test_unsupported_value_is_rejected_by_name(store_client: Client, outputs: dict[str, Any], words: str) -> None:
     with pytest.raises(UsageError, match=words):
         save_result("fit", inputs={}, outputs=outputs, client=store_client)
     assert saved_results(client=store_client) == []
@@ -99,7 +99,7 @@ def test_a_result_of_another_store_is_not_found(store_client: Client) -> None:
         load_result(ResultRef("fit", "0123"), client=store_client)
 
 
-def test_no_cleaning_removes_a_result(mesh: FakeMesh, store_client: Client) -> None:
+def test_gc_of_runs_keeps_saved_results(mesh: FakeMesh, store_client: Client) -> None:
     ref = save_result("fit", inputs={}, outputs=OUTPUTS, client=store_client)
     for days in (1, 3, 5):
         wall_at = time.time() + days * ORPHAN_S
@@ -121,7 +121,7 @@ def test_results_are_removed_by_age_and_number(store_client: Client) -> None:
     assert load_result(refs[2], client=store_client).inputs == {"n": 2}
 
 
-def test_a_result_that_is_saved_again_is_not_lost(mesh: FakeMesh, store_client: Client) -> None:
+def test_resaved_result_survives_concurrent_removal(mesh: FakeMesh, store_client: Client) -> None:
     """Neither to a removal that has seen it before, nor to the sweeps of one that has taken it out."""
     outputs = {"large": bytes(200_000)}
     ref = save_result("fit", inputs={}, outputs=outputs, client=store_client)
@@ -142,7 +142,9 @@ def test_a_result_that_is_saved_again_is_not_lost(mesh: FakeMesh, store_client: 
     assert saved_results(client=store_client) == [ref]
 
 
-def test_a_result_is_kept_though_it_is_sent_twice(store_client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_save_result_is_idempotent_when_request_is_resent(
+    store_client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """As it is when the first answer was lost; the second then says that it is there already."""
     ask = store_client.ask
     monkeypatch.setattr(store_client, "ask", lambda request: (ask(request), ask(request))[1])
@@ -150,7 +152,7 @@ def test_a_result_is_kept_though_it_is_sent_twice(store_client: Client, monkeypa
     assert load_result(ref, client=store_client).outputs == OUTPUTS
 
 
-def test_a_removal_that_was_cut_short_leaves_nothing_for_good(mesh: FakeMesh, store_client: Client) -> None:
+def test_leftovers_of_interrupted_removal_are_eventually_collected(mesh: FakeMesh, store_client: Client) -> None:
     ref = save_result("fit", inputs={}, outputs={}, client=store_client)
     mesh.store.perform([RemoveRun(RunId(ref.id))])
     assert len(contents(mesh)) == 1

@@ -35,6 +35,6 @@ def test_a_label_is_the_queue_of_the_tasks(config: Config) -> None:
     assert {task.queue for task in dag.spec.tasks} == {"gpu"}
 
 
-def test_a_missing_argument_is_named(config: Config) -> None:
+def test_missing_argument_error_names_argument(config: Config) -> None:
     with pytest.raises(WorkflowArgumentError, match="'image'"):
         shipped(config, "reduce").pack({})

@@ -101,7 +101,7 @@ def test_31_runs_of_one_template_do_not_influence_each_other(capfd: pytest.Captu
     assert output(sent.make_dag({}), capfd) == output(greet.make_dag({}), capfd) == "say Hello"
 
 
-def test_it_is_a_workflow_of_a_file(tmp_path: Path) -> None:
+def test_template_loads_as_workflow_from_script(tmp_path: Path) -> None:
     (tmp_path / "greet.yaml").write_text(TEXT)
     (tmp_path / "hello.py").write_text(
         "from pathlib import Path\nfrom meshflow.flowserv import from_flowserv\n"
@@ -141,12 +141,12 @@ def test_it_is_a_workflow_of_a_file(tmp_path: Path) -> None:
         ("workflow/files", {"outputs": ["out.txt"]}, "has outputs, but no volume for them"),
     ],
 )
-def test_what_is_wrong_is_named_before_anything_runs(path: str, value: Any, told: str) -> None:
+def test_invalid_template_raises_before_anything_runs(path: str, value: Any, told: str) -> None:
     with pytest.raises(MeshflowError, match=told):
         from_flowserv(changed(path, value)).make_dag({})
 
 
-def test_what_has_no_effect_is_told() -> None:
+def test_unused_template_values_warn() -> None:
     """Templates that came with flowserv have such values, so they are no error."""
     step = {"name": "tell", "action": {"environment": "box", "commands": ["echo $word"]}}
     with pytest.warns(UserWarning, match=r"workflow.parameters of template 'template' has 'wrod', .* no step uses it"):
@@ -155,7 +155,7 @@ def test_what_has_no_effect_is_told() -> None:
         from_flowserv(changed("workflow/parameters/kind", "say"))
 
 
-def test_a_value_that_no_step_before_has_made_is_named() -> None:
+def test_placeholder_not_produced_by_earlier_step_raises() -> None:
     with pytest.raises(UnresolvedName, match="placeholder 'later'"):
         from_flowserv(changed("workflow/steps/1/action/commands", ["echo $kind $words $later"]))
 
@@ -233,13 +233,15 @@ def test_a_notebook_on_nbdocker_runs_in_the_image_of_its_executor() -> None:
 
 
 @pytest.mark.parametrize(("loud", "said"), [(True, "--loud|"), (False, "")])
-def test_a_condition_may_have_nothing_for_no(loud: bool, said: str, capfd: pytest.CaptureFixture[str]) -> None:
+def test_conditional_without_else_branch_expands_to_nothing(
+    loud: bool, said: str, capfd: pytest.CaptureFixture[str]
+) -> None:
     document = changed("workflow/parameters/kind", "$[[loud ? --loud]]")
     document["workflow"]["steps"][1]["action"]["commands"] = ["printf '%s|' $kind $words"]
     assert output(from_flowserv(document, executors=ON_HOST)(loud=loud), capfd) == f"{said}Hello|"
 
 
-def test_each_step_gets_the_files_of_the_workflow_but_for_what_it_writes() -> None:
+def test_step_inputs_include_workflow_files_except_its_own_outputs() -> None:
     document = yaml.safe_load(HELLO)
     document["workflow"]["files"]["inputs"] += ["hello.ipynb", "results/"]
     document["workflow"]["steps"][0]["files"]["inputs"] = ["code/lib.py"]
@@ -249,14 +251,14 @@ def test_each_step_gets_the_files_of_the_workflow_but_for_what_it_writes() -> No
     assert {"code/", "mine.txt", "results/greetings.txt"} <= {*analyze.declared_inputs}
 
 
-def test_a_directory_that_a_step_writes_has_the_outputs_of_the_workflow(tmp_path: Path) -> None:
+def test_step_output_directory_covers_workflow_outputs(tmp_path: Path) -> None:
     document = yaml.safe_load(HELLO)
     document["workflow"]["steps"][1]["files"] = {"inputs": ["code/"], "outputs": ["results/"]}
     volumes = {"volumes": [{"name": "default", "url": str(tmp_path)}]}
     assert len(from_flowserv(document, executors=volumes).make_dag({}).tasks) == 2
 
 
-def test_files_go_from_step_to_step_on_the_volume(tmp_path: Path) -> None:
+def test_files_pass_between_steps_through_volume(tmp_path: Path) -> None:
     """The second step does not say which files it has: it gets what there is, and writes what nobody else does."""
     pytest.importorskip("fsspec")
     disk = tmp_path / "disk"
@@ -290,7 +292,7 @@ workflow:
 """
 
 
-def test_steps_that_do_not_say_which_files_they_have_share_them(tmp_path: Path) -> None:
+def test_steps_without_declared_files_share_them(tmp_path: Path) -> None:
     pytest.importorskip("fsspec")
     pool = {
         "executors": [{"name": "host", "type": "subprocess"}],
@@ -310,7 +312,7 @@ def test_steps_that_do_not_say_which_files_they_have_share_them(tmp_path: Path) 
         from_flowserv(document, executors=pool)
 
 
-def test_defaults_of_texts_are_kept_as_they_are_written() -> None:
+def test_string_defaults_are_kept_verbatim() -> None:
     written = ["1.10", "no", "007", "12:30", "2026-03-01", "1e3"]
     entries = [f"  - {{name: p{at}, dtype: string, defaultValue: {each}}}" for at, each in enumerate(written)]
     used = ", ".join(f'"$[[{name}]]"' for name in ["loud", *(f"p{at}" for at in range(len(written)))])
@@ -347,7 +349,7 @@ def test_commands_get_values_as_written_and_functions_get_numbers(capfd: pytest.
     assert pack(Workflow.from_function(template), {"kind": "2e2"}).arguments == {"kind": 200.0, "names": ["1e1"]}
 
 
-def test_another_spelling_is_another_fingerprint() -> None:
+def test_different_number_spelling_changes_fingerprint() -> None:
     def fingerprint(text: str) -> str:
         (dag,) = pack(Workflow.from_function(from_flowserv(text, executors=SPELLED_POOL)), {}).dags.values()
         return dag.spec.tasks[0].fingerprint

@@ -17,12 +17,12 @@ BYTES_PER_BYTE = 200
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_nothing_but_what_is_documented_gets_out(name: str) -> None:
+def test_fuzzed_input_raises_only_documented_errors(name: str) -> None:
     assert feed(TARGETS[name], random.Random(1), count=COUNTS.get(name, 2000)).count
 
 
 @pytest.mark.parametrize("name", [name for name in TARGETS if name != "configs"])
-def test_nothing_that_hypothesis_finds_gets_out_or_takes_much_memory(name: str) -> None:
+def test_hypothesis_input_raises_only_documented_errors_and_uses_bounded_memory(name: str) -> None:
     target = TARGETS[name]
     examples = list(target.examples())
     for example in examples:
@@ -45,7 +45,7 @@ def test_nothing_that_hypothesis_finds_gets_out_or_takes_much_memory(name: str) 
 
 @pytest.mark.parametrize("depth", [1, 100, 1000])
 @pytest.mark.parametrize("name", ["messages", "records", "values", "frames"])
-def test_headers_that_announce_far_more_than_there_is_cost_little(name: str, depth: int) -> None:
+def test_inflated_length_headers_use_bounded_memory(name: str, depth: int) -> None:
     data = b"\x01" * (name == "messages") + b"\xdd\x00\xff\xff\xff" * depth + b"\xc0" * 100_000
     tracemalloc.start()
     try:

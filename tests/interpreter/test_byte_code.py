@@ -34,22 +34,22 @@ def told(source: str) -> object:
     return all_of(compile(source, "", "exec"))
 
 
-def test_docstrings_comments_and_annotations_of_functions_make_no_difference() -> None:
+def test_digest_ignores_docstrings_comments_and_function_annotations() -> None:
     assert digest_of_source(PLAIN.encode()) == digest_of_source(DOCUMENTED.encode())
 
 
 @pytest.mark.parametrize(("before", "after"), [('"a"', '"b"'), ("y: int", "y: float"), ("z=3", "z=4"), ("(x)", "(y)")])
-def test_all_else_does(before: str, after: str) -> None:
+def test_any_other_change_alters_digest(before: str, after: str) -> None:
     assert told(PLAIN) != told(PLAIN.replace(before, after))
     assert digest_of_source(PLAIN.encode()) != digest_of_source(PLAIN.replace(before, after).encode())
 
 
-def test_docstrings_count_where_code_reads_them() -> None:
+def test_docstrings_affect_digest_if_code_reads_them() -> None:
     reading = "print(__doc__)\n"
     assert len({digest_of_source(f'"""{text}"""\n{reading}'.encode()) for text in ("One.", "Two.")}) == 2
 
 
-def test_many_constants_are_told_apart() -> None:
+def test_digest_distinguishes_functions_with_many_constants() -> None:
     many = ", ".join(f"{number}.5 * x" for number in range(300))
     text = f"def f(x):\n    return {many}, 'last'"
     assert told(text) == told(text)
@@ -58,6 +58,6 @@ def test_many_constants_are_told_apart() -> None:
 
 
 @pytest.mark.parametrize("line_count", [1, 300])
-def test_the_line_of_a_class_makes_no_difference(line_count: int) -> None:
+def test_digest_ignores_line_number_of_class(line_count: int) -> None:
     assert told("# A comment.\n" * line_count + PLAIN) == told(PLAIN)
     assert told("class A:\n    y = 1") != told("class A:\n    y = 2")

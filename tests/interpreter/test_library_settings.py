@@ -43,7 +43,7 @@ def installed(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> Ite
     library_settings._import_levels.pop("starlib", None)
 
 
-def test_a_package_gets_its_own_kind_of_logger_and_then_the_settings_of_the_script() -> None:
+def test_late_imported_package_keeps_its_logger_class_and_gets_script_settings() -> None:
     handlers = (("stderr", 0, "%(message)s", None, "%"),), True
     settings.apply(settings.dump({"logging.level starlib": logging.ERROR, "logging.handlers starlib": handlers}))
     log = import_module("starlib").log

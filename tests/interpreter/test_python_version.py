@@ -12,7 +12,7 @@ from meshflow.packing import bundles, calls
 from meshflow.tasks import BashTask, PythonTask
 
 
-def test_a_task_is_refused_only_if_it_has_byte_code() -> None:
+def test_task_from_other_python_version_is_rejected_only_if_it_has_byte_code() -> None:
     def packed(task: BashTask | PythonTask) -> bytes:
         (bundle,) = bundles.pack_tasks([task])[1].values()
         return pickle.dumps(("3.9", *pickle.loads(bundle)[1:]))
@@ -22,7 +22,7 @@ def test_a_task_is_refused_only_if_it_has_byte_code() -> None:
         bundles.load_task(packed(PythonTask("function", lambda *_: None)), "function")
 
 
-def test_a_call_is_refused_only_if_it_has_byte_code(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_from_other_python_version_is_rejected_only_if_it_has_byte_code(monkeypatch: pytest.MonkeyPatch) -> None:
     def outcome(function: Callable[[int], int]) -> tuple[bool, object]:
         with monkeypatch.context() as other:
             other.setattr(python_version, "PYTHON", "3.9")

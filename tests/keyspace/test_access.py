@@ -34,7 +34,7 @@ def test_commands_use_their_keys_as_in_redis(redis: Redis) -> None:
         assert [[*each] for each in uses] == [[*flags] for _, flags in theirs], line
 
 
-def test_rules_for_commands_keys_and_channels(users: Both) -> None:
+def test_acl_rules_for_commands_keys_and_channels_match_redis(users: Both) -> None:
     for rules in (
         "on >pw ~a* +get +@string -set &ch* +config|get",
         "reset on nopass ~a* %R~r* %W~w* +@read -@read +@all -@dangerous +keys",
@@ -51,18 +51,18 @@ def test_rules_for_commands_keys_and_channels(users: Both) -> None:
 
 
 @pytest.mark.parametrize("rule", ["get", "+@nope", "+nope", "<pw", "#12", "%X~a", "~* ~x", "&* &x", "(+get", "(nope)"])
-def test_rules_that_make_no_sense(users: Both, rule: str) -> None:
+def test_invalid_acl_rules_are_rejected_as_in_redis(users: Both, rule: str) -> None:
     users(f"ACL SETUSER u {rule}", "ACL USERS")
 
 
-def test_a_user_is_told_what_it_may_not_do(users: Both) -> None:
+def test_permission_errors_match_redis(users: Both) -> None:
     users("ACL SETUSER u on >pw ~a* &ch* +get +mget +publish +multi +exec +acl|whoami +eval", "AUTH u no", "AUTH u pw")
     users("GET a", "GET b", "SET a 1", "MGET a b", "PUBLISH ch 1", "PUBLISH x 1", "ACL WHOAMI", "FLUSHALL", "NOPE")
     users("MULTI", "GET a", "EXEC", "MULTI", "SET a 1", "EXEC", "GET")
     users("EVAL \"return redis.call('GET', 'a')\" 0", "RESET", "ACL WHOAMI", "ACL DELUSER u", "AUTH u pw")
 
 
-def test_what_was_refused_is_noted(users: Both) -> None:
+def test_denied_commands_appear_in_acl_log(users: Both) -> None:
     users("ACL SETUSER u on nopass ~a* +get", "AUTH u x", "GET b", "GET b", "SET a 1", "RESET")
     theirs = parsed(users.redis.say([b"ACL", b"LOG"]))
     ours = parsed(users.ours([b"ACL", b"LOG"]))
@@ -71,7 +71,7 @@ def test_what_was_refused_is_noted(users: Both) -> None:
     users("ACL LOG RESET", "ACL LOG")
 
 
-def test_a_password_is_asked_for() -> None:
+def test_commands_require_auth_when_password_is_set() -> None:
     engine = Engine(Settings(password=b"pw"))
     stranger = engine.connect(user=engine.users.anonymous_user())
     for request in ([b"GET", b"a"], [b"AUTH", b"no"], [b"AUTH", b"pw"], [b"GET", b"a"]):
@@ -81,7 +81,7 @@ def test_a_password_is_asked_for() -> None:
     assert str(wrong).startswith("WRONGPASS")
 
 
-def test_a_script_may_do_what_its_user_may(users: Both) -> None:
+def test_script_is_limited_by_acl_of_its_user(users: Both) -> None:
     users("ACL SETUSER u on nopass ~a* +get +eval", "AUTH u x")
     for script in ("return redis.call('GET', 'b')", "return redis.call('SET', 'a', 1)"):
         with pytest.raises(hiredis.ReplyError, match="The user executing the script can't"):

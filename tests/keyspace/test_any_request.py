@@ -20,7 +20,7 @@ WORDS += [b"", b"\xff\0\n", b"x" * 300]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
-def test_no_request_raises(seed: int) -> None:
+def test_random_requests_do_not_raise(seed: int) -> None:
     rng = random.Random(seed)
     engine = Engine()
     clients = [engine.connect() for _ in range(3)]

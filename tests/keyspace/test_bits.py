@@ -32,9 +32,9 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_bit_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES, examples=300)
 
 
-def test_a_bit_far_out_makes_a_long_string(both: Both) -> None:
+def test_setbit_at_large_offset_extends_string(both: Both) -> None:
     both("SETBIT a 100000 1", "STRLEN a", "BITCOUNT a", "BITPOS a 1", "BITPOS a 0", "APPEND a x", "GETRANGE a -2 -1")

@@ -6,7 +6,7 @@ from tests.suites.differences import DIFFERENCES
 REDIS = [name for commands in facts().values() for name in commands]
 
 
-def test_the_page_has_the_commands_that_are_registered() -> None:
+def test_docs_table_lists_registered_commands() -> None:
     """If it fails: `python -m tests.suites.commands` writes them."""
     text = PAGE.read_text(encoding="utf-8")
     assert "<!-- commands -->" in text
@@ -17,5 +17,5 @@ def test_every_difference_is_of_a_command_that_redis_has() -> None:
     assert [name for name in DIFFERENCES if name not in REDIS] == []
 
 
-def test_for_each_command_that_is_missing_the_table_says_why() -> None:
+def test_docs_table_explains_each_unsupported_command() -> None:
     assert [name for name in REDIS if name not in here() and name not in DIFFERENCES] == []

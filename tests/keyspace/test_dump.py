@@ -37,7 +37,7 @@ def test_the_checksum_is_that_of_redis() -> None:
     assert crc64(b"123456789") == 0xE9C6D914C4B8D9CA
 
 
-def test_either_restores_what_the_other_has_dumped(both: Both) -> None:
+def test_dump_payloads_are_interchangeable_with_redis(both: Both) -> None:
     both(*FILL)
     for key in KEYS:
         theirs = _payload(both.redis.say([b"DUMP", key.encode()]))
@@ -48,7 +48,7 @@ def test_either_restores_what_the_other_has_dumped(both: Both) -> None:
         both(SHOW[key])
 
 
-def test_restoring_is_refused_in_the_same_words(both: Both) -> None:
+def test_restore_errors_match_redis(both: Both) -> None:
     payload = _payload(both.redis.say([b"DUMP", b"a"])) if both("SET a 1") else b""
     both([b"RESTORE", b"a", b"0", payload], [b"RESTORE", b"b", b"-1", payload], [b"RESTORE", b"b", b"x", payload])
     both(
@@ -62,7 +62,7 @@ def test_restoring_is_refused_in_the_same_words(both: Both) -> None:
 
 @settings(max_examples=200)
 @given(st.binary(max_size=60))
-def test_no_bytes_do_harm(data: bytes) -> None:
+def test_restore_of_arbitrary_bytes_does_not_raise(data: bytes) -> None:
     from meshflow.keyspace.engine import Engine
 
     engine = Engine()
@@ -72,19 +72,19 @@ def test_no_bytes_do_harm(data: bytes) -> None:
     assert client.output[0][:1] in b"+-"
 
 
-def test_objects_are_said_to_be_kept_as_in_redis(both: Both) -> None:
+def test_object_encoding_matches_redis(both: Both) -> None:
     both(*FILL, "SET long " + "x" * 45, "HSET wide f " + "x" * 65, "SET huge 99999999999999999999", "SET zero 007")
     both(*(f"OBJECT ENCODING {key}" for key in (*KEYS, "long", "wide", "huge", "zero", "none")))
     both("OBJECT REFCOUNT list", "OBJECT REFCOUNT none", "OBJECT IDLETIME none", "OBJECT FREQ list", "OBJECT NOPE a")
     assert int(both.ours([b"OBJECT", b"IDLETIME", b"list"])[1:]) < PATIENCE_S  # Redis counts the strokes of its clock.
 
 
-def test_common_parts_of_strings(both: Both) -> None:
+def test_lcs_matches_redis(both: Both) -> None:
     both("SET a ohmytext", "SET b mynewtext", "LCS a b", "LCS a b LEN", "LCS a b IDX", "LCS a b IDX MINMATCHLEN 4")
     both("LCS a b IDX MINMATCHLEN 4 WITHMATCHLEN", "LCS a b LEN IDX", "LCS a none", "LCS a b NOPE", "LCS none nil IDX")
 
 
-def test_functions(both: Both) -> None:
+def test_function_commands_match_redis(both: Both) -> None:
     library = "#!lua name=mylib\nredis.register_function('echo', function(keys, args) return args[1] end)"
     both([b"FUNCTION", b"LOAD", library.encode()])
     both("FCALL echo 0 hello", "FCALL nope 0", "FUNCTION LIST", "FUNCTION STATS", "FCALL_RO echo 0 hello")

@@ -5,13 +5,13 @@ from tests.keyspace.oracle import Both
 CITIES = "GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania 2.35 48.85 Paris -179.9 0 West 179.9 0 East"
 
 
-def test_places_and_distances(both: Both) -> None:
+def test_geo_positions_and_distances_match_redis(both: Both) -> None:
     both(CITIES, "GEOPOS g Palermo none", "GEOHASH g Palermo Paris none", "GEODIST g Palermo Catania km")
     both("GEODIST g Palermo none", "GEODIST g Palermo Paris", "GEODIST g Palermo Paris yd", "GEOADD g 200 0 x")
     both("GEOADD g NX 1 1 Paris", "GEOADD g XX CH 1 1 Paris", "GEOPOS g Paris", "ZSCORE g Palermo", "GEOPOS none a")
 
 
-def test_what_is_near(both: Both) -> None:
+def test_geosearch_and_georadius_match_redis(both: Both) -> None:
     both(CITIES, "GEOSEARCH g FROMLONLAT 15 37 BYRADIUS 200 km ASC WITHDIST WITHHASH WITHCOORD")
     both("GEOSEARCH g FROMMEMBER Palermo BYBOX 400 400 km DESC", "GEOSEARCH g FROMMEMBER none BYRADIUS 1 m")
     both("GEOSEARCH g FROMLONLAT 15 37 BYRADIUS 9000 km ASC COUNT 2")

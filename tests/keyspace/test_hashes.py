@@ -23,14 +23,14 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_hash_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES)
 
 
-def test_of_one_field_there_is_only_one_to_draw(both: Both) -> None:
+def test_hrandfield_on_single_field_hash_matches_redis(both: Both) -> None:
     both("HSET a f 1", "HRANDFIELD a", "HRANDFIELD a 3", "HRANDFIELD a -3", "HRANDFIELD a -2 WITHVALUES", "HSCAN a 0")
     both("HSCAN a 0 MATCH f*", "HSCAN a 0 MATCH g*", "HGETALL a")
 
 
-def test_few_fields_are_given_at_once_and_in_order(both: Both) -> None:
+def test_hscan_returns_small_hash_in_one_ordered_page(both: Both) -> None:
     both("HSET a g 1 f 2 h 3", "HDEL a f", "HSET a g 4 f 5", "HSCAN a 0 COUNT 1", "HSCAN a 7 MATCH [fh]")

@@ -34,18 +34,18 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_key_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES)
 
 
-def test_what_has_expired_is_not_there(both: Both) -> None:
+def test_expired_key_is_invisible_to_commands(both: Both) -> None:
     both("SET a 1 PX 1", "SET b 1 PX 100000", "EXPIRE b 1000")
     assert 500 < int(both.ours([b"TTL", b"b"])[1:]) <= 1000
     time.sleep(0.002)
     both("KEYS *", "SCAN 0", "EXISTS a", "TYPE a", "TTL a", "PERSIST a", "DEL a", "RENAME a b", "RANDOMKEY", "DBSIZE")
 
 
-def test_a_scan_gives_each_key_that_stays(both: Both) -> None:
+def test_scan_returns_every_key_despite_concurrent_writes(both: Both) -> None:
     for number in range(1000):
         both.ours([b"SET", b"%d" % number, b""])
     cursor, seen = b"0", set[bytes]()

@@ -31,11 +31,11 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_list_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES)
 
 
-def test_a_command_that_need_not_wait_answers_at_once(both: Both) -> None:
+def test_blocking_command_returns_immediately_when_data_is_available(both: Both) -> None:
     both("RPUSH a 1 2 3 4 5", "BLPOP none a 0", "BRPOP a 0", "BLMOVE a b LEFT RIGHT 0", "BRPOPLPUSH a b 0")
     both("BLMPOP 0 2 none a LEFT COUNT 5", "EXISTS a", "LRANGE b 0 -1")
     both(
@@ -47,5 +47,5 @@ def test_a_command_that_need_not_wait_answers_at_once(both: Both) -> None:
     )
 
 
-def test_in_a_transaction_nothing_waits(both: Both) -> None:
+def test_blocking_commands_do_not_block_in_transaction(both: Both) -> None:
     both("MULTI", "BLPOP a 0", "BLMOVE a b LEFT LEFT 0", "BLMPOP 0 1 a LEFT", "EXEC")

@@ -46,7 +46,7 @@ class Limited:
         return set(self.engine.space.databases[0].values)
 
 
-def test_what_needs_memory_is_refused_when_there_is_none_and_all_else_is_not() -> None:
+def test_at_maxmemory_writes_get_oom_but_reads_and_deletes_work() -> None:
     limited = Limited()
     count = limited.fill("key")
     assert 70 < count < 100
@@ -58,7 +58,7 @@ def test_what_needs_memory_is_refused_when_there_is_none_and_all_else_is_not() -
     assert limited.ask("LPUSH", "list", 1) == 1
 
 
-def test_a_transaction_and_a_script_are_refused_what_a_client_is() -> None:
+def test_writes_in_transaction_or_script_get_oom_too() -> None:
     limited = Limited()
     limited.fill("key")
     limited.ask("MULTI")
@@ -70,7 +70,7 @@ def test_a_transaction_and_a_script_are_refused_what_a_client_is() -> None:
 
 
 @pytest.mark.parametrize("policy", ["allkeys-lru", "volatile-lru"])
-def test_keys_that_were_not_used_for_long_go_first(policy: str) -> None:
+def test_least_recently_used_keys_are_evicted_first(policy: str) -> None:
     limited = Limited(policy)
     limited.fill("key", "EX", 100)
     used = {f"key{number}" for number in range(0, 40, 2)}
@@ -82,7 +82,7 @@ def test_keys_that_were_not_used_for_long_go_first(policy: str) -> None:
     assert {b"new%d" % number for number in range(20)} <= limited.keys
 
 
-def test_any_key_may_go() -> None:
+def test_allkeys_random_evicts_arbitrary_keys() -> None:
     limited = Limited("allkeys-random")
     count = limited.fill("key")
     for number in range(count):
@@ -93,7 +93,7 @@ def test_any_key_may_go() -> None:
 
 
 @pytest.mark.parametrize("policy", ["volatile-lru", "volatile-random", "volatile-ttl"])
-def test_keys_that_do_not_expire_stay_and_then_writes_are_refused(policy: str) -> None:
+def test_volatile_policy_keeps_keys_without_ttl_and_then_returns_oom(policy: str) -> None:
     limited = Limited(policy)
     for number in range(50):
         limited.ask("SET", f"kept{number}", "x" * 1000)
@@ -105,7 +105,7 @@ def test_keys_that_do_not_expire_stay_and_then_writes_are_refused(policy: str) -
     assert str(limited.ask("SET", "a", 1)).startswith("OOM")
 
 
-def test_the_key_that_expires_first_goes_first() -> None:
+def test_volatile_ttl_evicts_soonest_expiring_key_first() -> None:
     limited = Limited("volatile-ttl", 10_000)
     due_s = {"late": 300, "soon": 100, "later": 400, "next": 200}
     for name, seconds in due_s.items():
@@ -117,7 +117,7 @@ def test_the_key_that_expires_first_goes_first() -> None:
     assert gone == [set(), {"soon"}, {"soon", "next"}, {"soon", "next", "late"}]
 
 
-def test_followers_lose_the_same_keys() -> None:
+def test_evictions_are_replicated_to_followers() -> None:
     limited, follower = Limited("allkeys-random"), Engine()
     for number in range(150):
         limited.ask("SET", f"key{number}", "x" * 1000)
@@ -137,7 +137,7 @@ REQUESTS = """
 """
 
 
-def test_after_any_requests_the_weight_is_that_of_the_keys_that_are_there() -> None:
+def test_used_memory_equals_size_of_keys_after_random_requests() -> None:
     limited, rng = Limited(max_bytes=1 << 30), random.Random(1)
     requests = [each.split() for line in REQUESTS.split("\n") for each in line.split("|") if each.strip()]
     for _ in range(3000):
@@ -147,7 +147,7 @@ def test_after_any_requests_the_weight_is_that_of_the_keys_that_are_there() -> N
         assert limited.used_bytes == sum(size_of(key, value) for key, value in there), request
 
 
-def test_nothing_is_weighed_any_more_when_the_limit_is_taken_away() -> None:
+def test_memory_accounting_stops_when_maxmemory_is_zero() -> None:
     limited = Limited()
     limited.fill("key")
     assert limited.ask("CONFIG", "SET", "maxmemory", 0) == "OK"
@@ -155,7 +155,7 @@ def test_nothing_is_weighed_any_more_when_the_limit_is_taken_away() -> None:
     assert limited.ask("SET", "a", 1) == "OK"
 
 
-def test_a_limit_that_comes_later_counts_what_is_there() -> None:
+def test_memory_limit_set_later_counts_existing_keys() -> None:
     limited = Limited()
     limited.fill("key")
     used_bytes = limited.used_bytes

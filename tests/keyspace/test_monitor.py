@@ -6,7 +6,7 @@ from meshflow.keyspace.engine import Engine
 from tests.keyspace.oracle import parsed
 
 
-def test_an_observer_sees_what_others_ask() -> None:
+def test_monitor_shows_commands_of_other_clients() -> None:
     engine = Engine()
     observer, other = engine.connect(), engine.connect()
     other.address = "1.2.3.4:5"
@@ -17,7 +17,7 @@ def test_an_observer_sees_what_others_ask() -> None:
     assert [line.partition("] ")[2] for line in seen[1:]] == ['"MULTI"', '"GET" "a"', '"EXEC"']
 
 
-def test_an_observer_that_leaves_is_told_nothing() -> None:
+def test_disconnected_monitor_gets_no_output() -> None:
     engine = Engine()
     observer, other = engine.connect(), engine.connect()
     engine.run(observer, [[b"MONITOR"]], 0)
@@ -26,7 +26,7 @@ def test_an_observer_that_leaves_is_told_nothing() -> None:
     assert b"".join(observer.output) == b"+OK\r\n"
 
 
-def test_requests_that_take_long_are_remembered() -> None:
+def test_slowlog_records_slow_requests() -> None:
     engine = Engine()
     client = engine.connect()
     ticks = count(0, 20_000_000)  # each request takes 20 ms

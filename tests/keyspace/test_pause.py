@@ -48,7 +48,7 @@ def test_all_requests_wait_until_the_time_is_over(room: Room) -> None:
     assert room.say(room.one, "INCR a") == [2]
 
 
-def test_requests_go_on_at_once_when_the_pause_is_taken_back(room: Room) -> None:
+def test_unpause_resumes_requests_immediately(room: Room) -> None:
     room.say(room.boss, "CLIENT PAUSE 1000000")
     room.say(room.one, "RPUSH a 1", "RPUSH a 2")
     room.say(room.two, "RPUSH a 3")
@@ -57,7 +57,7 @@ def test_requests_go_on_at_once_when_the_pause_is_taken_back(room: Room) -> None
     assert room.say(room.boss, "LRANGE a 0 -1") == [["1", "2", "3"]]
 
 
-def test_who_reads_may_go_on_while_writes_wait(room: Room) -> None:
+def test_write_pause_allows_reads(room: Room) -> None:
     room.say(room.one, "SET a 1")
     room.say(room.boss, "CLIENT PAUSE 100 WRITE")
     assert room.say(room.one, "GET a", "PING", "SET a 2", "GET a") == ["1", "PONG"]
@@ -67,7 +67,7 @@ def test_who_reads_may_go_on_while_writes_wait(room: Room) -> None:
 
 
 @pytest.mark.parametrize("line", ["PUBLISH c x", "SPUBLISH c x", "EVAL x 0", "FCALL x 0"])
-def test_what_may_reach_others_waits_like_a_write(room: Room, line: str) -> None:
+def test_write_pause_blocks_commands_that_may_replicate(room: Room, line: str) -> None:
     """Source: https://redis.io/docs/latest/commands/client-pause/"""
     room.say(room.boss, "CLIENT PAUSE 100 WRITE")
     assert room.say(room.one, line) == []
@@ -82,12 +82,12 @@ def test_a_transaction_waits_as_a_whole(room: Room) -> None:
     assert room.heard(room.one) == [[1, 2]]
 
 
-def test_a_transaction_that_only_reads_does_not_wait_for_writes(room: Room) -> None:
+def test_read_only_transaction_runs_during_write_pause(room: Room) -> None:
     room.say(room.boss, "CLIENT PAUSE 100 WRITE")
     assert room.say(room.one, "MULTI", "GET a", "EXEC") == ["OK", "QUEUED", [None]]
 
 
-def test_a_longer_pause_holds_those_too_that_wait_already(room: Room) -> None:
+def test_extended_pause_applies_to_already_paused_clients(room: Room) -> None:
     room.say(room.boss, "CLIENT PAUSE 100")
     room.say(room.one, "INCR a")
     room.say(room.boss, "CLIENT PAUSE 300")
@@ -106,7 +106,7 @@ def test_a_shorter_pause_does_not_end_a_longer_one(room: Room) -> None:
     assert room.heard(room.one) == [1]
 
 
-def test_who_waits_for_a_pause_cannot_be_unblocked(room: Room) -> None:
+def test_paused_client_cannot_be_unblocked(room: Room) -> None:
     room.say(room.boss, "CLIENT PAUSE 100 WRITE")
     room.say(room.one, "INCR a")
     assert room.say(room.boss, f"CLIENT UNBLOCK {room.one.number}") == [0]
@@ -114,7 +114,7 @@ def test_who_waits_for_a_pause_cannot_be_unblocked(room: Room) -> None:
     assert room.heard(room.one) == [1]
 
 
-def test_who_waits_for_a_key_gets_it_after_the_pause(room: Room) -> None:
+def test_blocked_pop_gets_element_after_pause(room: Room) -> None:
     room.say(room.one, "BLPOP a 0")
     room.say(room.boss, "CLIENT PAUSE 100 WRITE")
     assert room.say(room.two, "RPUSH a x") == []
@@ -122,7 +122,7 @@ def test_who_waits_for_a_key_gets_it_after_the_pause(room: Room) -> None:
     assert (room.heard(room.two), room.heard(room.one)) == ([1], [["a", "x"]])
 
 
-def test_a_client_that_leaves_during_a_pause_has_said_nothing(room: Room) -> None:
+def test_paused_request_of_disconnected_client_is_dropped(room: Room) -> None:
     room.say(room.boss, "CLIENT PAUSE 100")
     room.say(room.one, "SET a 1")
     room.engine.disconnect(room.one)
@@ -131,12 +131,12 @@ def test_a_client_that_leaves_during_a_pause_has_said_nothing(room: Room) -> Non
 
 
 @pytest.mark.parametrize("line", ["CLIENT PAUSE x", "CLIENT PAUSE -1", "CLIENT PAUSE 1 READ"])
-def test_pauses_that_make_no_sense_are_refused(room: Room, line: str) -> None:
+def test_invalid_client_pause_is_rejected(room: Room, line: str) -> None:
     assert str(room.say(room.boss, line)[0]).startswith("ERR")
     assert room.say(room.one, "GET a") == [None]
 
 
-def test_who_asks_for_much_lets_others_go_first() -> None:
+def test_client_yields_to_others_after_slow_request() -> None:
     """What it has sent behind a request that took long waits a moment."""
     room, seconds = Room(), count()
     room.engine.host.clock_ns = lambda: next(seconds) * 1_000_000_000

@@ -59,7 +59,7 @@ def test_bytes_are_read_where_pickles_have_them() -> None:
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_a_request_of_lightflow_becomes_its_name_and_its_attributes(protocol: int) -> None:
+def test_lightflow_request_is_read_as_class_name_and_attributes(protocol: int) -> None:
     payload = {"name": "sub_dag", "data": None}
 
     found = read(pickle.dumps(OfLightflow("start_dag", payload), protocol))
@@ -69,7 +69,7 @@ def test_a_request_of_lightflow_becomes_its_name_and_its_attributes(protocol: in
     assert found == PickledObject(f"{OfLightflow.__module__}.OfLightflow", (), attributes)
 
 
-def test_things_that_are_written_become_objects_again() -> None:
+def test_rewritten_object_is_loadable_by_pickle() -> None:
     request = Request("join_dags", payload={"names": ["a:1", "b:2"]})
     loaded = pickle.loads(write(read(pickle.dumps(request))))
     assert (type(loaded), vars(loaded)) == (Request, vars(request))
@@ -91,7 +91,7 @@ class Canary:
 
 @pytest.mark.parametrize("protocol", range(pickle.HIGHEST_PROTOCOL + 1))
 @pytest.mark.parametrize("how", ["eval", "mkdir"])
-def test_no_code_runs_whatever_a_pickle_says(tmp_path: Path, protocol: int, how: str) -> None:
+def test_malicious_pickle_is_rejected_without_running_code(tmp_path: Path, protocol: int, how: str) -> None:
     canary = tmp_path / "canary"
     data = pickle.dumps({"a": [Canary(canary, how)]}, protocol)
 
@@ -103,7 +103,7 @@ def test_no_code_runs_whatever_a_pickle_says(tmp_path: Path, protocol: int, how:
     assert canary.exists()
 
 
-def test_nothing_is_imported() -> None:
+def test_reading_pickle_imports_no_module() -> None:
     name = "antigravity"  # It opens a browser.
     for data in (f"c{name}\nfly\n.".encode(), b"\x80\x04\x8c\x0bantigravity\x8c\x03fly\x93."):
         assert read(data) == f"{name}.fly"
@@ -123,7 +123,7 @@ CALLS = [
 
 
 @pytest.mark.parametrize("data", CALLS)
-def test_whatever_calls_something_or_asks_for_more_is_refused(data: bytes) -> None:
+def test_pickle_with_calls_or_unsupported_opcodes_is_rejected(data: bytes) -> None:
     with pytest.raises(PeerError, match="only plain values"):
         read(data)
 
@@ -144,7 +144,7 @@ def test_pickles_that_are_too_large_are_refused() -> None:
 
 
 @pytest.mark.slow
-def test_a_pickle_that_nests_deeply_does_not_end_the_process() -> None:
+def test_deeply_nested_pickle_is_rejected_without_crash() -> None:
     """To hash or to show a tuple in a tuple in a tuple... takes more stack than there is."""
     program = """if True:
         from meshflow.errors import PeerError

@@ -33,14 +33,14 @@ def connection(*, is_known: bool = True) -> Any:
 
 
 @given(st.lists(st.integers(1, len(DATA) - 1), unique=True).map(sorted))
-def test_requests_are_the_same_however_they_are_cut(cuts: list[int]) -> None:
+def test_requests_parse_the_same_for_any_chunking(cuts: list[int]) -> None:
     port, found = connection(), []
     for start, end in zip([0, *cuts], [*cuts, len(DATA)], strict=True):
         found += port._requests(DATA[start:end])
     assert found == REQUESTS
 
 
-def test_a_person_may_type_between_requests() -> None:
+def test_inline_commands_can_be_mixed_with_resp_requests() -> None:
     port = connection()
     assert port._requests(b"PING\r\nSET a 'b c'\n") == [[b"PING"], [b"SET", b"a", b"b c"]]
     assert port._requests(DATA) == REQUESTS
@@ -48,7 +48,7 @@ def test_a_person_may_type_between_requests() -> None:
 
 
 @pytest.mark.parametrize("is_together", [True, False])
-def test_the_empty_line_is_no_request_by_which_redis_cli_ends_what_it_pipes(is_together: bool) -> None:
+def test_empty_line_from_redis_cli_pipe_is_ignored(is_together: bool) -> None:
     port, number = connection(), b"01234567890123456789"
     end = b"\r\n*2\r\n$4\r\nECHO\r\n$20\r\n%b\r\n" % number
     parts = [DATA + end] if is_together else [DATA, end]
@@ -58,14 +58,14 @@ def test_the_empty_line_is_no_request_by_which_redis_cli_ends_what_it_pipes(is_t
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n:1\r\n", b"*1\r\n$x\r\n", b"+OK\r\n*-5\r\n$", b"*1\r\n*1\r\n$1\r\na\r\n"])
-def test_what_is_no_request_is_refused(data: bytes) -> None:
+def test_malformed_request_raises_protocol_error(data: bytes) -> None:
     port = connection()
     port._requests(b"*1\r\n$4\r\nPING\r\n")
     with pytest.raises((hiredis.ProtocolError, ValueError)):
         port._requests(b"*1\r\n" + data)
 
 
-def test_strangers_may_not_send_much() -> None:
+def test_unauthenticated_client_cannot_send_large_request() -> None:
     port = connection(is_known=False)
     port._requests(b"*2\r\n$4\r\nECHO\r\n$100000\r\n")
     for _ in range(65):
@@ -90,7 +90,7 @@ def lone_port() -> RedisPort:
         [b"po", b"st / HTTP/1.1\r\n", b"DEL a\r\n*2\r\n$3\r\nDEL\r\n$1\r\na\r\n"],
     ],
 )
-def test_what_a_browser_sends_is_not_run(lines: list[bytes]) -> None:
+def test_http_request_closes_connection_without_running_commands(lines: list[bytes]) -> None:
     """A page can have it send anything to a port of this host."""
 
     async def play() -> None:
@@ -110,7 +110,7 @@ def test_what_a_browser_sends_is_not_run(lines: list[bytes]) -> None:
     asyncio.run(play())
 
 
-def test_a_client_that_is_gone_leaves_nothing_behind() -> None:
+def test_disconnected_client_is_freed_without_gc() -> None:
     """It may have sent much. The keeper looks for garbage rarely."""
 
     async def play() -> None:
@@ -137,7 +137,7 @@ def test_a_client_that_is_gone_leaves_nothing_behind() -> None:
         gc.enable()
 
 
-def test_who_leaves_finds_the_end_right_behind_the_answer() -> None:
+def test_quit_closes_connection_right_after_reply() -> None:
     """redis-py looks for it once, before it sends the next request."""
 
     def leave(number: int) -> None:
@@ -157,7 +157,7 @@ def test_who_leaves_finds_the_end_right_behind_the_answer() -> None:
     asyncio.run(play())
 
 
-def test_a_client_that_died_before_it_read_its_answer_stays_known_however_often_one_looks() -> None:
+def test_undelivered_reply_to_dead_client_is_detected_on_every_check() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         client = socket.create_connection(server.getsockname())
         port, _ = server.accept()

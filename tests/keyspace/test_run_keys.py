@@ -63,14 +63,14 @@ def seen() -> Seen:
     return Seen()
 
 
-def test_a_run_is_a_hash_without_what_has_not_come_yet(seen: Seen) -> None:
+def test_run_is_readable_as_hash_without_unset_fields(seen: Seen) -> None:
     flat = seen.ask("HGETALL meshflow:run:r1")
     assert isinstance(flat, list)
     assert dict(zip(flat[::2], flat[1::2], strict=True)) == SHOWN
     assert seen.turns == 1
 
 
-def test_whatever_reads_hashes_reads_runs(seen: Seen) -> None:
+def test_hash_commands_work_on_run_keys(seen: Seen) -> None:
     assert seen.ask("HMGET meshflow:run:r1 state nothing") == ["running", None]
     assert seen.ask("TYPE meshflow:run:r1") == "hash"
     assert seen.ask("EXISTS meshflow:run:r1") == 1
@@ -79,12 +79,12 @@ def test_whatever_reads_hashes_reads_runs(seen: Seen) -> None:
     assert str(seen.ask("HGET meshflow:run:r1")).startswith("ERR wrong number")
 
 
-def test_a_client_of_version_3_gets_a_map(seen: Seen) -> None:
+def test_resp3_client_gets_run_as_map(seen: Seen) -> None:
     seen.say("HELLO 3")
     assert seen.ask("HGETALL meshflow:run:r1") == SHOWN
 
 
-def test_an_unknown_run_is_no_key(seen: Seen) -> None:
+def test_key_of_unknown_run_does_not_exist(seen: Seen) -> None:
     assert seen.ask("HGETALL meshflow:run:r2") == []
     assert seen.ask("EXISTS meshflow:run:r2") == 0
 
@@ -96,28 +96,28 @@ def test_runs_cannot_be_written(seen: Seen, line: str) -> None:
     assert not seen.engine.space.databases[0].values
 
 
-def test_only_who_asks_for_a_run_waits_for_the_store(seen: Seen) -> None:
+def test_run_lookup_blocks_only_requesting_client(seen: Seen) -> None:
     assert seen.say("HGET meshflow:run:r1 state", "SET a 1") == []
     assert seen.say("GET a", client=seen.engine.connect()) == [None]
     seen.store.answer()
     assert seen.say() == ["running", "OK"]
 
 
-def test_a_client_is_told_that_the_store_is_away(seen: Seen) -> None:
+def test_run_lookup_returns_tryagain_when_store_is_unavailable(seen: Seen) -> None:
     seen.say("HGETALL meshflow:run:r1", "PING")
     seen.store.fail("no route")
     refusal, pong = seen.say()
     assert (str(refusal), pong) == ("TRYAGAIN the store does not answer: no route", "PONG")
 
 
-def test_who_has_left_is_told_nothing(seen: Seen) -> None:
+def test_run_lookup_of_disconnected_client_is_dropped(seen: Seen) -> None:
     seen.say("HGETALL meshflow:run:r1")
     seen.engine.disconnect(seen.client)
     seen.store.answer()
     assert (seen.client.output, seen.turns) == ([], 0)
 
 
-def test_an_answer_that_nobody_waits_for_any_more_is_not_taken_for_another(seen: Seen) -> None:
+def test_late_store_answer_is_not_used_as_reply_to_next_command(seen: Seen) -> None:
     seen.say("HGET meshflow:run:r1 state")
     other = seen.engine.connect()
     if seen.say(f"CLIENT UNBLOCK {seen.client.number}", client=other) == [1]:
@@ -131,7 +131,7 @@ def test_an_answer_that_nobody_waits_for_any_more_is_not_taken_for_another(seen:
     assert seen.say() == [["a", "x"]]
 
 
-def test_a_client_that_had_to_ask_again_gets_one_answer(seen: Seen) -> None:
+def test_released_client_gets_one_reply_to_run_lookup(seen: Seen) -> None:
     """All that wait are released when keys move to other keepers."""
     seen.say("HGET meshflow:run:r1 state", "BLPOP a 0")
     seen.engine.release(seen.client)

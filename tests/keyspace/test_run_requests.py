@@ -66,7 +66,7 @@ class Place:
         return found
 
 
-def test_a_request_is_told_to_the_owner_and_its_answer_is_found_at_a_key(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lightflow_request_is_sent_to_owner_and_response_is_stored_at_key(monkeypatch: pytest.MonkeyPatch) -> None:
     place = Place(record())
     assert place.push(request("start_dag", {"name": "sub", "data": None})) == 1
     ((owner, signal),) = place.sent
@@ -85,7 +85,7 @@ def test_a_request_is_told_to_the_owner_and_its_answer_is_found_at_a_key(monkeyp
     assert not place.requests.is_waiting
 
 
-def test_an_answer_does_not_wait_for_ever_for_who_has_asked() -> None:
+def test_response_key_expires_after_an_hour() -> None:
     place = Place(record())
     place.push(request("stop_workflow"))
     place.requests.handle_answer(SignalAnswer(place.sent[0][1].key, {}))
@@ -108,7 +108,7 @@ def _lightflow_request(action: str, payload: dict[str, Any]) -> Request:
     return made
 
 
-def test_a_run_is_told_again_until_it_answers_and_knows_it_as_the_same() -> None:
+def test_request_is_resent_with_same_key_until_answered() -> None:
     place = Place(record(owner=None))
     place.push(request("stop_workflow"))
     assert place.sent == []
@@ -134,7 +134,7 @@ def test_a_run_is_told_again_until_it_answers_and_knows_it_as_the_same() -> None
         (None, "no such dag", (False, {"error": "no such dag"})),
     ],
 )
-def test_what_a_run_refuses_has_no_success(result: object, error: str, expected: tuple[bool, object]) -> None:
+def test_rejected_request_gets_unsuccessful_response(result: object, error: str, expected: tuple[bool, object]) -> None:
     place = Place(record())
     place.push(request("start_dag", {"name": "x"}))
     place.requests.handle_answer(SignalAnswer(place.sent[0][1].key, result, error))
@@ -143,7 +143,7 @@ def test_what_a_run_refuses_has_no_success(result: object, error: str, expected:
     assert (answer.attributes["success"], answer.attributes["payload"]) == expected
 
 
-def test_who_asks_a_run_that_has_ended_is_told_so() -> None:
+def test_request_to_ended_run_gets_error_response() -> None:
     place = Place(record(State.COMPLETED))
     assert place.push(request("stop_workflow")) == 1
     answer = place.answer()
@@ -155,7 +155,7 @@ def test_who_asks_a_run_that_has_ended_is_told_so() -> None:
 @pytest.mark.parametrize(
     ("action", "payload"), [("dance", {}), ("start_dag", {"name": "a", "data": 1}), ("stop_dag", "x"), (None, {})]
 )
-def test_what_cannot_be_done_is_refused_at_once(action: Any, payload: Any) -> None:
+def test_invalid_request_is_rejected_without_contacting_owner(action: Any, payload: Any) -> None:
     place = Place(record())
     assert place.push(request(action, payload)) == 1
     answer = place.answer()
@@ -179,7 +179,7 @@ def test_what_cannot_be_done_is_refused_at_once(action: Any, payload: Any) -> No
         request("join_dags", {"names": (1 << 70, ())}),
     ],
 )
-def test_a_client_that_pushes_nonsense_is_answered_and_harms_nobody(data: bytes) -> None:
+def test_request_with_malformed_payload_is_answered_safely(data: bytes) -> None:
     place = Place(record())
     assert place.push(data) == 1
     for _, signal in place.sent:
@@ -191,21 +191,21 @@ def test_a_client_that_pushes_nonsense_is_answered_and_harms_nobody(data: bytes)
 @pytest.mark.parametrize(
     "data", [b"x", pickle.dumps("x"), pickle.dumps({"action": "stop_workflow"}), pickle.dumps(len)]
 )
-def test_all_else_is_pushed_as_by_any_other_program(data: bytes) -> None:
+def test_non_request_data_is_pushed_as_ordinary_list_element(data: bytes) -> None:
     place = Place(record())
     assert place.push(data) == 1
     assert say(place.engine, place.client, [b"LPOP", LIST])
     assert place.sent == []
 
 
-def test_requests_to_runs_of_others_are_pushed() -> None:
+def test_requests_for_unknown_runs_are_pushed_to_list() -> None:
     """Of Lightflow itself, for example: it may use the same keys."""
     place = Place()
     assert [place.push(request("stop_workflow")) for _ in range(2)] == [1, 2]
     assert (place.pushed, place.sent) == (2, [])
 
 
-def test_a_client_is_told_that_the_store_is_away_and_nothing_was_pushed() -> None:
+def test_push_returns_tryagain_and_pushes_nothing_when_store_is_unavailable() -> None:
     place = Place(record())
     say(place.engine, place.client, [b"RPUSH", LIST, request("stop_workflow")])
     place.store.fail("no route")
@@ -214,7 +214,7 @@ def test_a_client_is_told_that_the_store_is_away_and_nothing_was_pushed() -> Non
     assert (place.pushed, place.requests.is_waiting) == (0, False)
 
 
-def test_a_client_that_had_to_push_again_gets_one_answer_and_the_run_one_request() -> None:
+def test_released_client_gets_one_reply_and_run_gets_one_request() -> None:
     """All that wait are released when keys move to other keepers."""
     place = Place(record())
     say(place.engine, place.client, [b"RPUSH", LIST, request("stop_workflow")], "BLPOP a 0")

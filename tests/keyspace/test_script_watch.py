@@ -11,7 +11,7 @@ from meshflow.keyspace.replies import Reply
 PATIENCE_S = 30.0
 
 
-def test_who_is_held_up_by_a_script_is_spoken_for_until_it_ends() -> None:
+def test_watchdog_calls_back_only_while_long_script_runs() -> None:
     engine = Engine()
     client = engine.connect()
     spoken: list[float] = []

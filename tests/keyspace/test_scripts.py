@@ -55,7 +55,7 @@ SCRIPTS = [
 
 
 @pytest.mark.parametrize("script", SCRIPTS)
-def test_a_script_gives_the_same(both: Both, script: str) -> None:
+def test_script_results_match_redis(both: Both, script: str) -> None:
     both("SET text 1", "RPUSH l a b", "HSET h f 1")
     both([b"EVAL", script.encode(), b"1", b"key", b"one", b"two"], "GET key", "GET n", "GET there")
 
@@ -64,7 +64,7 @@ def test_a_script_gives_the_same(both: Both, script: str) -> None:
     "head",
     ["#!lua", "#!lua flags=", "#!lua  flags=no-writes,allow-oom", "#!lua name=x", "#!lua flags=x", "#!js", "#!", "#"],
 )
-def test_a_script_may_say_what_it_is_in_its_first_line(both: Both, head: str) -> None:
+def test_script_shebang_flags_match_redis(both: Both, head: str) -> None:
     for body in ("return redis.call('get', 'text')", "local a = redis.call('set', 'b', 1) return a", "\n\nerror('x')"):
         script = f"{head}\n{body}".encode()
         both([b"EVAL", script, b"0"], [b"EVAL_RO", script, b"0"], [b"SCRIPT", b"LOAD", script])
@@ -91,13 +91,13 @@ def test_scripts_are_kept_by_their_digest(both: Both) -> None:
 
 
 @pytest.mark.parametrize("end", [b"", b" error('no')", b" local x = redis.call('lpush', 'a', 1)"])
-def test_what_a_script_writes_is_logged_command_by_command(both: Both, end: bytes) -> None:
+def test_script_writes_are_logged_command_by_command(both: Both, end: bytes) -> None:
     """Also if it fails then."""
     both([b"EVAL", b"redis.call('set', 'a', 1) redis.call('get', 'a') redis.call('incr', 'a')" + end, b"0"])
     assert [change.request for change in both.engine.log] == [[b"set", b"a", b"1"], [b"incr", b"a"]]
 
 
-def test_a_copy_passes_over_failed_scripts_that_earlier_nodes_have_logged() -> None:
+def test_replica_skips_failed_scripts_logged_by_older_nodes() -> None:
     copy = Engine()
     copy.replay(Change(1, 1, 0, [b"incr", b"n"]))
     copy.replay(Change(1, 2, 0, [b"EVAL", b"redis.call('incr', 'n') error('no')", b"0"]))
@@ -122,7 +122,7 @@ def test_a_copy_passes_over_failed_scripts_that_earlier_nodes_have_logged() -> N
         "rawset(_G, 'y', 1)",
     ],
 )
-def test_a_script_can_neither_get_out_nor_go_on_for_ever(both: Both, script: str) -> None:
+def test_script_cannot_escape_sandbox_or_run_forever(both: Both, script: str) -> None:
     both.engine.settings.script_s, both.engine.host.clock_ns = 0.05, time.perf_counter_ns
     assert both.ours([b"EVAL", script.encode(), b"0"])[:1] in (b"-", b"$")
     assert both.ours([b"EVAL", b"return 1", b"0"]) == b":1\r\n"
@@ -143,5 +143,5 @@ def test_a_script_can_neither_get_out_nor_go_on_for_ever(both: Both, script: str
         "{struct.unpack('I4', 'abcdefgh', 5)}",
     ],
 )
-def test_libraries(both: Both, expression: str) -> None:
+def test_lua_libraries_match_redis(both: Both, expression: str) -> None:
     both([b"EVAL", f"return {expression}".encode(), b"0"])

@@ -23,14 +23,14 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_set_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES)
 
 
-def test_of_one_member_there_is_only_one_to_draw(both: Both) -> None:
+def test_srandmember_and_spop_on_single_member_set_match_redis(both: Both) -> None:
     both("SADD a x", "SRANDMEMBER a", "SRANDMEMBER a 3", "SRANDMEMBER a -3", "SSCAN a 0", "SPOP a", "EXISTS a")
     both("SADD a x", "SPOP a 0", "SPOP a 7", "EXISTS a")
 
 
-def test_few_integers_are_given_at_once_and_in_order(both: Both) -> None:
+def test_sscan_returns_small_integer_set_in_one_ordered_page(both: Both) -> None:
     both("SADD a 10 9 -1 2", "SSCAN a 0", "SSCAN a 0 COUNT 1", "SSCAN a 7 MATCH *1*")

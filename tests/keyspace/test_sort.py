@@ -3,7 +3,7 @@
 from tests.keyspace.oracle import Both
 
 
-def test_elements_are_sorted_by_what_is_asked_for(both: Both) -> None:
+def test_sort_options_match_redis(both: Both) -> None:
     both(
         "RPUSH l 3 1 10 2", "SORT l", "SORT l DESC", "SORT l ALPHA", "SORT l LIMIT 1 2", "SORT l ALPHA DESC LIMIT 0 -1"
     )

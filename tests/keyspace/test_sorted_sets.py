@@ -52,15 +52,15 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_sorted_set_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES, examples=400)
 
 
-def test_of_one_member_there_is_only_one_to_draw(both: Both) -> None:
+def test_zrandmember_on_single_member_set_matches_redis(both: Both) -> None:
     both("ZADD a 1.5 x", "ZRANDMEMBER a", "ZRANDMEMBER a 3 WITHSCORES", "ZRANDMEMBER a -2 WITHSCORES", "ZSCAN a 0")
 
 
-def test_scores_are_numbers_for_clients_of_the_new_protocol(both: Both) -> None:
+def test_scores_are_doubles_in_resp3(both: Both) -> None:
     both.say_version_3()
     both(
         "ZADD a 1.5 x 2 y inf z",

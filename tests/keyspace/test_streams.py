@@ -51,18 +51,18 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_stream_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES, examples=400)
 
 
-def test_what_was_given_out_and_not_acknowledged_is_listed(both: Both) -> None:
+def test_xpending_lists_unacknowledged_entries(both: Both) -> None:
     both("XADD s 1-1 f v", "XADD s 2-1 f v", "XADD s 3-1 f v", "XGROUP CREATE s g 0")
     both("XREADGROUP GROUP g ann COUNT 2 STREAMS s >", "XREADGROUP GROUP g bob STREAMS s >", "XPENDING s g")
     both("XREADGROUP GROUP g ann STREAMS s 0", "XACK s g 1-1", "XDEL s 2-1", "XREADGROUP GROUP g ann STREAMS s 0")
     both("XPENDING s g IDLE 1000000 - + 10", "XPENDING s g - + 10 carl", "XPENDING s g - +", "XINFO GROUPS s")
 
 
-def test_rough_trimming_removes_whole_nodes(both: Both) -> None:
+def test_approximate_xtrim_removes_whole_nodes(both: Both) -> None:
     for number in range(1, 251):
         both(f"XADD s {number}-0 a b")
     both("XTRIM s MAXLEN ~ 60", "XLEN s", "XTRIM s MAXLEN ~ 40 LIMIT 50", "XTRIM s MINID ~ 220", "XTRIM s MAXLEN ~ 0")

@@ -39,7 +39,7 @@ LINES = st.one_of(
 )
 
 
-def test_any_commands_give_the_same(redis: Redis) -> None:
+def test_random_string_commands_match_redis(redis: Redis) -> None:
     same_for_any(redis, LINES)
 
 

@@ -11,7 +11,7 @@ def test_an_error_within_a_transaction_does_not_stop_the_rest(both: Both) -> Non
     both("SET a x", "MULTI", "INCR a", "SET b 1", "EXEC", "GET b")
 
 
-def test_what_cannot_be_queued_spoils_the_transaction(both: Both) -> None:
+def test_queueing_error_aborts_transaction(both: Both) -> None:
     both("MULTI", "GET", "NOSUCH a b", "EXEC", "MULTI", "MULTI", "DISCARD", "DISCARD", "EXEC")
 
 

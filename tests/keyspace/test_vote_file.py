@@ -18,7 +18,7 @@ def layout(number: int) -> Layout:
     return Layout(number, (keeper,), (ShardHolders(number, (keeper.node,)),) * 3, is_gathering=True)
 
 
-def test_a_keeper_that_comes_back_says_what_it_said_before(tmp_path: Path) -> None:
+def test_accepted_vote_survives_keeper_restart(tmp_path: Path) -> None:
     before = VoteFile(tmp_path)
     before.learn(layout(4))
     before.vote(AskVote(layout(4), ONE))
@@ -39,20 +39,20 @@ def test_keepers_of_one_host_have_one_vote(tmp_path: Path) -> None:
     assert second.vote(AskVote(layout(1), ONE)) == Vote(first.name, 2, TWO)
 
 
-def test_what_one_keeper_learns_the_others_know_when_they_are_asked(tmp_path: Path) -> None:
+def test_decided_layout_is_shared_by_keepers_of_one_host(tmp_path: Path) -> None:
     first, second = VoteFile(tmp_path), VoteFile(tmp_path)
     first.learn(layout(7))
     assert second.vote(AskVote(layout(3), ONE)) == Decided(layout(7))
     assert second.layout == layout(7)
 
 
-def test_other_folders_are_other_hosts(tmp_path: Path) -> None:
+def test_different_folders_are_different_voters(tmp_path: Path) -> None:
     for name in ("a", "b"):
         (tmp_path / name).mkdir()
     assert VoteFile(tmp_path / "a").name != VoteFile(tmp_path / "b").name
 
 
-def test_what_cannot_be_kept_is_not_said(tmp_path: Path) -> None:
+def test_no_vote_is_cast_if_it_cannot_be_persisted(tmp_path: Path) -> None:
     voter = VoteFile(tmp_path)
     (tmp_path / "keyspace.new").mkdir()  # In the way of the file that is written first.
     assert voter.vote(AskVote(layout(1), TWO)) is None
@@ -73,7 +73,7 @@ def test_a_host_whose_file_was_damaged_votes_as_a_new_one(tmp_path: Path, harm: 
 
 
 @pytest.mark.parametrize("has_successor", [False, True])
-def test_a_keeper_does_not_vote_once_what_it_said_is_gone(tmp_path: Path, has_successor: bool) -> None:
+def test_keeper_stops_voting_after_vote_file_is_deleted(tmp_path: Path, has_successor: bool) -> None:
     """It has promised something, and no longer knows what."""
     voter = VoteFile(tmp_path)
     voter.vote(AskVote(layout(1), TWO))

@@ -98,7 +98,9 @@ USES = {
 
 
 @pytest.mark.parametrize(("library", "top", "body", "writing"), USES.values(), ids=USES)
-def test_a_result_holds_until_its_number_changes(calm_pair: RealMesh, tmp_path: Path, library, top, body, writing):
+def test_result_is_reused_until_its_data_or_code_changes(
+    calm_pair: RealMesh, tmp_path: Path, library, top, body, writing
+):
     if not find_spec(library.partition(".")[0]):
         pytest.skip(needs_library(library))
     script = tmp_path / "scan.py"

@@ -35,7 +35,7 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealMesh]:
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.stem.removeprefix("with_"))
-def test_a_script_is_submitted_by_the_command_and_then_by_itself(mesh: RealMesh, script: Path) -> None:
+def test_library_script_runs_via_cli_and_directly(mesh: RealMesh, script: Path) -> None:
     submitted = mesh.cli("submit", str(script), "--follow", timeout=IMPORTING_S)
     assert (submitted.returncode, "checked" in submitted.stdout) == (0, True), submitted.stdout + submitted.stderr
 

@@ -29,7 +29,7 @@ def busy(cpu: int) -> Iterator[int]:
             process.kill()
 
 
-def test_processes_that_share_a_cpu_have_no_more_time_together_than_there_is() -> None:
+def test_own_time_excludes_waiting_for_shared_cpu() -> None:
     cpu = min(os.sched_getaffinity(0))
     with ExitStack() as running:
         pids = [running.enter_context(busy(cpu)) for _ in range(4)]
@@ -42,7 +42,7 @@ def test_processes_that_share_a_cpu_have_no_more_time_together_than_there_is() -
         assert passed_s < 1.5 * (time.monotonic() - began_at)
 
 
-def test_sleep_counts() -> None:
+def test_own_time_includes_sleep() -> None:
     with subprocess.Popen(["sleep", "60"]) as process:
         while " (sleep) S " not in Path(f"/proc/{process.pid}/stat").read_text():
             time.sleep(0.001)
@@ -51,5 +51,5 @@ def test_sleep_counts() -> None:
         process.kill()
 
 
-def test_of_a_process_that_is_gone_all_time_counts() -> None:
+def test_own_time_of_missing_process_is_wall_time() -> None:
     assert ProcessClock(0, 100.0).passed_s(107.0) == 7.0

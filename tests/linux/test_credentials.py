@@ -20,7 +20,7 @@ def effective_id(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
     return id_
 
 
-def test_nothing_given_is_nothing_changed(effective_id: int) -> None:
+def test_no_user_or_group_resolves_to_empty_identity(effective_id: int) -> None:
     assert resolve(None, None) == Identity()
 
 

@@ -31,7 +31,7 @@ for has_task in (False, False, False, False, True):
 """
 
 
-def test_later_processes_have_their_pages_unless_a_task_comes_first():
+def test_later_processes_prefault_hot_pages_unless_a_task_arrives_first():
     text = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True).stdout
     if not text:
         pytest.skip("the kernel is older than 5.14")

@@ -29,7 +29,7 @@ def provider(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
     linux._pidfd_open.cache_clear()
 
 
-def test_a_file_in_memory_is_not_inherited_and_can_be_sealed() -> None:
+def test_memfd_is_not_inherited_and_can_be_sealed() -> None:
     with open(linux.memfd_create("sealed", linux.MFD_CLOEXEC | linux.MFD_ALLOW_SEALING), "wb", buffering=0) as file:
         file.write(b"first")
         fcntl.fcntl(file, linux.F_ADD_SEALS, linux.F_SEAL_WRITE)
@@ -41,7 +41,7 @@ def test_a_file_in_memory_is_not_inherited_and_can_be_sealed() -> None:
             file.write(b"second")
 
 
-def test_the_end_of_a_process_can_be_awaited_and_errors_have_their_type() -> None:
+def test_pidfd_signals_process_exit_and_raises_for_missing_process() -> None:
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as process:
         watch = linux.pidfd_open(process.pid)
         assert select.select([watch], [], [], 0)[0] == []

@@ -12,7 +12,7 @@ WHOLE = b"onesecondand the third"
 
 
 @pytest.mark.parametrize("most", [1, 4, 7, 100])
-def test_what_is_written_in_parts_is_whole_and_copied_nowhere(monkeypatch: pytest.MonkeyPatch, most: int) -> None:
+def test_short_writes_are_completed_without_copying(monkeypatch: pytest.MonkeyPatch, most: int) -> None:
     real = os.pwritev
     seen: list[object] = []
 
@@ -27,7 +27,7 @@ def test_what_is_written_in_parts_is_whole_and_copied_nowhere(monkeypatch: pytes
     assert all(any(each is original for original in originals) for each in seen)
 
 
-def test_what_is_read_in_parts_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_reads_are_completed_and_truncation_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     real = os.pread
     monkeypatch.setattr(os, "pread", lambda fileno, size, offset: real(fileno, min(size, 5), offset))
     memory_file = write_memory_file(PIECES)

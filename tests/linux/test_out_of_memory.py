@@ -21,7 +21,7 @@ def write(root: Path, name: str, text: str) -> None:
         ("0::/\n", "proc/vmstat"),
     ],
 )
-def test_each_new_victim_explains_one_death(tmp_path: Path, groups: str, counter: str) -> None:
+def test_each_new_oom_kill_explains_one_death(tmp_path: Path, groups: str, counter: str) -> None:
     write(tmp_path, "proc/self/cgroup", groups)
     write(tmp_path, counter, "oom_kill_disable 0\noom_kill 3\n")
     victims = OomKills(str(tmp_path))
@@ -30,12 +30,12 @@ def test_each_new_victim_explains_one_death(tmp_path: Path, groups: str, counter
     assert [victims.take() for _ in range(3)] == [True, True, False]
 
 
-def test_without_the_files_no_death_is_explained(tmp_path: Path) -> None:
+def test_no_death_is_attributed_to_oom_without_cgroup_files(tmp_path: Path) -> None:
     assert not OomKills(str(tmp_path)).take()
     assert "its peak was 1,200 MiB, and the host has " in describe(1200, str(tmp_path))
 
 
-def test_the_limit_is_the_lowest_of_the_groups_above(tmp_path: Path) -> None:
+def test_memory_limit_is_lowest_of_parent_cgroups(tmp_path: Path) -> None:
     write(tmp_path, "proc/self/cgroup", "0::/lab/node\n")
     write(tmp_path, "sys/fs/cgroup/lab/node/memory.max", "max\n")
     write(tmp_path, "sys/fs/cgroup/lab/memory.max", f"{100 * 2**20}\n")
@@ -44,7 +44,7 @@ def test_the_limit_is_the_lowest_of_the_groups_above(tmp_path: Path) -> None:
     )
 
 
-def test_memory_is_short_on_the_host_or_in_a_group_and_cached_files_do_not_count(tmp_path: Path) -> None:
+def test_memory_shortage_is_detected_on_host_or_cgroup_ignoring_file_cache(tmp_path: Path) -> None:
     assert not is_short(str(tmp_path))
     write(tmp_path, "proc/meminfo", "MemTotal:  1000 kB\nMemAvailable:  99 kB\n")
     assert is_short(str(tmp_path))

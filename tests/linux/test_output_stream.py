@@ -54,7 +54,7 @@ def test_a_captured_stream_keeps_its_bytes_and_is_rewound() -> None:
     assert output.file.read() == b"a\xffb"
 
 
-def test_a_stream_may_be_captured_and_handed_on_at_once() -> None:
+def test_stream_can_be_captured_and_passed_to_callback() -> None:
     seen: list[str] = []
     output = Output(io.BytesIO(), seen.append)
     output.feed(b"a\nb")
@@ -64,7 +64,7 @@ def test_a_stream_may_be_captured_and_handed_on_at_once() -> None:
     assert output.file.read() == b"a\nb"
 
 
-def test_the_last_lines_are_few_and_leave_the_file_rewound() -> None:
+def test_last_lines_returns_ten_lines_and_rewinds_file() -> None:
     file = io.BytesIO(b"".join(b"line %d\n" % number for number in range(2000)))
     assert last_lines(file).split("\n") == [f"line {number}" for number in range(1990, 2000)]
     assert file.tell() == 0

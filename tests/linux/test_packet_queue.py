@@ -72,7 +72,7 @@ def test_jobs_are_taken_in_the_order_in_which_they_were_put(ends: Ends) -> None:
     assert not ends.is_anything_there()
 
 
-def test_a_recall_takes_exactly_what_was_not_taken(ends: Ends) -> None:
+def test_recall_returns_exactly_the_untaken_jobs(ends: Ends) -> None:
     for number in range(1, 6):
         ends.queue.put(number, b"small" if number % 2 else LARGE)
     assert take(ends.jobs) == b"small"
@@ -86,7 +86,7 @@ def test_a_recall_takes_exactly_what_was_not_taken(ends: Ends) -> None:
     assert take(ends.jobs) == b"next"
 
 
-def test_what_the_socket_has_no_room_for_waits_and_follows(ends: Ends) -> None:
+def test_jobs_over_socket_capacity_are_buffered_and_sent_on_flush(ends: Ends) -> None:
     count = fill(ends.queue)
     ends.queue.put(count + 1, LARGE)
     taken = [take(ends.jobs) for _ in range(count - 1)]
@@ -99,7 +99,7 @@ def test_what_the_socket_has_no_room_for_waits_and_follows(ends: Ends) -> None:
     assert take(ends.jobs) == LARGE
 
 
-def test_what_waits_for_room_is_recalled_too(ends: Ends) -> None:
+def test_buffered_jobs_are_recalled_too(ends: Ends) -> None:
     count = fill(ends.queue)
     assert count > 33  # what a process is given at most goes into its socket, unless jobs are large
 
@@ -111,7 +111,7 @@ def test_what_waits_for_room_is_recalled_too(ends: Ends) -> None:
 
 
 @pytest.mark.usefixtures("_no_leak")
-def test_large_frames_leave_no_descriptor_behind_whatever_becomes_of_them() -> None:
+def test_large_frames_leak_no_descriptors() -> None:
     ends = Ends()
     for number in range(1, 31):
         ends.queue.put(number, LARGE)
@@ -122,7 +122,7 @@ def test_large_frames_leave_no_descriptor_behind_whatever_becomes_of_them() -> N
     ends.close()
 
 
-def test_after_close_the_process_gets_what_is_there_and_then_the_end(ends: Ends) -> None:
+def test_after_close_process_reads_remaining_jobs_then_eof(ends: Ends) -> None:
     ends.queue.put(1, b"last")
     ends.queue.close()
 
@@ -156,7 +156,7 @@ def test_a_process_that_waits_is_woken_by_a_job_and_by_the_end(ends: Ends) -> No
     assert taken == [b"job"]
 
 
-def test_nothing_comes_back_from_a_queue_that_is_closed(ends: Ends) -> None:
+def test_recall_from_closed_queue_returns_nothing(ends: Ends) -> None:
     ends.queue.put(1, b"job")
     ends.queue.close()
 
@@ -181,7 +181,7 @@ def refuse(*_: object) -> int:
     raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
-def test_a_large_job_without_memory_is_not_added(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_job_is_not_queued_if_memfd_fails(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
     ends.queue.put(1, b"before")
     with monkeypatch.context() as broken:
         broken.setattr(linux, "memfd_create", refuse)
@@ -193,9 +193,7 @@ def test_a_large_job_without_memory_is_not_added(ends: Ends, monkeypatch: pytest
     assert [take(ends.jobs), take(ends.jobs)] == [b"before", b"after"]
 
 
-def test_a_large_job_that_waits_when_memory_runs_out_goes_on_waiting(
-    ends: Ends, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_buffered_large_job_stays_queued_if_memfd_fails(ends: Ends, monkeypatch: pytest.MonkeyPatch) -> None:
     count = fill(ends.queue)
     ends.queue.put(count + 1, LARGE)
     for _ in range(count - 1):

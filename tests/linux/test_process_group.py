@@ -69,7 +69,7 @@ def test_the_command_runs_in_a_session_of_its_own() -> None:
     assert {int(line) for line in lines} == {group.pid}
 
 
-def test_a_kernel_without_pidfd_is_served_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wait_works_without_pidfd(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(linux, "pidfd_open", refuse_pidfd)
     with start("exit 3") as group:
         assert group.wait(None) == 3
@@ -99,7 +99,7 @@ def test_more_input_than_a_pipe_holds_is_written_while_the_output_is_read() -> N
     assert [len(line) for line in lines] == [1_000_000]
 
 
-def test_empty_input_is_the_end_of_input() -> None:
+def test_empty_input_gives_immediate_eof() -> None:
     lines: list[str] = []
     with start("cat; echo end", stdin=b"", stdout=received(lines)) as group:
         group.wait(None)
@@ -118,7 +118,7 @@ def test_a_command_need_not_read_its_input() -> None:
         assert group.wait(None) == 0
 
 
-def test_a_command_may_close_its_input_and_go_on(tmp_path: Path) -> None:
+def test_command_may_close_stdin_and_keep_running(tmp_path: Path) -> None:
     """The broken pipe is noticed while the command still runs: it waits for our word, which comes later."""
     fifo = tmp_path / "fifo"
     os.mkfifo(fifo)
@@ -152,7 +152,7 @@ def test_a_child_in_the_background_that_holds_a_stream_is_waited_for(tmp_path: P
     assert lines == ["early\n", "late\n"]
 
 
-def test_a_child_in_the_background_that_holds_no_stream_lives_on(watch: Watch) -> None:
+def test_background_child_without_streams_keeps_running(watch: Watch) -> None:
     lines: list[str] = []
     with start("sleep 600 > /dev/null & echo $!", stdout=received(lines)) as group:
         group.wait(None)
@@ -194,12 +194,12 @@ def test_leaving_the_block_early_ends_the_command(watch: Watch) -> None:
     assert watched.has_ended()
 
 
-def test_a_task_outlives_the_command_that_it_has_to_tidy_up_after() -> None:
+def test_task_kill_grace_exceeds_command_kill_grace() -> None:
     """Otherwise a cancelled task left its working folder, with all its files, on the disk of the node."""
     assert SupervisorSettings().kill_grace_s > process_group.GRACE_S
 
 
-def test_who_ignores_sigterm_is_killed_after_the_grace(
+def test_command_ignoring_sigterm_is_killed_after_grace_period(
     monkeypatch: pytest.MonkeyPatch, owner: FakeRun, watch: Watch
 ) -> None:
     monkeypatch.setattr(process_group, "GRACE_S", 0.1)
@@ -217,7 +217,7 @@ def test_who_ignores_sigterm_is_killed_after_the_grace(
     assert watched[0].has_ended()
 
 
-def test_the_grace_is_for_the_children_too_and_they_are_not_heard(tmp_path: Path, owner: FakeRun) -> None:
+def test_children_get_grace_period_and_their_output_is_discarded(tmp_path: Path, owner: FakeRun) -> None:
     """The shell dies of SIGTERM at once. Its child says goodbye, at more length than a pipe can take."""
     goodbye = tmp_path / "goodbye"
     script = tmp_path / "script.py"
@@ -244,7 +244,7 @@ def test_the_grace_is_for_the_children_too_and_they_are_not_heard(tmp_path: Path
     assert lines == ["ready\n"]
 
 
-def test_who_cannot_be_ended_is_not_waited_for_for_ever(
+def test_unkillable_process_group_is_logged_and_abandoned(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse(group: int, number: int) -> None:
@@ -281,7 +281,7 @@ def test_a_command_that_ran_leaves_nothing_open(owner: FakeRun) -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_no_time_is_spent_while_waiting() -> None:
+def test_wait_does_not_poll() -> None:
     """Nothing is polled: the number of wake-ups does not depend on how long the command takes."""
     with start("sleep 0.2") as group:
         wake_ups = 0

@@ -20,7 +20,7 @@ def test_descendants_come_after_their_parents() -> None:
     assert process_tree.descendants(8, table) == []
 
 
-def test_the_table_of_processes_knows_our_children_whatever_their_name() -> None:
+def test_process_table_lists_children_with_unusual_names() -> None:
     # The name of a process is what it was started as, brackets and spaces included.
     with subprocess.Popen(["bash", "-c", "exec -a 'a) S 1 (b' sleep 60"]) as child:
         assert child.pid in process_tree.children_by_parent()[os.getpid()]
@@ -81,11 +81,11 @@ def test_a_signal_to_a_process_that_is_gone_does_nothing() -> None:
         (-99, "was killed by signal 99"),
     ],
 )
-def test_exit_codes_are_told_in_words(code: int, text: str) -> None:
+def test_exit_codes_are_described_in_words(code: int, text: str) -> None:
     assert process_tree.describe_exit_code(code) == text
 
 
-def test_the_mark_is_found_while_a_process_changes_its_program() -> None:
+def test_environment_mark_is_found_during_exec() -> None:
     """Meanwhile the kernel shows no environment, or a part. The cleaner of a container would be killed."""
     again = 'exec sh -c "$0" "$0"'
     environment = {"PATH": os.defpath, "BEFORE": "x" * 20_000, MARK: "kept"}
@@ -97,7 +97,7 @@ def test_the_mark_is_found_while_a_process_changes_its_program() -> None:
 
 
 @pytest.mark.parametrize("program", [["sleep", "60"], ["true"]])
-def test_a_process_without_a_mark_is_not_waited_for(program: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mark_of_unmarked_process_returns_without_waiting(program: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process_tree, "_EXEC_S", 10 * PATIENCE_S)
     with subprocess.Popen(program, env={"PATH": os.defpath}) as child:
         assert {process_tree.mark_of(child.pid) for _ in range(100)} == {""}

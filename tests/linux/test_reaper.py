@@ -7,7 +7,7 @@ from meshflow.system.reaper import run_at_exit
 from tests.patience import PATIENCE_S
 
 
-def test_it_does_not_wait_for_a_process_that_was_forked_within_the_block(tmp_path: Path) -> None:
+def test_cleanup_command_does_not_wait_for_process_forked_in_block(tmp_path: Path) -> None:
     """A program may start a pool or a manager there, and end it later."""
     done = tmp_path / "done"
     context = multiprocessing.get_context("fork")

@@ -31,7 +31,7 @@ def test_each_task_of_a_process_has_its_own_time_and_peak(bench):
     assert small.peak_bytes < 100 * MB < 150 * MB < large.peak_bytes
 
 
-def test_the_programs_of_a_task_count(bench, tmp_path):
+def test_usage_includes_subprocesses_of_task(bench, tmp_path):
     (tmp_path / "busy.py").write_text(BUSY.format(150 * MB))
     usage = bench.run(BashTask("busy", f"{sys.executable} {tmp_path}/busy.py")).usage
     assert usage.cpu_s >= 0.1
@@ -42,7 +42,7 @@ def test_the_programs_of_a_task_count(bench, tmp_path):
 @pytest.mark.parametrize(
     ("cpu_s", "took_s", "usage"), [(0.01, 0.9, None), (0.01, 1.0, Usage(0.01, 7)), (0.06, 0.06, Usage(0.06, 7))]
 )
-def test_a_task_that_was_only_held_up_is_not_measured(cpu_s, took_s, usage, monkeypatch):
+def test_task_with_little_cpu_time_reports_no_usage(cpu_s, took_s, usage, monkeypatch):
     readings = iter([(5.0, 1, 9), (5.0 + cpu_s, 7, 9)])
     monkeypatch.setattr(meter, "_read", lambda: next(readings))
     assert meter.Meter().take(took_s) == usage

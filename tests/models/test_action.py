@@ -35,7 +35,7 @@ def test_a_limit_that_is_no_list_is_refused(limit: Any) -> None:
 
 
 @pytest.mark.parametrize("item", [5, None, b"fit"])
-def test_a_limit_with_something_else_in_it_is_refused(item: Any) -> None:
+def test_limit_with_invalid_item_is_rejected(item: Any) -> None:
     with pytest.raises(UsageError, match="is neither"):
         Action(MultiTaskData(), limit=["x", item])
 
@@ -54,7 +54,7 @@ def test_a_copy_shares_the_data_but_not_the_limit() -> None:
     assert Action(MultiTaskData()).copy().limit is None
 
 
-def test_a_value_with_a_choice_is_that_of_a_decorated_task() -> None:
+def test_action_of_wraps_value_and_limit_for_decorated_task() -> None:
     action = Action.of({"a": 1}, limit=["x"])
     assert (value_of(action.data), action.limit_names) == ({"a": 1}, ("x",))
     assert Action.of(None).limit is None

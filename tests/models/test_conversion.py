@@ -163,7 +163,7 @@ READ: list[tuple[Any, str, Any, Any]] = [
 
 
 @pytest.mark.parametrize(("annotation", "text", "value", "stored"), READ)
-def test_a_text_becomes_what_the_annotation_says(annotation: Any, text: str, value: Any, stored: Any) -> None:
+def test_string_is_converted_to_annotated_type(annotation: Any, text: str, value: Any, stored: Any) -> None:
     asked = option(annotation)
     assert (type(asked.convert(text)), asked.convert(text)) == (type(value), value)
     assert (type(asked.document_form(text)), asked.document_form(text)) == (type(stored), stored)
@@ -201,12 +201,12 @@ def test_a_text_becomes_what_the_annotation_says(annotation: Any, text: str, val
         (dict[str, int], "{“a”: 1}", "“ is no quote here; type plain ones"),
     ],
 )
-def test_what_does_not_fit_is_refused(annotation: Any, text: str, reason: str) -> None:
+def test_unconvertible_string_is_rejected(annotation: Any, text: str, reason: str) -> None:
     with pytest.raises(WorkflowArgumentError, match=reason):
         option(annotation).convert(text)
 
 
-def test_without_an_annotation_the_default_says_what_is_meant() -> None:
+def test_type_is_inferred_from_default_without_annotation() -> None:
     given = {3: "5", 0.5: "2", True: "no", "a": "5", (0.1, 0.2): "1,2", Path("a"): "b"}
     assert [option(Any, default).convert(text) for default, text in given.items()] == [
         *(5, 2.0, False, "5", (1.0, 2.0), Path("b")),
@@ -220,7 +220,7 @@ def test_without_an_annotation_the_default_says_what_is_meant() -> None:
         option(Any, 3).convert("five")
 
 
-def test_what_a_program_gives_stays_as_it_is() -> None:
+def test_non_string_values_are_not_converted() -> None:
     window, numbers = Window(1, date(2026, 3, 1)), (1, 2)
     assert option(Window).convert(window) is window
     assert option(list[int]).convert(numbers) is numbers
@@ -234,28 +234,28 @@ def test_what_a_program_gives_stays_as_it_is() -> None:
         assert option(kind, "auto").convert("auto") == "auto", "a default of another type is the author's choice"
 
 
-def test_a_text_of_numbers_becomes_an_array() -> None:
+def test_string_of_numbers_is_converted_to_array() -> None:
     for asked, kind in ((option(np.ndarray), "i"), (option(npt.NDArray[np.float64] | None), "f")):
         for given in ("1,2", "[1, 2]", asked.document_form("1,2")):
             found = asked.convert(given)
             assert (found.tolist(), found.dtype.kind) == ([1, 2], kind)
 
 
-def test_times_that_a_program_gives_are_kept_whole() -> None:
+def test_datetime_values_round_trip_exactly() -> None:
     exact = datetime(2026, 3, 1, 18, 30, 0, 123456, UTC)
     for given in (exact, [exact], {"a": exact}, datetime(2026, 3, 1, 18, 30)):
         kept = encode(option(Any).document_form(given), "x")
         assert decode(kept, "x") == given
 
 
-def test_models_of_pydantic_are_made_by_it() -> None:
+def test_pydantic_models_are_built_by_pydantic() -> None:
     asked = option(Model)
     assert asked.convert('{"size": "3"}').size == 3
     assert asked.document_form('{"size": 3}') == {"size": 3}
     assert asked.convert({"size": 3}).size == 3
 
 
-def test_annotations_may_be_texts() -> None:
+def test_string_annotations_are_resolved() -> None:
     def measuring(
         sizes: "list[int]",
         count: Optional["int"],

@@ -67,7 +67,7 @@ def test_tasks_come_in_order_of_first_appearance_and_edges_in_order_of_the_schem
     assert dag.tasks == (c, a, b, d)
 
 
-def test_changing_the_schema_afterwards_changes_nothing() -> None:
+def test_mutating_schema_after_define_does_not_change_dag() -> None:
     schema: dict[BaseTask, Any] = {a: [b]}
     dag = defined(schema)
     schema[a].append(c)
@@ -75,7 +75,7 @@ def test_changing_the_schema_afterwards_changes_nothing() -> None:
     assert drawn(dag) == ("ab", ["a>b"])
 
 
-def test_the_spec_carries_what_the_mesh_must_know_of_a_task() -> None:
+def test_spec_carries_task_options_and_edges() -> None:
     task = BaseTask(
         "t",
         queue="q",
@@ -122,7 +122,7 @@ def test_two_tasks_of_one_name_are_refused_by_define() -> None:
         defined({a: [b, BaseTask("b")]})
 
 
-def test_without_validation_a_cycle_is_taken() -> None:
+def test_cycle_is_accepted_without_validation() -> None:
     dag = Dag("x")
     dag.define({a: a}, validate=False)
     assert drawn(dag) == ("a", ["a>a"])
@@ -130,7 +130,7 @@ def test_without_validation_a_cycle_is_taken() -> None:
 
 
 @pytest.mark.parametrize("schema", [None, {a: b}])
-def test_what_was_taken_without_validation_is_refused_by_check(schema: Any) -> None:
+def test_check_rejects_cycle_defined_without_validation(schema: Any) -> None:
     dag = Dag("x", schema={a: b, b: a}) if schema is None else defined(schema)
     dag.define({a: b, b: a}, validate=False)
     with pytest.raises(InvalidGraph, match="cycle"):
@@ -168,7 +168,7 @@ def test_a_dag_without_schema_is_undefined() -> None:
         ({a: {b: 5}}, r"slot between BaseTask\('a'\) and BaseTask\('b'\) is 5, but must be a text or None"),
     ],
 )
-def test_what_is_no_schema_is_refused_with_the_culprit(schema: Any, message: str) -> None:
+def test_invalid_schema_error_names_offending_item(schema: Any, message: str) -> None:
     with pytest.raises(UsageError, match=message):
         defined(schema)
     with pytest.raises(UsageError, match=message):
@@ -176,12 +176,12 @@ def test_what_is_no_schema_is_refused_with_the_culprit(schema: Any, message: str
 
 
 @pytest.mark.parametrize(("name", "queue"), [("", "dag"), (None, "dag"), ("x", ""), ("x", None)])
-def test_name_and_queue_must_be_texts(name: Any, queue: Any) -> None:
+def test_name_and_queue_must_be_non_empty_strings(name: Any, queue: Any) -> None:
     with pytest.raises(UsageError, match="must be a text that is not empty"):
         Dag(name, queue=queue)
 
 
-def test_a_deep_copy_is_counted_on_what_was_copied_and_shares_no_tasks() -> None:
+def test_deep_copy_gets_numbered_name_and_shares_no_tasks() -> None:
     dag = defined({a: {b: "s"}})
     dag.workflow_name = "w"
     first, second = deepcopy(dag), deepcopy(dag)
@@ -205,7 +205,7 @@ def test_make_graph_gives_a_networkx_graph_with_slots() -> None:
         Dag.make_graph({a: {b, c}})  # type: ignore[dict-item]
 
 
-def test_neither_importing_nor_defining_imports_what_is_slow() -> None:
+def test_importing_and_defining_dag_loads_no_heavy_modules() -> None:
     code = """
 import sys
 import meshflow.models

@@ -83,7 +83,7 @@ def test_a_value_is_set_and_got_by_a_dotted_key(document: DataStoreDocument, sto
     ]
 
 
-def test_sections_are_apart(document: DataStoreDocument, store: Store) -> None:
+def test_data_and_meta_sections_are_separate(document: DataStoreDocument, store: Store) -> None:
     document.set("k", 1)
     document.set("k", 2, section=META)
     document.push("l", 3, section=META)
@@ -92,7 +92,7 @@ def test_sections_are_apart(document: DataStoreDocument, store: Store) -> None:
     assert store.document == {"data": {"k": 1}, "meta": {"k": 2, "l": [3, 4]}}
 
 
-def test_sections_may_be_named_by_text_but_there_are_only_two(document: DataStoreDocument, store: Store) -> None:
+def test_section_accepts_string_and_rejects_unknown_name(document: DataStoreDocument, store: Store) -> None:
     document.set("k", 1, section="meta")  # type: ignore[arg-type]
     assert store.document == {"data": {}, "meta": {"k": 1}}
     assert all(type(request.section) is str for request in store.asked if isinstance(request, SetFields))
@@ -120,18 +120,20 @@ def test_extend_appends_each_element_of_a_list(document: DataStoreDocument) -> N
 
 
 @pytest.mark.parametrize("values", [(1, 2), "ab", None, {1: 2}])
-def test_extend_with_anything_but_a_list_does_nothing(values: Any, document: DataStoreDocument, store: Store) -> None:
+def test_extend_with_non_list_returns_false_and_does_nothing(
+    values: Any, document: DataStoreDocument, store: Store
+) -> None:
     assert document.extend("l", values) is False
     assert store.asked == []
 
 
-def test_each_append_has_a_token_of_its_own(document: DataStoreDocument, store: Store) -> None:
+def test_each_append_has_unique_token(document: DataStoreDocument, store: Store) -> None:
     for _ in range(50):
         document.push("l", 1)
     assert len({request.token for request in store.asked if isinstance(request, ExtendField)}) == 50
 
 
-def test_without_a_document_nothing_is_set_and_getting_is_refused(document: DataStoreDocument, store: Store) -> None:
+def test_missing_document_makes_writes_return_false_and_get_raise(document: DataStoreDocument, store: Store) -> None:
     store.document = None
     assert document.set("k", 1) is False
     assert document.push("k", 1) is False
@@ -154,16 +156,14 @@ def test_a_path_through_a_list_or_a_scalar_is_a_clear_error(value: Any, document
     assert document.get("x") == value
 
 
-def test_appending_to_something_else_is_a_clear_error(document: DataStoreDocument) -> None:
+def test_push_to_non_list_raises(document: DataStoreDocument) -> None:
     document.set("x", 5)
     with pytest.raises(DataStoreKeyError, match="'x' is not a list"):
         document.push("x", 1)
 
 
 @pytest.mark.parametrize("key", ["", ".", "a.", ".a", "a..b", "$set", "a.$x", "a\0b", "\udcff", None, 5])
-def test_what_is_no_key_is_refused_before_the_store_is_asked(
-    key: Any, document: DataStoreDocument, store: Store
-) -> None:
+def test_invalid_key_is_rejected_without_store_request(key: Any, document: DataStoreDocument, store: Store) -> None:
     for ask in (
         lambda: document.get(key),
         lambda: document.set(key, 1),
@@ -175,7 +175,7 @@ def test_what_is_no_key_is_refused_before_the_store_is_asked(
     assert store.asked == []
 
 
-def test_a_store_that_does_not_answer_is_the_callers_business() -> None:
+def test_store_unavailable_propagates_to_caller() -> None:
     def fail(request: Request) -> Answer:
         raise StoreUnavailable("gone")
 
@@ -244,14 +244,14 @@ def test_native_values_are_stored_as_they_are(value: Any) -> None:
         ValueError,
     ],
 )
-def test_all_other_values_come_back_from_a_pickle(value: Any) -> None:
+def test_non_native_values_round_trip_through_pickle(value: Any) -> None:
     encoded = encode(value, "k")
     assert isinstance(encoded, Pickled)
     assert decode(encoded, "k") == value
     assert type(decode(encoded, "k")) is type(value)
 
 
-def test_arrays_and_functions_come_back_too() -> None:
+def test_arrays_and_functions_round_trip() -> None:
     array = np.arange(12, dtype="float32").reshape(3, 4)
     back = decode(encode(array, "k"), "k")
     assert (back == array).all()
@@ -260,7 +260,7 @@ def test_arrays_and_functions_come_back_too() -> None:
     assert decode(encode(lambda x: x + offset, "k"), "k")(4) == 7
 
 
-def test_only_what_is_not_native_is_pickled_within_containers() -> None:
+def test_only_non_native_items_of_containers_are_pickled() -> None:
     value = {"list": [1, (2, 3), {"deep": {4}}], "plain": "x"}
     encoded = encode(value, "k")
     assert isinstance(encoded, dict)
@@ -271,14 +271,14 @@ def test_only_what_is_not_native_is_pickled_within_containers() -> None:
     assert decode(encoded, "k") == value
 
 
-def test_a_float_of_numpy_is_a_float() -> None:
+def test_numpy_float_is_stored_as_float() -> None:
     encoded = encode(np.float64(1.5), "k")
     assert type(encoded) is float
     assert encoded == 1.5
     assert math.isnan(encode(math.nan, "k"))  # type: ignore[arg-type]
 
 
-def test_datetimes_come_back_naive_in_utc_to_the_millisecond() -> None:
+def test_datetimes_are_stored_as_naive_utc_with_millisecond_precision() -> None:
     naive = datetime(2026, 11, 21, 12, 0, 0, 123999)
     expected = datetime(2026, 11, 21, 12, 0, 0, 123000)
     assert encode(naive, "k") == expected
@@ -287,7 +287,7 @@ def test_datetimes_come_back_naive_in_utc_to_the_millisecond() -> None:
     assert decode(expected.replace(tzinfo=UTC), "k") == expected
 
 
-def test_a_container_in_itself_is_pickled() -> None:
+def test_self_referential_container_is_pickled() -> None:
     value: list[Any] = [1]
     value.append(value)
     back = decode(encode(value, "k"), "k")
@@ -295,12 +295,12 @@ def test_a_container_in_itself_is_pickled() -> None:
     assert back[1][1] is back[1]
 
 
-def test_a_container_that_occurs_twice_is_no_loop() -> None:
+def test_repeated_container_is_not_treated_as_cycle() -> None:
     shared = [1]
     assert encode([shared, shared, {"a": shared}], "k") == [[1], [1], {"a": [1]}]
 
 
-def test_what_lies_deeper_than_mongodb_allows_is_pickled() -> None:
+def test_nesting_beyond_mongodb_limit_is_pickled() -> None:
     value: Any = "bottom"
     for _ in range(70):
         value = [value]
@@ -328,7 +328,7 @@ VALUES = st.recursive(
 
 @settings(derandomize=True, deadline=None)
 @given(VALUES)
-def test_whatever_is_stored_is_native_and_comes_back_equal(value: object) -> None:
+def test_any_value_encodes_to_native_form_and_round_trips(value: object) -> None:
     encoded = encode(value, "k")
     assert is_native(encoded)
     assert decode(encoded, "k") == value
@@ -350,7 +350,7 @@ def is_native(value: object) -> bool:
 
 
 @pytest.mark.parametrize("set_", [DataStoreDocument.set, DataStoreDocument.push])
-def test_what_cannot_be_pickled_is_named_and_nothing_is_stored(
+def test_unpicklable_value_raises_with_key_and_stores_nothing(
     set_: Any, document: DataStoreDocument, store: Store
 ) -> None:
     with pytest.raises(
@@ -362,7 +362,7 @@ def test_what_cannot_be_pickled_is_named_and_nothing_is_stored(
     assert store.asked == []
 
 
-def test_the_traceback_of_what_cannot_be_stored_shows_the_call_and_nothing_of_pickle(
+def test_traceback_of_unstorable_value_omits_pickle_frames(
     document: DataStoreDocument,
 ) -> None:
     """Most of what is below the user's line would otherwise be about how values are encoded."""
@@ -371,7 +371,7 @@ def test_the_traceback_of_what_cannot_be_stored_shows_the_call_and_nothing_of_pi
         document.set("key", value)
     lines = "".join(traceback.format_exception(caught.value)).splitlines()
     assert [line.split(" in ")[-1] for line in lines if line.startswith("  File ")] == [
-        test_the_traceback_of_what_cannot_be_stored_shows_the_call_and_nothing_of_pickle.__name__,
+        test_traceback_of_unstorable_value_omits_pickle_frames.__name__,
         "set",
         "encode",
     ]
@@ -383,11 +383,11 @@ def test_a_pickle_that_does_not_load_here_is_a_clear_error() -> None:
         decode({"b": Pickled(b"cno_such_module_anywhere\nx\n.")}, "a")
 
 
-def test_a_type_that_another_program_stored_is_a_clear_error() -> None:
+def test_foreign_stored_type_raises_decode_error() -> None:
     with pytest.raises(DataStoreDecodeUnknownType, match="'k' is of type complex, which MeshFlow does not write"):
         decode([1j], "k")
 
 
 @pytest.mark.parametrize("name", ["a", "a b", "ümlaut", "0", "a$"])
-def test_field_names(name: str) -> None:
+def test_invalid_field_names_are_rejected(name: str) -> None:
     assert is_field_name(name)

@@ -26,7 +26,7 @@ LIGHTFLOW_NAMES = """
 
 
 @pytest.mark.parametrize("name", LIGHTFLOW_NAMES.split())
-def test_each_of_lightflows_names_is_part_of_the_tree(name: str) -> None:
+def test_lightflow_exceptions_subclass_meshflow_error(name: str) -> None:
     assert issubclass(getattr(exceptions, name), MeshflowError)
     assert issubclass(getattr(exceptions, name), RuntimeError)
     assert name in exceptions.__all__
@@ -39,7 +39,7 @@ def test_the_message_is_in_str_and_repr() -> None:
     assert str(LightflowException()) == ""
 
 
-def test_stop_task_skips_successors_unless_told_otherwise() -> None:
+def test_stop_task_skips_successors_by_default() -> None:
     assert StopTask().skip_successors is True
     assert StopTask("m", skip_successors=False).skip_successors is False
 

@@ -44,12 +44,12 @@ def test_at_most_once_and_retries_exclude_each_other() -> None:
     assert BaseTask("t", at_most_once=True).job_options.at_most_once
 
 
-def test_options_at_the_edge_of_their_range_are_taken() -> None:
+def test_boundary_option_values_are_accepted() -> None:
     task = BaseTask("t", retries=5, retry_delay=0, backoff=1, timeout=0.001, priority=-3)
     assert task.job_options == JobOptions(5, 0, 1, 0.001, -3)
 
 
-def test_a_task_class_may_use_the_names_of_job_options_for_itself() -> None:
+def test_subclass_attributes_named_like_job_options_do_not_affect_them() -> None:
     """A class written for Lightflow does not know of ours."""
 
     class Waiting(BaseTask):
@@ -62,7 +62,7 @@ def test_a_task_class_may_use_the_names_of_job_options_for_itself() -> None:
     assert task.job_options == JobOptions()
 
 
-def test_the_job_options_can_be_read_one_by_one() -> None:
+def test_job_options_are_readable_as_attributes() -> None:
     task = BaseTask("t", retries=5, retry_delay=4, backoff=3, timeout=2, priority=1)
     assert (task.retries, task.retry_delay, task.backoff, task.timeout, task.priority) == (5, 4, 3, 2, 1)
     assert BaseTask("t", at_most_once=True).at_most_once is True

@@ -14,13 +14,13 @@ LIGHTFLOW_NAMES = """
 
 
 @pytest.mark.parametrize("name", LIGHTFLOW_NAMES.split())
-def test_lightflows_names_are_there(name: str) -> None:
+def test_lightflow_names_are_exported(name: str) -> None:
     assert getattr(meshflow.models, name).__name__ == name
     assert name in meshflow.models.__all__
     assert name in dir(meshflow.models)
 
 
-def test_a_name_is_the_same_thing_wherever_it_is_imported_from() -> None:
+def test_names_are_identical_across_import_paths() -> None:
     assert meshflow.models.StopTask is StopTask
     for place, name in (
         ("task_signal", "TaskSignal"),
@@ -32,7 +32,7 @@ def test_a_name_is_the_same_thing_wherever_it_is_imported_from() -> None:
 
 
 @pytest.mark.parametrize("name", ["Server", "Client", "SignalConnection"])
-def test_what_is_gone_says_where_it_went(name: str) -> None:
+def test_removed_name_raises_import_error_with_migration_hint(name: str) -> None:
     with pytest.raises(ImportError, match=f"no '{name}': signals no longer go through a server.*docs/migration.md"):
         exec(f"from meshflow.models import {name}")
 

@@ -60,7 +60,7 @@ def test_a_submission_within_a_workflow_function_has_its_own_dag() -> None:
         ("show(inner.name)", ["inner", "other", "outer"]),
     ],
 )
-def test_a_part_does_not_start_by_itself(tmp_path: Path, body: str, names: list[str]) -> None:
+def test_nested_workflow_does_not_autostart(tmp_path: Path, body: str, names: list[str]) -> None:
     script = tmp_path / "nested.py"
     script.write_text(
         "from meshflow import task, workflow\n"

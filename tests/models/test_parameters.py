@@ -18,7 +18,7 @@ class Unconvertible:
         return "thing"
 
 
-def test_an_option_keeps_what_it_was_given() -> None:
+def test_option_exposes_constructor_arguments() -> None:
     option = Option("n", default=3, help="how many", type=int)
     assert (option.name, option.default, option.help, option.type) == ("n", 3, "how many", int)
     option = Option("s")
@@ -70,7 +70,7 @@ def test_values_are_converted(type_: Any, value: Any, expected: Any) -> None:
         (bool, None, "None, which is not of type bool"),
     ],
 )
-def test_what_cannot_be_converted_is_named_with_value_and_type(type_: Any, value: Any, reason: str) -> None:
+def test_conversion_error_names_value_and_type(type_: Any, value: Any, reason: str) -> None:
     with pytest.raises(WorkflowArgumentError, match="argument 'x' is ") as raised:
         Option("x", type=type_).convert(value)
     assert reason in str(raised.value)

@@ -30,7 +30,7 @@ class StoppableClient(Client):
         return 17
 
 
-def test_requests_have_uids_of_their_own() -> None:
+def test_requests_have_unique_uids() -> None:
     assert len({Request("x").uid for _ in range(100)}) == 100
     assert Request("x").payload == Response(True, "u").payload == {}
     response = Response(False, "u", payload={"a": 1})
@@ -38,14 +38,14 @@ def test_requests_have_uids_of_their_own() -> None:
 
 
 @pytest.mark.parametrize("dag", ["sub", Dag("sub")])
-def test_start_dag_sends_the_name_and_returns_that_of_the_run(dag: Dag | str) -> None:
+def test_start_dag_sends_dag_name_and_returns_dag_run_name(dag: Dag | str) -> None:
     client, data = Client(dag_name="sub:1"), MultiTaskData()
     assert TaskSignal(client, "main:1").start_dag(dag, data=data) == "sub:1"
     assert client.sent == [("start_dag", {"name": "sub", "data": data})]
 
 
 @pytest.mark.parametrize("data", [None, {"x": 1}, 5])
-def test_start_dag_passes_on_nothing_but_multi_task_data(data: Any) -> None:
+def test_start_dag_drops_data_that_is_not_multi_task_data(data: Any) -> None:
     client = Client(dag_name="sub:1")
     TaskSignal(client, "main:1").start_dag("sub", data=data)
     assert client.sent == [("start_dag", {"name": "sub", "data": None})]
@@ -64,7 +64,7 @@ def test_start_dag_returns_none_while_the_workflow_stops() -> None:
         (None, RequestFailed),
     ],
 )
-def test_a_refusal_is_raised_as_what_it_is(kind: str | None, error: type[MeshflowError]) -> None:
+def test_rejected_request_raises_matching_exception_type(kind: str | None, error: type[MeshflowError]) -> None:
     client = Client(success=False, error="no dag 'x'; there are 'a', 'b'", kind=kind)
     with pytest.raises(error, match="no dag 'x'; there are 'a', 'b'") as raised:
         TaskSignal(client, "main:1").start_dag("x")
@@ -96,14 +96,14 @@ def test_is_completed_asks_for_a_dag_run(answer: bool) -> None:
 
 
 @pytest.mark.parametrize(("name", "sent"), [(None, "main:1"), ("sub:1", "sub:1")])
-def test_stop_dag_means_the_own_run_unless_told_otherwise(name: str | None, sent: str) -> None:
+def test_stop_dag_defaults_to_own_dag_run(name: str | None, sent: str) -> None:
     client = Client()
     assert TaskSignal(client, "main:1").stop_dag(name) is True
     assert client.sent == [("stop_dag", {"name": sent})]
 
 
 @pytest.mark.parametrize("signal", [TaskSignal, DagSignal])
-def test_stop_workflow_and_is_stopped_of_both_kinds_of_signal(signal: Any) -> None:
+def test_task_and_dag_signals_support_stop_workflow_and_is_stopped(signal: Any) -> None:
     client = Client()
     assert signal(client, "main:1").stop_workflow() is True
     assert client.sent == [("stop_workflow", {})]
@@ -112,6 +112,6 @@ def test_stop_workflow_and_is_stopped_of_both_kinds_of_signal(signal: Any) -> No
     assert client.sent == [("is_dag_stopped", {"dag_name": "main:1"})]
 
 
-def test_the_stop_descriptor_is_that_of_the_client_if_it_has_one() -> None:
+def test_stop_fileno_delegates_to_client_if_supported() -> None:
     assert TaskSignal(Client(), "main:1").stop_fileno() is None
     assert TaskSignal(StoppableClient(), "main:1").stop_fileno() == 17

@@ -93,12 +93,12 @@ def test_a_fresh_task_has_lightflows_defaults() -> None:
     assert (task.workflow_name, task.dag_name) == (None, None)
 
 
-def test_a_task_has_defaults_for_what_lightflow_lacks() -> None:
+def test_task_has_default_job_options() -> None:
     task = BaseTask("t")
     assert task.job_options == JobOptions(0, 0.0, 1.0, None, 0, False)
 
 
-def test_the_values_of_state_and_status_are_lightflows() -> None:
+def test_state_and_status_enum_values_match_lightflow() -> None:
     assert [(state.name, state.value) for state in TaskState] == [
         ("Init", 1),
         ("Waiting", 2),
@@ -115,7 +115,7 @@ def test_the_values_of_state_and_status_are_lightflows() -> None:
     ]
 
 
-def test_is_skipped_can_be_set_apart_from_the_state() -> None:
+def test_is_skipped_is_independent_of_state() -> None:
     task = BaseTask("t")
     task.is_skipped = True
     assert task.is_skipped
@@ -123,7 +123,7 @@ def test_is_skipped_can_be_set_apart_from_the_state() -> None:
 
 
 @pytest.mark.parametrize("state", [state for state in TaskState if state is not TaskState.Init])
-def test_exactly_one_is_property_follows_the_state(state: TaskState) -> None:
+def test_exactly_one_state_property_is_true(state: TaskState) -> None:
     task = BaseTask("t")
     task.state = state
     names = ["is_waiting", "is_running", "is_completed", "is_stopped", "is_aborted"]
@@ -158,7 +158,7 @@ def test_run_calls_init_finally_and_success(given: tuple[Any, ...]) -> None:
 
 
 @pytest.mark.parametrize("error", [Exception("no"), KeyboardInterrupt(), SystemExit(3)])
-def test_an_exception_is_an_error_and_is_raised_again(error: BaseException, given: tuple[Any, ...]) -> None:
+def test_exception_gives_error_status_and_is_reraised(error: BaseException, given: tuple[Any, ...]) -> None:
     last, outcome = Mock(), Outcome()
     with pytest.raises(type(error)) as raised:
         RaisingTask("t", error, callback_finally=last)._run(*given, **vars(outcome))
@@ -167,7 +167,7 @@ def test_an_exception_is_an_error_and_is_raised_again(error: BaseException, give
     assert outcome.called == []
 
 
-def test_stop_task_is_told_to_finally_and_to_the_stop_callback(given: tuple[Any, ...]) -> None:
+def test_stop_task_calls_finally_and_stop_callbacks(given: tuple[Any, ...]) -> None:
     last, outcome, error = Mock(), Outcome(), StopTask("enough")
     RaisingTask("t", error, callback_finally=last)._run(*given, **vars(outcome))
     assert last.mock_calls == [call(TaskStatus.Stopped, *given)]
@@ -175,7 +175,7 @@ def test_stop_task_is_told_to_finally_and_to_the_stop_callback(given: tuple[Any,
     assert outcome.stop_callback.mock_calls == [call(exc=error)]
 
 
-def test_abort_workflow_is_told_to_finally_and_to_the_abort_callback(given: tuple[Any, ...]) -> None:
+def test_abort_workflow_calls_finally_and_abort_callbacks(given: tuple[Any, ...]) -> None:
     last, outcome, error = Mock(), Outcome(), AbortWorkflow("all is lost")
     RaisingTask("t", error, callback_finally=last)._run(*given, **vars(outcome))
     assert last.mock_calls == [call(TaskStatus.Aborted, *given)]
@@ -183,7 +183,7 @@ def test_abort_workflow_is_told_to_finally_and_to_the_abort_callback(given: tupl
     assert outcome.abort_callback.mock_calls == [call(exc=error)]
 
 
-def test_an_invalid_result_is_refused_and_is_an_error_for_finally(given: tuple[Any, ...]) -> None:
+def test_invalid_return_value_raises_and_gives_error_status_to_finally(given: tuple[Any, ...]) -> None:
     last, outcome = Mock(), Outcome()
     with pytest.raises(TaskReturnActionInvalid, match="task 't' returned str 'whoops'; a task returns None or an"):
         ReturningTask("t", "whoops", callback_finally=last)._run(*given, **vars(outcome))
@@ -191,7 +191,7 @@ def test_an_invalid_result_is_refused_and_is_an_error_for_finally(given: tuple[A
     assert outcome.called == []
 
 
-def test_a_returned_action_comes_back(given: tuple[Any, ...]) -> None:
+def test_run_returns_action_of_task(given: tuple[Any, ...]) -> None:
     action = Action(create_autospec(MultiTaskData, instance=True))
     assert ReturningTask("t", action)._run(*given) is action
 
@@ -212,7 +212,7 @@ def two_datasets() -> MultiTaskData:
     return data
 
 
-def test_what_is_handed_on_is_flattened_with_the_name_in_its_history(given: tuple[Any, ...]) -> None:
+def test_output_data_is_flattened_with_task_name_in_history(given: tuple[Any, ...]) -> None:
     _, *rest = given
     action = BaseTask("j")._run(two_datasets(), *rest)
     assert action.limit is None
@@ -220,7 +220,7 @@ def test_what_is_handed_on_is_flattened_with_the_name_in_its_history(given: tupl
     assert action.data.default_dataset.task_history == ["b", "a", "j"]
 
 
-def test_the_action_decides_what_is_handed_on(given: tuple[Any, ...]) -> None:
+def test_returned_action_determines_output_data(given: tuple[Any, ...]) -> None:
     _, *rest = given
     other = MultiTaskData(dataset=TaskData({"y": 1}))
     action = ReturningTask("t", Action(other, limit=["next"]))._run(two_datasets(), *rest)
@@ -229,7 +229,7 @@ def test_the_action_decides_what_is_handed_on(given: tuple[Any, ...]) -> None:
 
 
 @pytest.mark.parametrize(("skip", "limit"), [(True, []), (False, None)])
-def test_a_stopped_task_hands_on_its_data_and_maybe_skips_its_successors(
+def test_stopped_task_passes_on_data_and_optionally_skips_successors(
     skip: bool, limit: list[str] | None, given: tuple[Any, ...]
 ) -> None:
     _, *rest = given
@@ -239,7 +239,7 @@ def test_a_stopped_task_hands_on_its_data_and_maybe_skips_its_successors(
     assert action.data.default_dataset.task_history == ["b", "a", "t"]
 
 
-def test_an_aborted_task_hands_on_its_data_and_signals_nothing(given: tuple[Any, ...]) -> None:
+def test_aborted_task_passes_on_data_and_sends_no_signal(given: tuple[Any, ...]) -> None:
     """What an abort means for the run is for its owner to decide; a signal of our own would race with the result."""
     _, *rest = given
     action = RaisingTask("t", AbortWorkflow())._run(two_datasets(), *rest)
@@ -252,7 +252,7 @@ def test_an_aborted_task_hands_on_its_data_and_signals_nothing(given: tuple[Any,
     ("error", "status"),
     [(ValueError("no"), TaskStatus.Error), (StopTask(), TaskStatus.Stopped), (AbortWorkflow(), TaskStatus.Aborted)],
 )
-def test_what_callback_init_raises_the_task_raises(
+def test_exception_in_callback_init_is_handled_like_one_in_run(
     error: Exception, status: TaskStatus, given: tuple[Any, ...]
 ) -> None:
     run, last, outcome = Mock(return_value=None), Mock(), Outcome()
@@ -268,7 +268,7 @@ def test_what_callback_init_raises_the_task_raises(
 
 
 @pytest.mark.parametrize("earlier", [None, StopTask(), AbortWorkflow()])
-def test_what_callback_finally_raises_fails_the_task_and_it_is_not_called_again(
+def test_exception_in_callback_finally_fails_task_without_second_call(
     earlier: Exception | None, given: tuple[Any, ...]
 ) -> None:
     last, outcome = Mock(side_effect=ValueError("from finally")), Outcome()
@@ -304,7 +304,7 @@ def test_changes_that_callback_finally_makes_to_the_data_are_kept(given: tuple[A
     assert BaseTask("t", callback_finally=last)._run(two_datasets(), *rest).data["late"]
 
 
-def test_data_that_cannot_be_merged_fails_the_task_before_success_is_told(given: tuple[Any, ...]) -> None:
+def test_merge_conflict_fails_task_before_success_callback(given: tuple[Any, ...]) -> None:
     _, *rest = given
     data = MultiTaskData(dataset=TaskData({"x": {"deep": 1}}), aliases=["a"])
     data.add_dataset("b", TaskData({"x": 5}))
@@ -346,7 +346,7 @@ def test_a_task_can_be_copied_and_pickled() -> None:
         assert (copy.name, copy.job_options.retries) == ("t", 2)
 
 
-def test_a_task_says_what_it_is() -> None:
+def test_repr_shows_class_and_name() -> None:
     assert repr(ReturningTask("t", None)) == "ReturningTask('t')"
 
 
@@ -354,7 +354,7 @@ def test_a_task_says_what_it_is() -> None:
     ("task", "frame"),
     [(ReturningTask("task", 7), "_attempt"), (RaisingTask("task", UsageError("no")), "run")],
 )
-def test_an_error_tells_how_it_came_about_if_code_of_the_user_had_a_part_in_it(task: BaseTask, frame: str) -> None:
+def test_traceback_keeps_frames_only_if_user_code_is_involved(task: BaseTask, frame: str) -> None:
     with pytest.raises(MeshflowError) as caught:
         task._run(None, Mock(), Mock(), Mock())
     assert (frame in [each.name for each in caught.traceback]) is (frame == "run")

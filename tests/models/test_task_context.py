@@ -3,7 +3,7 @@
 from meshflow.models.task_context import TaskContext
 
 
-def test_the_attributes_and_the_dictionary_say_the_same() -> None:
+def test_to_dict_matches_attributes() -> None:
     context = TaskContext("task", "main_dag:1", "workflow", "5f" * 12, "node-1")
     expected = {
         "task_name": "task",

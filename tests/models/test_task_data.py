@@ -35,7 +35,7 @@ def test_a_dataset_is_used_like_a_dictionary() -> None:
         del data["x"]
 
 
-def test_a_dataset_keeps_the_dictionary_it_is_given() -> None:
+def test_dataset_wraps_given_dict_without_copying() -> None:
     given = {"x": 1}
     data = TaskData(given)
     data["y"] = 2
@@ -61,7 +61,7 @@ def test_history_names_are_appended() -> None:
     assert TaskData().task_history == []
 
 
-def test_merge_lets_the_other_win_and_goes_into_dictionaries() -> None:
+def test_merge_is_recursive_and_other_dataset_wins() -> None:
     data = TaskData({"keep": 1, "x": 1, "list": [1], "deep": {"keep": 1, "x": 1}, "gone": {"a": 1}})
     data.merge(TaskData({"x": 2, "list": [2], "deep": {"x": 2, "new": {"y": 2}}, "gone": 5}))
     assert data.data == {
@@ -81,7 +81,7 @@ def test_merge_copies_dictionaries_so_that_the_source_stays_as_it_is() -> None:
     assert source["deep"]["x"] == 1
 
 
-def test_merge_appends_to_the_history_without_doubling_names() -> None:
+def test_merge_appends_to_history_without_duplicates() -> None:
     data = TaskData(task_history=["a", "b"])
     data.merge(TaskData(task_history=["b", "c"]))
     assert data.task_history == ["a", "b", "c"]
@@ -143,14 +143,14 @@ def test_the_constructor_takes_one_dataset_with_aliases() -> None:
     assert data("x") is data("y") is data.default_dataset is dataset
 
 
-def test_a_later_dataset_takes_over_a_name() -> None:
+def test_later_dataset_takes_over_alias() -> None:
     data = data_of(TaskData({"x": 1}))
     data.add_dataset("a", TaskData({"x": 2}))
     assert (data("a")["x"], data["x"]) == (2, 1)
 
 
 @pytest.mark.parametrize("index", [2, -3, 100])
-def test_an_index_that_is_not_there_is_refused(index: int) -> None:
+def test_out_of_range_index_raises(index: int) -> None:
     data = data_of(TaskData(), TaskData())
     message = f"no dataset with index {index}; this task data has 2"
     with pytest.raises(DataInvalidIndex, match=message):
@@ -168,7 +168,7 @@ def test_a_negative_default_counts_from_the_end() -> None:
     assert (data.default_index, data["x"]) == (1, 2)
 
 
-def test_an_alias_that_is_not_there_is_refused_with_those_that_are() -> None:
+def test_unknown_alias_raises_and_lists_known_aliases() -> None:
     data = data_of(TaskData(), TaskData())
     for ask in (data.get_by_alias, data.set_default_by_alias, data):
         with pytest.raises(DataInvalidAlias, match="no dataset with the alias 'z'; the aliases are: 'a', 'b'"):
@@ -203,7 +203,7 @@ def test_flatten_merges_in_order_of_index_with_the_default_on_top() -> None:
     assert data("a") is data("b") is data("c") is data.default_dataset
 
 
-def test_flatten_without_default_chosen_lets_the_first_win_and_then_the_last() -> None:
+def test_flatten_prefers_first_dataset_then_last_by_default() -> None:
     data = data_of(TaskData({"k": "a"}), TaskData({"k": "b", "m": "b"}), TaskData({"k": "c", "m": "c"}))
     data.flatten()
     assert data.default_dataset.data == {"k": "a", "m": "c"}
@@ -216,7 +216,7 @@ def test_flatten_puts_the_history_of_the_default_last() -> None:
     assert data.default_dataset.task_history == ["r", "b", "a"]
 
 
-def test_flatten_on_the_side_leaves_the_object_alone() -> None:
+def test_flatten_not_in_place_leaves_original_unchanged() -> None:
     data = data_of(TaskData({"x": 1}), TaskData({"y": 2}))
     flat = data.flatten(in_place=False)
     assert flat is not None
@@ -237,7 +237,7 @@ def test_data_can_be_pickled_and_copied() -> None:
 # --- the input of a task ---
 
 
-def test_the_first_parent_brings_the_default_dataset() -> None:
+def test_first_parent_provides_default_dataset() -> None:
     one = MultiTaskData(dataset=TaskData({"x": 1}), aliases=["old"])
     two = MultiTaskData(dataset=TaskData({"x": 2}))
     data = compose([("first", None, one), ("second", "slot", two)], task_name="t")
@@ -248,7 +248,7 @@ def test_the_first_parent_brings_the_default_dataset() -> None:
         data("old")
 
 
-def test_an_empty_slot_name_is_no_slot() -> None:
+def test_empty_slot_name_creates_no_alias() -> None:
     data = compose([("p", "", MultiTaskData(dataset=TaskData()))], task_name="t")
     with pytest.raises(DataInvalidAlias, match=r"the aliases are: 'p'$"):
         data("")
@@ -270,12 +270,12 @@ def test_the_value_of_a_decorated_task_survives_merging_as_it_is() -> None:
     assert value_of(data) is value
 
 
-def test_data_of_other_tasks_is_its_own_value() -> None:
+def test_value_of_undecorated_task_data_is_the_data_itself() -> None:
     data = data_of(TaskData({"x": 1}))
     assert value_of(data) is data
 
 
-def test_whether_there_is_an_alias_can_be_asked() -> None:
+def test_has_alias_reports_whether_alias_exists() -> None:
     data = data_of(TaskData())
     assert data.has_alias("a")
     assert not data.has_alias("b")

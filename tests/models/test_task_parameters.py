@@ -49,6 +49,6 @@ def test_parameters_survive_copies_and_pickles() -> None:
         assert copy.a is not parameters.a
 
 
-def test_eval_single_computes_one() -> None:
+def test_eval_single_evaluates_one_parameter() -> None:
     parameters = TaskParameters(a=1, b=lambda data, store: data + store)
     assert (parameters.eval_single("a", 1, 2), parameters.eval_single("b", 1, 2)) == (1, 3)

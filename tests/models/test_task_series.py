@@ -32,14 +32,14 @@ def made(kinds):
     return [KINDS[kind](f"t{number}") for number, kind in enumerate(kinds)]
 
 
-def test_a_series_ends_where_an_attribute_or_a_further_value_changes():
+def test_series_splits_where_attribute_or_extra_value_differs():
     tasks = made(["base", *["plain"] * 6, "forced", "plain", "plain"])
     found = find_series(tasks, [task.name for task in tasks], "aaaabbbbbb")
     assert found == [range(1), range(1, 4), range(4, 7), range(7, 8), range(8, 10)]
 
 
 @given(st.lists(st.tuples(st.sampled_from(sorted(KINDS)), st.integers(1, 9)), max_size=6))
-def test_each_task_is_described_and_packed_as_if_it_were_alone(rows):
+def test_tasks_in_series_get_same_spec_and_payload_as_alone(rows):
     tasks = made([kind for kind, count in rows for _ in range(count)])
     digests, bundles = pack_tasks(tasks)
     together = Dag("d", schema=dict.fromkeys(tasks)).spec(digests)

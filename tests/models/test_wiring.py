@@ -17,7 +17,7 @@ from meshflow.protocol.graph import Edge
 Pair = namedtuple("Pair", "left right")
 
 
-def test_the_dag_is_the_one_that_would_be_made_by_hand() -> None:
+def test_wired_dag_equals_manually_defined_dag() -> None:
     a, b, c = (BaseTask(name) for name in "abc")
     wiring = Wiring("main")
     wiring.add(a, [])
@@ -38,7 +38,7 @@ def test_tasks_without_edges_are_in_the_dag_too() -> None:
     assert Wiring("empty").dag("dag").tasks == ()
 
 
-def test_a_name_that_is_taken_gets_the_next_number_that_is_free() -> None:
+def test_duplicate_name_gets_next_free_suffix() -> None:
     wiring = Wiring("main")
     names = []
     for name in ("fit", "fit_2", "fit", "fit", "fit_2"):
@@ -47,7 +47,7 @@ def test_a_name_that_is_taken_gets_the_next_number_that_is_free() -> None:
     assert names == ["fit", "fit_2", "fit_3", "fit_4", "fit_2_2"]
 
 
-def test_a_handle_of_another_dag_has_no_value_here() -> None:
+def test_handle_from_another_dag_is_rejected() -> None:
     here, there = Wiring("here"), Wiring("there")
     handle = there.add(BaseTask("load"), [])
     assert there.value_of(handle, "fit") == ValueOf("load")
@@ -68,23 +68,23 @@ def test_a_handle_of_another_dag_has_no_value_here() -> None:
         (lambda handle: f"{handle}", "put into a text .*pass it whole to a task"),
     ],
 )
-def test_a_handle_is_no_value_and_says_where_to_use_that(use: Callable[[Any], object], told: str) -> None:
+def test_using_handle_as_value_raises_with_hint(use: Callable[[Any], object], told: str) -> None:
     with pytest.raises(UsageError, match=f"'load' returns cannot be {told}"):
         use(Handle("load", Wiring("main")))
 
 
-def test_a_handle_is_an_object_like_others_to_whoever_looks_at_it() -> None:
+def test_handle_is_hashable_and_has_no_array_interface() -> None:
     handle: Handle[int] = Handle("load", Wiring("main"))
     assert {handle: 1}[handle] == 1
     assert not hasattr(handle, "__array__")
 
 
-def test_a_handle_is_never_pickled() -> None:
+def test_pickling_handle_raises() -> None:
     with pytest.raises(ValueRefused, match="the handle of task 'load' is inside an object"):
         dumps({Handle("load", Wiring("main"))})
 
 
-def test_there_is_a_wiring_within_a_recording_only() -> None:
+def test_current_wiring_is_set_only_inside_recording() -> None:
     assert current_wiring() is None
     with record_wiring("outer") as outer:
         with record_wiring("inner") as inner:
@@ -104,15 +104,15 @@ def test_there_is_a_wiring_within_a_recording_only() -> None:
         ([], []),
     ],
 )
-def test_what_is_in_lists_tuples_and_dictionaries_is_replaced(value: Any, expected: Any) -> None:
+def test_replaced_maps_leaves_of_lists_tuples_and_dicts(value: Any, expected: Any) -> None:
     assert map_leaves(value, lambda leaf: leaf * 10) == expected
 
 
-def test_other_containers_are_not_looked_into() -> None:
+def test_replaced_treats_other_containers_as_leaves() -> None:
     assert map_leaves([Pair(1, 2), {3}], lambda leaf: ("leaf", leaf)) == [("leaf", Pair(1, 2)), ("leaf", {3})]
 
 
-def test_what_is_replaced_is_a_copy() -> None:
+def test_replaced_returns_copy() -> None:
     numbers = [1]
     copy = map_leaves(numbers, lambda leaf: leaf)
     numbers.append(2)

@@ -38,7 +38,7 @@ def test_a_missing_script_is_an_import_error() -> None:
         Workflow().load("no_such_workflow_anywhere")
 
 
-def test_a_script_without_dag_is_refused_only_if_asked_for(write_script: WriteScript) -> None:
+def test_script_without_dag_is_rejected_only_with_strict_dag(write_script: WriteScript) -> None:
     write_script("no_dag_flow.py", "")
     Workflow().load("no_dag_flow", strict_dag=False)
     with pytest.raises(WorkflowImportError, match="workflow 'no_dag_flow' defines no Dag: "):
@@ -72,12 +72,12 @@ def test_given_arguments_are_kept_unconverted(write_script: WriteScript) -> None
     assert workflow.provided_arguments == {"needed": "ok", "number": "7", "more": 1}
 
 
-def test_missing_arguments_are_taken_if_not_validated(write_script: WriteScript) -> None:
+def test_missing_arguments_are_accepted_without_validation(write_script: WriteScript) -> None:
     write_script("flow_with_parameters.py", PARAMETERS)
     Workflow().load("flow_with_parameters", validate_arguments=False)
 
 
-def test_from_name_loads(write_script: WriteScript) -> None:
+def test_from_name_loads_workflow_with_options(write_script: WriteScript) -> None:
     write_script("flow_with_parameters.py", PARAMETERS)
     workflow = Workflow.from_name("flow_with_parameters", queue="q", clear_data_store=False, arguments={"needed": "ok"})
     assert workflow.parameters[0].name == "needed"
@@ -101,7 +101,7 @@ def test_folders_may_be_given_instead_of_sys_path(write_script: WriteScript, tmp
         Workflow.from_name("flow", directories=[tmp_path])
 
 
-def test_every_dag_and_all_parameters_at_module_level_count(write_script: WriteScript) -> None:
+def test_all_module_level_dags_and_parameters_are_collected(write_script: WriteScript) -> None:
     write_script("beside.py", "from meshflow.models import Dag\nimported = Dag('imported', schema={})\n")
     text = HEAD + "from beside import imported\nfirst = Dag('first')\nsecond = Dag('second', autostart=False)\n"
     text += "p1 = Parameters([Option('a')])\np2 = Parameters([Option('b'), Option('c')])\nnot_counted = [Dag('x')]\n"
@@ -113,7 +113,7 @@ def test_every_dag_and_all_parameters_at_module_level_count(write_script: WriteS
     assert all(dag.workflow_name == "flow" for dag in workflow.dags.values())
 
 
-def test_of_two_dags_of_one_name_the_last_is_taken(write_script: WriteScript) -> None:
+def test_last_dag_wins_on_duplicate_name(write_script: WriteScript) -> None:
     write_script("flow.py", HEAD + "one = Dag('d', queue='one')\ntwo = Dag('d', queue='two')\n")
     assert [dag.queue for dag in Workflow.from_name("flow").dags.values()] == ["two"]
 

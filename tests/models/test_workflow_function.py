@@ -80,7 +80,7 @@ def positional(name: str, /) -> None: ...
 
 
 @pytest.mark.parametrize("function", [starred, double_starred, positional])
-def test_a_parameter_that_has_no_name_for_users_is_refused(function: Any) -> None:
+def test_parameter_not_passable_by_name_is_rejected(function: Any) -> None:
     with pytest.raises(UsageError, match=r"parameter 'names?' of workflow '.*' cannot be given by its name; use plain"):
         workflow(function)
 
@@ -126,13 +126,13 @@ def test_name_and_queue_can_be_chosen() -> None:
     assert (dag.name, dag.queue) == ("survey", "graphs")
 
 
-def test_arguments_that_do_not_fit_are_refused() -> None:
+def test_call_with_missing_argument_raises() -> None:
     wrong: Any = doubling
     with pytest.raises(UsageError, match=r"workflow 'doubling' cannot be called like this: missing .* 'count'"):
         wrong()
 
 
-def test_a_decorated_workflow_looks_like_its_function() -> None:
+def test_decorated_workflow_keeps_signature_and_docstring() -> None:
     assert inspect.signature(doubling) == inspect.signature(doubling.function)
     assert (doubling.docstring, repr(doubling)) == (
         "Doubles numbers.\n\nArgs:\n    count: how many\n    start:  where to begin",
@@ -143,7 +143,7 @@ def test_a_decorated_workflow_looks_like_its_function() -> None:
 # --- submissions ---
 
 
-def test_a_function_alone_is_a_workflow() -> None:
+def test_from_function_builds_workflow() -> None:
     loaded = Workflow.from_function(doubling, queue="q", clear_data_store=False)
     assert (loaded.name, loaded.queue, loaded.clear_data_store, loaded.dags) == ("doubling", "q", False, {})
     assert (loaded.docstring or "").startswith("Doubles")
@@ -158,17 +158,17 @@ def test_a_function_alone_is_a_workflow() -> None:
     }
 
 
-def test_a_missing_argument_is_found_when_the_workflow_is_submitted() -> None:
+def test_missing_argument_raises_at_submission() -> None:
     with pytest.raises(WorkflowArgumentError, match="workflow 'doubling' needs the arguments 'count'"):
         pack(Workflow.from_function(doubling))
 
 
-def test_an_argument_of_the_wrong_type_is_found_when_the_workflow_is_submitted() -> None:
+def test_argument_of_wrong_type_raises_at_submission() -> None:
     with pytest.raises(WorkflowArgumentError, match="argument 'count' is 'many'"):
         pack(Workflow.from_function(doubling), {"count": "many"})
 
 
-def test_what_the_function_raises_is_told_with_file_and_line() -> None:
+def test_exception_in_workflow_function_is_reported_with_file_and_line() -> None:
     @workflow
     def broken() -> None:
         raise LookupError("no scans")
@@ -180,7 +180,7 @@ def test_what_the_function_raises_is_told_with_file_and_line() -> None:
         pack(Workflow.from_function(broken))
 
 
-def test_the_errors_of_meshflow_come_as_they_are() -> None:
+def test_meshflow_errors_propagate_unwrapped() -> None:
     @workflow
     def wrong() -> None:
         double()
@@ -192,7 +192,7 @@ def test_the_errors_of_meshflow_come_as_they_are() -> None:
 # --- files ---
 
 
-def test_a_file_may_have_decorated_workflows_beside_dags(write_script: WriteScript) -> None:
+def test_file_can_mix_decorated_workflows_and_dags(write_script: WriteScript) -> None:
     loaded = Workflow.from_name(str(write_script("flow.py", SCRIPT)), arguments={"count": "1"})
     assert (loaded.name, loaded.docstring, loaded.dag_names) == ("flow", "A script.", ("by_hand", "doubling"))
     assert [(option.name, option.type) for option in loaded.parameters] == [
@@ -207,12 +207,12 @@ def test_a_file_may_have_decorated_workflows_beside_dags(write_script: WriteScri
     assert pack(loaded).spec.dag_queues == ("dag", "graphs")
 
 
-def test_a_file_with_a_decorated_workflow_alone_has_a_dag(write_script: WriteScript) -> None:
+def test_file_with_only_decorated_workflow_passes_strict_dag(write_script: WriteScript) -> None:
     text = "from meshflow import workflow\n@workflow\ndef nothing(): pass\n"
     Workflow().load(str(write_script("flow.py", text)), strict_dag=True)
 
 
-def test_an_error_of_decorating_is_one_of_importing(write_script: WriteScript) -> None:
+def test_decorator_error_raises_workflow_import_error(write_script: WriteScript) -> None:
     text = "from meshflow import workflow\n@workflow\ndef nothing(*x): pass\n"
     with pytest.raises(WorkflowImportError, match=r"flow\.py, line 2: UsageError: parameter 'x'"):
         Workflow().load(str(write_script("flow.py", text)))
@@ -240,7 +240,7 @@ def cutting(cut: Cut | None = None):
 """
 
 
-def test_classes_of_a_script_are_made_where_it_is_not_imported(write_script: WriteScript) -> None:
+def test_arguments_convert_to_classes_of_script_not_in_sys_modules(write_script: WriteScript) -> None:
     script = import_script(write_script("cutting.py", TYPED))
     assert "cutting" not in sys.modules
     assert script.cutting.make_dag({"cut": "{parts: [{filter: RED}]}"}).name == "cutting"

@@ -58,12 +58,12 @@ def test_an_address_is_read_with_or_without_the_scheme(text: str, expected: Addr
         "h" * 254 + ":1",
     ],
 )
-def test_anything_else_is_refused_with_what_was_expected(text: str) -> None:
+def test_malformed_address_raises_with_expected_format(text: str) -> None:
     with pytest.raises(BadAddress, match="is not the address of a node; expected 'host:port'"):
         parse_address(text)
 
 
-def test_a_default_port_is_for_texts_without_one() -> None:
+def test_default_port_applies_only_to_address_without_port() -> None:
     assert parse_address("host", 7400) == Address("host", 7400)
     assert parse_address("host:1", 7400) == Address("host", 1)
     assert parse_address("[::1]", 7400) == parse_address("::1", 7400) == Address("::1", 7400)
@@ -72,7 +72,7 @@ def test_a_default_port_is_for_texts_without_one() -> None:
         parse_address("", 7400)
 
 
-def test_an_ipv6_address_with_a_port_needs_brackets_and_who_forgets_them_is_told() -> None:
+def test_ipv6_address_without_brackets_raises_with_hint() -> None:
     with pytest.raises(BadAddress, match=r"IPv6 in brackets: '\[::1\]:7400'"):
         parse_address("fd00::1:7400")
 
@@ -90,12 +90,12 @@ def test_names_resolve_to_numbers_and_numbers_to_themselves() -> None:
 @pytest.mark.parametrize(
     ("host", "expected"), [("127.0.0.1", True), ("127.8.9.1", True), ("::1", True), ("10.0.0.1", False)]
 )
-def test_loopback_is_what_other_hosts_cannot_reach(host: str, expected: bool) -> None:
+def test_is_loopback_recognizes_loopback_addresses(host: str, expected: bool) -> None:
     assert Address(host, 1).is_loopback is expected
     assert not Address("0.0.0.0", 1).is_loopback
 
 
-def test_a_node_bound_to_one_interface_tells_that() -> None:
+def test_node_bound_to_one_interface_advertises_it() -> None:
     assert advertised_address(Address("192.0.2.7", 1), [Address("198.51.100.1", 2)]) == Address("192.0.2.7", 1)
 
 
@@ -124,14 +124,14 @@ class _Routing:
     ],
     ids=["the way to a seed", "the default route", "a network without routes"],
 )
-def test_a_node_bound_to_all_interfaces_tells_the_one_that_leads_out(
+def test_node_bound_to_all_interfaces_advertises_outgoing_one(
     monkeypatch: pytest.MonkeyPatch, routes: dict[str, str], interfaces: list[str], expected: str
 ) -> None:
     _Routing(routes, interfaces).install(monkeypatch)
     assert advertised_address(_ALL, [Address("10.0.0.1", 1)]) == Address(expected, 7400)
 
 
-def test_a_host_with_loopback_only_cannot_tell_an_address(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_with_only_loopback_raises_no_address(monkeypatch: pytest.MonkeyPatch) -> None:
     _Routing({}, ["127.0.0.1"]).install(monkeypatch)
     with pytest.raises(NoAddress, match=r"bound to 'tcp://0\.0\.0\.0:7400' has no address for others"):
         advertised_address(_ALL)
@@ -153,7 +153,7 @@ def test_ipv6_addresses_of_a_network_without_routes_are_found() -> None:
     assert list(module._ipv6_hosts(interfaces)) == ["fd91::1"]
 
 
-def test_a_name_with_only_an_ipv6_address_is_known_for_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ipv6_is_enabled_only_for_name_without_ipv4_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """ZeroMQ looks for IPv4 addresses unless it is told."""
     six, four = (socket.AF_INET6, 1, 6, "", ("::1", 1, 0, 0)), (socket.AF_INET, 1, 6, "", ("127.0.0.1", 1))
     for found, expected in (([six], True), ([six, four], False), ([], False)):
@@ -165,7 +165,7 @@ def test_a_name_with_only_an_ipv6_address_is_known_for_one(monkeypatch: pytest.M
         assert needs_ipv6(Address("lab", 1)) is expected
 
 
-def test_a_node_is_reached_elsewhere_only_when_its_address_is_gone_and_another_leads_out(
+def test_advertised_address_changes_only_when_it_is_gone_and_another_is_routable(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     own, outgoing = {"192.0.2.1", "172.17.0.1"}, ["192.0.2.1"]

@@ -34,7 +34,7 @@ def loopback() -> Iterator[Loopback]:
         yield made
 
 
-def test_receiving_waits_for_as_long_as_it_is_told(loopback: Loopback) -> None:
+def test_receive_returns_none_after_timeout(loopback: Loopback) -> None:
     line = loopback.line(loopback.node().address)
     started_at = time.monotonic()
     assert line.receive(0.05) is None
@@ -42,7 +42,7 @@ def test_receiving_waits_for_as_long_as_it_is_told(loopback: Loopback) -> None:
     assert time.monotonic() - started_at >= 0.05
 
 
-def test_nobody_at_the_address_is_said_at_once(loopback: Loopback) -> None:
+def test_refused_connection_raises_immediately(loopback: Loopback) -> None:
     gone = loopback.node()
     loopback.end(gone)
     line = loopback.line(gone.address)
@@ -54,13 +54,13 @@ def test_nobody_at_the_address_is_said_at_once(loopback: Loopback) -> None:
         line.receive(PATIENCE_S)
 
 
-def test_a_wrong_key_is_said_at_once_and_how_to_get_the_right_one(loopback: Loopback) -> None:
+def test_wrong_key_raises_immediately_with_hint(loopback: Loopback) -> None:
     line = loopback.line(loopback.node().address, key=OTHER_KEY)
     with pytest.raises(WrongKey, match="copy the key of its mesh"):
         line.receive(PATIENCE_S)
 
 
-def test_a_key_that_is_not_accepted_any_more_is_a_wrong_key(loopback: Loopback) -> None:
+def test_revoked_key_raises_wrong_key(loopback: Loopback) -> None:
     """The node proves itself with its own key, and its list says no."""
     node = loopback.node()
     node._listener.zap.accept(OTHER_KEY.public)
@@ -77,7 +77,7 @@ def test_a_key_that_is_not_accepted_any_more_is_a_wrong_key(loopback: Loopback) 
     loopback.run(until=refused)
 
 
-def test_something_that_is_no_node_is_said_to_be_none(loopback: Loopback) -> None:
+def test_server_with_other_protocol_raises_not_a_node(loopback: Loopback) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         line = loopback.line(f"tcp://127.0.0.1:{server.getsockname()[1]}")
         connection, _ = server.accept()
@@ -87,14 +87,14 @@ def test_something_that_is_no_node_is_said_to_be_none(loopback: Loopback) -> Non
                 line.receive(PATIENCE_S)
 
 
-def test_a_silent_address_is_said_to_be_silent_after_the_handshake_had_its_time(loopback: Loopback) -> None:
+def test_silent_server_raises_after_handshake_timeout(loopback: Loopback) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         line = loopback.line(f"tcp://127.0.0.1:{server.getsockname()[1]}", settings=HASTY)
         with pytest.raises(Silent, match="it is silent"):
             line.receive(PATIENCE_S)
 
 
-def test_a_name_that_does_not_resolve_is_said_so(loopback: Loopback) -> None:
+def test_unresolvable_or_malformed_address_raises(loopback: Loopback) -> None:
     line = loopback.line("tcp://nobody.invalid:7400")
     with pytest.raises(NobodyThere, match="cannot be resolved"):
         line.receive(PATIENCE_S)
@@ -102,7 +102,7 @@ def test_a_name_that_does_not_resolve_is_said_so(loopback: Loopback) -> None:
         ClientConnection(node_id(1), KEY, "nonsense")
 
 
-def test_a_node_that_ends_is_said_after_its_last_words(loopback: Loopback) -> None:
+def test_connection_lost_is_raised_after_pending_messages_are_received(loopback: Loopback) -> None:
     node = loopback.node(settings=LAST_WORDS)
     line = loopback.line(node.address)
     line.send(AskStatus(1))
@@ -121,7 +121,7 @@ def test_a_message_above_the_limit_is_refused(loopback: Loopback) -> None:
         line.send(SignalAnswer("key", "x" * 100))
 
 
-def test_a_damaged_answer_is_a_fault_of_the_peer(loopback: Loopback) -> None:
+def test_malformed_answer_raises_peer_error_and_connection_stays_usable(loopback: Loopback) -> None:
     node = loopback.node()
     line = loopback.line(node.address)
     line.send(AskStatus(1))
@@ -135,7 +135,7 @@ def test_a_damaged_answer_is_a_fault_of_the_peer(loopback: Loopback) -> None:
     assert line.receive(PATIENCE_S) == Draining(1)
 
 
-def test_hundreds_of_lines_share_threads_and_leave_nothing_behind(loopback: Loopback) -> None:
+def test_many_client_connections_share_threads_and_leak_nothing(loopback: Loopback) -> None:
     node = loopback.node()
     before, threads = descriptor_count(), len(os.listdir("/proc/self/task"))
     lines = [ClientConnection(node_id(100 + number), KEY, node.address, SETTINGS) for number in range(50)]
@@ -150,7 +150,7 @@ def test_hundreds_of_lines_share_threads_and_leave_nothing_behind(loopback: Loop
     assert len(os.listdir("/proc/self/task")) == threads
 
 
-def test_without_sockets_to_spare_a_line_cannot_be_made_and_the_limit_is_named(loopback: Loopback) -> None:
+def test_socket_exhaustion_raises_with_ulimit_hint(loopback: Loopback) -> None:
     address = loopback.node().address
     few = TransportSettings(max_sockets=4, linger_s=0.1)
     before = descriptor_count()
@@ -161,7 +161,7 @@ def test_without_sockets_to_spare_a_line_cannot_be_made_and_the_limit_is_named(l
     loopback.run(until=lambda: descriptor_count() <= before)
 
 
-def test_what_was_sent_just_before_closing_goes_out(loopback: Loopback) -> None:
+def test_close_flushes_pending_messages(loopback: Loopback) -> None:
     node = loopback.node()
     loopback.expect(node, 0)
     with closing(ClientConnection(node_id(99), KEY, node.address, LAST_WORDS)) as line:
@@ -172,7 +172,7 @@ def test_what_was_sent_just_before_closing_goes_out(loopback: Loopback) -> None:
     loopback.expect(node, 201)
 
 
-def test_a_line_made_after_a_fork_works_in_the_child(loopback: Loopback) -> None:
+def test_client_connection_works_in_forked_child(loopback: Loopback) -> None:
     """The context that the parent's Lines share does not survive a fork."""
     gone = loopback.node()
     loopback.end(gone)

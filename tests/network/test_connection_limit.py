@@ -23,7 +23,7 @@ def is_let_in(port: socket.socket) -> bool:
     return True
 
 
-def test_who_comes_when_it_is_full_waits_outside(port: socket.socket) -> None:
+def test_port_accepts_no_connection_while_at_limit(port: socket.socket) -> None:
     crowd = ConnectionLimiter(port, 2)
     assert not crowd.add(10)
     assert is_let_in(port)
@@ -34,7 +34,7 @@ def test_who_comes_when_it_is_full_waits_outside(port: socket.socket) -> None:
     assert len(crowd) == 1
 
 
-def test_it_is_told_once_each_time_that_it_becomes_full(port: socket.socket) -> None:
+def test_port_overflow_is_reported_once_per_occurrence(port: socket.socket) -> None:
     crowd = ConnectionLimiter(port, 1)
     assert crowd.add(10)
     assert not crowd.add(11)
@@ -45,7 +45,7 @@ def test_it_is_told_once_each_time_that_it_becomes_full(port: socket.socket) -> 
     assert crowd.add(12)
 
 
-def test_when_all_have_gone_it_is_open(port: socket.socket) -> None:
+def test_port_reopens_when_all_connections_are_closed(port: socket.socket) -> None:
     crowd = ConnectionLimiter(port, 1)
     crowd.add(10)
     crowd.clear()

@@ -61,7 +61,7 @@ _READY = (SocketEvent.READY, 0)
         "no such name",
     ],
 )
-def test_the_signs_of_a_connection_mean(
+def test_socket_event_sequences_map_to_connection_errors(
     signs: list[tuple[SocketEvent, int]], meanings: list[type[Unreachable]], has_given_up: bool
 ) -> None:
     diagnosis = Diagnosis(_ADDRESS, _TIMEOUT_S)
@@ -71,7 +71,7 @@ def test_the_signs_of_a_connection_mean(
     assert diagnosis.has_given_up == has_given_up
 
 
-def test_a_connection_that_takes_all_its_time_to_fail_is_silence_and_not_a_refusal() -> None:
+def test_connect_timeout_is_diagnosed_as_silent_not_refused() -> None:
     diagnosis = Diagnosis(_ADDRESS, _TIMEOUT_S)
     diagnosis.feed(*_START, 10.0)
     assert type(diagnosis.feed(SocketEvent.CONNECT_FAILED, 5, 10.0 + _TIMEOUT_S)) is Silent
@@ -79,7 +79,7 @@ def test_a_connection_that_takes_all_its_time_to_fail_is_silence_and_not_a_refus
     assert type(diagnosis.feed(SocketEvent.CONNECT_FAILED, 5, 20.1)) is NobodyThere
 
 
-def test_it_knows_whether_messages_can_pass() -> None:
+def test_is_ready_follows_connection_state() -> None:
     diagnosis = Diagnosis(_ADDRESS, _TIMEOUT_S)
     story = []
     for sign in (_START, _READY, _GONE, _AGAIN):

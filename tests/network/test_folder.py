@@ -133,7 +133,7 @@ def test_entries_of_other_hosts_and_of_other_releases_are_left_alone(
     assert len(entries(environ)) == 6
 
 
-def test_what_has_vanished_is_restored_by_registering_again(folder: RuntimeFolder, environ: dict[str, str]) -> None:
+def test_registering_again_restores_deleted_runtime_folder(folder: RuntimeFolder, environ: dict[str, str]) -> None:
     """A user who logs out may lose the folder; nodes that go on must be found after the next login."""
     key = folder.keys()
     folder.register(_ONE, "lab-1", _ADDRESS, 1.0)
@@ -149,7 +149,7 @@ def test_what_has_vanished_is_restored_by_registering_again(folder: RuntimeFolde
     assert [entry.id for entry in newcomer.peers()] == [_ONE]
 
 
-def test_a_folder_that_cannot_be_used_is_said_so(environ: dict[str, str]) -> None:
+def test_unusable_runtime_folder_raises_bad_folder(environ: dict[str, str]) -> None:
     Path(environ["MESHFLOW_RUNTIME_DIR"]).touch()
     folder = runtime_folder("default", environ)
     for use in (folder.keys, folder.peers, lambda: folder.register(_ONE, "", "", 0.0)):
@@ -157,7 +157,7 @@ def test_a_folder_that_cannot_be_used_is_said_so(environ: dict[str, str]) -> Non
             use()
 
 
-def test_a_folder_that_cannot_be_written_is_said_so(
+def test_unwritable_runtime_folder_raises_bad_folder(
     folder: RuntimeFolder, environ: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -178,7 +178,7 @@ def test_a_folder_that_cannot_be_written_is_said_so(
         folder.register(_ONE, "lab-1", _ADDRESS, 1.0)
 
 
-def test_a_process_that_may_not_be_signalled_is_there_all_the_same(
+def test_process_that_cannot_be_signalled_counts_as_alive(
     folder: RuntimeFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -189,7 +189,7 @@ def test_a_process_that_may_not_be_signalled_is_there_all_the_same(
     assert [entry.id for entry in folder.peers()] == [_ONE]
 
 
-def test_a_process_that_ends_while_it_is_looked_at_is_gone(
+def test_process_that_exits_during_liveness_check_counts_as_gone(
     folder: RuntimeFolder, environ: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder.register(_ONE, "lab-1", _ADDRESS, 1.0)
@@ -208,9 +208,7 @@ def test_nodes_that_start_at_once_share_one_key(environ: dict[str, str]) -> None
     assert len(set(keys)) == 1
 
 
-def test_the_key_of_this_host_serves_where_nothing_else_is_given(
-    folder: RuntimeFolder, environ: dict[str, str]
-) -> None:
+def test_host_key_is_used_by_default(folder: RuntimeFolder, environ: dict[str, str]) -> None:
     found = find_key(folder, state_path("default", environ))
     assert found.keys == folder.keys()
     assert found.path.is_file()
@@ -228,7 +226,7 @@ def test_sharing_the_key_keeps_it_and_marks_it_as_shared(folder: RuntimeFolder, 
     assert found.path == state / "mesh.key"
 
 
-def test_a_named_key_file_goes_before_all_and_must_be_sound(
+def test_explicit_key_file_takes_precedence_and_is_validated(
     folder: RuntimeFolder, environ: dict[str, str], tmp_path: Path
 ) -> None:
     state = state_folder("default", environ)
@@ -243,7 +241,7 @@ def test_a_named_key_file_goes_before_all_and_must_be_sound(
         find_key(folder, state, str(tmp_path / "other.key"))
 
 
-def test_the_key_file_of_the_first_node_serves_for_all_of_its_host(
+def test_key_file_of_first_node_is_used_by_all_nodes_of_host(
     folder: RuntimeFolder, environ: dict[str, str], tmp_path: Path
 ) -> None:
     state = state_path("default", environ)
@@ -263,7 +261,7 @@ def test_the_key_file_of_the_first_node_serves_for_all_of_its_host(
     assert not again.is_shared
 
 
-def test_listening_beyond_loopback_takes_a_shared_key(folder: RuntimeFolder, environ: dict[str, str]) -> None:
+def test_binding_beyond_loopback_requires_shared_key(folder: RuntimeFolder, environ: dict[str, str]) -> None:
     state = state_folder("default", environ)
     found = find_key(folder, state)
     found.check_bind(Address("127.0.0.1", 7400))

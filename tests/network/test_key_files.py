@@ -13,7 +13,7 @@ from meshflow.network.mesh_key import BadKey, MeshKey, UnsafeKeyFile, make_key
 ONE, TWO = make_key(), make_key()
 
 
-def test_kept_keys_can_be_read_by_their_owner_only(tmp_path: Path) -> None:
+def test_key_file_is_readable_by_owner_only(tmp_path: Path) -> None:
     path = tmp_path / "mesh.key"
     before = os.umask(0)
     try:
@@ -25,12 +25,12 @@ def test_kept_keys_can_be_read_by_their_owner_only(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["mesh.key"]
 
 
-def test_a_key_that_is_there_is_kept(tmp_path: Path) -> None:
+def test_existing_key_file_is_not_overwritten(tmp_path: Path) -> None:
     first = create_key_file(tmp_path / "mesh.key", (ONE,))
     assert create_key_file(tmp_path / "mesh.key", (TWO,)) == first == (ONE,)
 
 
-def test_of_many_that_come_at_once_all_get_the_same_key(tmp_path: Path) -> None:
+def test_concurrent_key_creation_yields_one_key(tmp_path: Path) -> None:
     def start(_: int) -> tuple[MeshKey, ...]:
         return create_key_file(tmp_path / "mesh.key", (make_key(),))
 
@@ -41,7 +41,7 @@ def test_of_many_that_come_at_once_all_get_the_same_key(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o660, 0o777])
-def test_a_key_file_that_is_open_to_others_is_refused_with_the_command_to_mend_it(tmp_path: Path, mode: int) -> None:
+def test_key_file_open_to_others_is_rejected_with_chmod_hint(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "mesh.key"
     create_key_file(path, (ONE,))
     path.chmod(mode)
@@ -58,7 +58,7 @@ def by_hand(path: Path, text: str | bytes) -> Path:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_key_file_may_have_been_saved_by_an_editor_of_windows(tmp_path: Path, encoding: str) -> None:
+def test_key_file_with_windows_encoding_and_line_ends_is_read(tmp_path: Path, encoding: str) -> None:
     path = by_hand(tmp_path / "mesh.key", f"# Schlüssel\r\n{ONE.text()}\r\n".encode(encoding))
     assert read_keys(path) == (ONE,)
 
@@ -114,7 +114,7 @@ def test_a_link_to_a_key_file_stays_a_link(tmp_path: Path) -> None:
     assert read_keys(target) == (TWO,)
 
 
-def test_a_file_that_cannot_be_replaced_says_so_and_stays(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_only_key_file_is_reported_and_left_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As on a read-only file system, which root, too, cannot write."""
     path = tmp_path / "mesh.key"
     create_key_file(path, (ONE,))

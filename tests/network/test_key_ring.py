@@ -43,7 +43,7 @@ def use(ring: KeyRing, held: tuple[MeshKey, ...], keys: tuple[MeshKey, ...]) -> 
     return answered.problem
 
 
-def test_a_changed_file_is_seen_once(ring: KeyRing, path: Path) -> None:
+def test_key_file_change_is_detected_once(ring: KeyRing, path: Path) -> None:
     assert list(ring.keys) == [ONE]
     assert not ring.reload()
     replace_keys(path, (ONE, TWO))
@@ -52,7 +52,7 @@ def test_a_changed_file_is_seen_once(ring: KeyRing, path: Path) -> None:
     assert not ring.reload()
 
 
-def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_of_once(ring: KeyRing, path: Path) -> None:
+def test_invalid_key_file_raises_once_and_keeps_keys(ring: KeyRing, path: Path) -> None:
     path.write_text("nonsense")
     with pytest.raises(BadKey):
         ring.reload()
@@ -63,9 +63,7 @@ def test_a_file_that_cannot_be_used_changes_nothing_and_is_told_of_once(ring: Ke
     assert ring.keys == (ONE,)
 
 
-def test_a_key_made_to_share_while_nodes_run_is_followed_to_its_new_place(
-    runtime: RuntimeFolder, environ: dict[str, str]
-) -> None:
+def test_key_ring_follows_key_moved_to_state_folder_by_sharing(runtime: RuntimeFolder, environ: dict[str, str]) -> None:
     state = state_folder("default", environ)
     ring = KeyRing(runtime, state)
     share_key(runtime_folder("default", environ), state)
@@ -86,7 +84,7 @@ def test_a_vanished_file_does_not_bring_back_an_older_key(runtime: RuntimeFolder
     assert not runtime.key_path.exists()
 
 
-def test_a_node_says_what_it_holds_and_replaces_it_when_told(ring: KeyRing, path: Path) -> None:
+def test_node_reports_its_key_fingerprints_and_replaces_keys_on_request(ring: KeyRing, path: Path) -> None:
     asked = answer(ring, AskKeys(3))
     assert (asked.number, asked.held, asked.problem) == (3, (ONE.fingerprint,), "")
     assert use(ring, (ONE,), (ONE, TWO)) == ""
@@ -94,18 +92,18 @@ def test_a_node_says_what_it_holds_and_replaces_it_when_told(ring: KeyRing, path
     assert use(ring, (ONE,), (ONE, TWO)) == "", "twice is as good as once"
 
 
-def test_of_two_who_change_the_keys_at_once_one_is_told_no(ring: KeyRing, path: Path) -> None:
+def test_second_of_two_concurrent_key_changes_is_rejected(ring: KeyRing, path: Path) -> None:
     assert use(ring, (ONE,), (ONE, TWO)) == ""
     assert "changed meanwhile" in use(ring, (ONE,), (ONE, THREE))
     assert read_keys(path) == (ONE, TWO)
 
 
-def test_what_another_node_of_the_host_has_written_counts(ring: KeyRing, path: Path) -> None:
+def test_key_change_already_written_by_another_local_node_succeeds(ring: KeyRing, path: Path) -> None:
     replace_keys(path, (ONE, TWO))
     assert use(ring, (ONE,), (ONE, TWO)) == ""
 
 
-def test_nonsense_is_refused_without_repeating_it(ring: KeyRing) -> None:
+def test_invalid_keys_are_rejected_without_echoing_them(ring: KeyRing) -> None:
     assert "0 keys" in use(ring, (ONE,), ())
     assert "9 keys" in use(ring, (ONE,), (TWO,) * 9)
     answered = answer(ring, UseKeys(1, (ONE.fingerprint,), ("secret nonsense",)))
@@ -114,9 +112,7 @@ def test_nonsense_is_refused_without_repeating_it(ring: KeyRing) -> None:
     assert ring.keys == (ONE,)
 
 
-def test_a_file_that_cannot_be_written_is_said_before_and_when_it_is_tried(
-    ring: KeyRing, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_read_only_key_file_is_reported_on_query_and_on_change(ring: KeyRing, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object, **__: object) -> None:
         raise OSError(30, "Read-only file system")
 
@@ -126,5 +122,5 @@ def test_a_file_that_cannot_be_written_is_said_before_and_when_it_is_tried(
     assert ring.keys == (ONE,)
 
 
-def test_the_keys_in_a_message_are_not_shown() -> None:
+def test_message_repr_hides_keys() -> None:
     assert TWO.text() not in repr(UseKeys(1, (ONE.fingerprint,), (TWO.text(),)))

@@ -5,13 +5,13 @@ import pytest
 from meshflow.network.mesh_key import BadKey, make_key, parse_key
 
 
-def test_every_key_is_another() -> None:
+def test_generated_keys_are_unique() -> None:
     one, two = make_key(), make_key()
     assert len({one.public, one.secret, two.public, two.secret}) == 4
     assert all(len(each) == 40 for each in (one.public, one.secret))
 
 
-def test_the_text_of_a_key_is_one_word_that_gives_the_key_back() -> None:
+def test_key_text_is_one_word_and_round_trips() -> None:
     for _ in range(50):
         key = make_key()
         text = key.text()
@@ -27,7 +27,7 @@ def test_the_secret_is_not_shown() -> None:
         assert key.public in shown
 
 
-def test_a_badly_copied_key_is_told_from_another_one() -> None:
+def test_mistyped_key_is_reported_as_copy_error() -> None:
     text = make_key().text()
     for position in range(len("meshkey1_"), len(text)):
         changed = "A" if text[position] != "A" else "B"
@@ -36,7 +36,7 @@ def test_a_badly_copied_key_is_told_from_another_one() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "nonsense", "meshkey1_AAAA", "meshkey1_" + "ü" * 48, "A" * 48])
-def test_what_is_no_key_is_refused_without_repeating_it(text: str) -> None:
+def test_non_key_text_is_rejected_without_echoing_it(text: str) -> None:
     with pytest.raises(BadKey, match="one word that begins with 'meshkey1_'") as caught:
         parse_key(text)
     assert not text or text not in str(caught.value)
@@ -49,7 +49,7 @@ def test_a_shortened_key_is_refused() -> None:
             parse_key(text[:length])
 
 
-def test_a_fingerprint_tells_keys_apart_and_gives_nothing_away() -> None:
+def test_fingerprint_identifies_key_without_revealing_it() -> None:
     key = make_key()
     assert key.fingerprint == parse_key(key.text()).fingerprint != make_key().fingerprint
     assert len(key.fingerprint) == 8

@@ -10,7 +10,7 @@ ONE, OTHER = NodeId("1"), NodeId("2")
 
 
 @given(st.binary(min_size=1), st.integers(1, 64))
-def test_what_was_cut_is_put_together_again(data: bytes, max_bytes: int) -> None:
+def test_split_message_is_reassembled(data: bytes, max_bytes: int) -> None:
     pieces = Reassembler()
     *others, last = split_message(data, 7, max_bytes)
     assert all(pieces.add(ONE, piece) is None for piece in others)
@@ -24,7 +24,7 @@ def test_a_message_that_lacks_a_piece_is_forgotten() -> None:
     assert [pieces.add(ONE, piece) for piece in split_message(data, 2, 8)][-1] == data
 
 
-def test_those_of_several_peers_do_not_mix() -> None:
+def test_pieces_from_different_peers_do_not_mix() -> None:
     pieces = Reassembler()
     found = [
         (pieces.add(ONE, one), pieces.add(OTHER, other))

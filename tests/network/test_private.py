@@ -18,7 +18,7 @@ def place(base: Path, mesh: str = "default") -> PrivateFolder:
 # --- which folder ---
 
 
-def test_the_runtime_folder_is_the_chosen_one_else_that_of_the_system_else_a_temporary_one(tmp_path: Path) -> None:
+def test_runtime_folder_prefers_meshflow_variable_then_xdg_then_temp(tmp_path: Path) -> None:
     environ = {"MESHFLOW_RUNTIME_DIR": "/chosen", "XDG_RUNTIME_DIR": str(tmp_path)}
     assert runtime_location("default", environ).path == Path("/chosen/default")
     del environ["MESHFLOW_RUNTIME_DIR"]
@@ -35,7 +35,7 @@ def test_a_runtime_folder_of_another_user_is_left_alone(tmp_path: Path, monkeypa
     assert place.path == Path(tempfile.gettempdir(), "meshflow-12345", "default")
 
 
-def test_the_state_folder_is_the_chosen_one_else_that_of_the_system_else_in_the_home() -> None:
+def test_state_folder_prefers_meshflow_variable_then_xdg_then_home() -> None:
     environ = {"MESHFLOW_STATE_DIR": "/chosen", "XDG_STATE_HOME": "/system", "HOME": "/home/ada"}
     assert state_location("beam", environ).path == Path("/chosen/beam")
     del environ["MESHFLOW_STATE_DIR"]
@@ -52,7 +52,7 @@ def test_relative_paths_are_ignored() -> None:
 
 
 @pytest.mark.parametrize("name", ["", ".", "..", "a/b", "../up", ".hidden", "-x", "a b", "ä", "x" * 65])
-def test_a_mesh_name_must_be_fit_for_a_folder(name: str) -> None:
+def test_mesh_name_invalid_as_folder_name_is_rejected(name: str) -> None:
     with pytest.raises(BadMeshName, match="cannot name a mesh"):
         runtime_location(name, {})
 
@@ -60,7 +60,7 @@ def test_a_mesh_name_must_be_fit_for_a_folder(name: str) -> None:
 # --- private ---
 
 
-def test_it_is_made_with_all_above_it_and_closed_to_others(tmp_path: Path) -> None:
+def test_private_folder_is_created_with_parents_and_mode_0700(tmp_path: Path) -> None:
     before = os.umask(0)
     try:
         path = place(tmp_path / "a" / "b" / "meshflow").ready()
@@ -72,7 +72,7 @@ def test_it_is_made_with_all_above_it_and_closed_to_others(tmp_path: Path) -> No
     assert place(tmp_path / "a" / "b" / "meshflow").ready() == path
 
 
-def test_a_base_that_others_may_read_but_not_change_will_do(tmp_path: Path) -> None:
+def test_base_folder_readable_by_others_is_accepted(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     assert place(tmp_path).ready() == tmp_path / "default"
 
@@ -99,7 +99,7 @@ def test_a_folder_of_another_user_is_refused(tmp_path: Path, monkeypatch: pytest
         place(tmp_path).ready()
 
 
-def test_a_link_of_our_own_to_a_private_folder_will_do(tmp_path: Path) -> None:
+def test_own_symlink_to_private_folder_is_accepted(tmp_path: Path) -> None:
     """Somebody whose home is small keeps it on a larger disk."""
     (tmp_path / "large").mkdir(0o700)
     (tmp_path / "meshflow").symlink_to(tmp_path / "large")
@@ -107,7 +107,7 @@ def test_a_link_of_our_own_to_a_private_folder_will_do(tmp_path: Path) -> None:
 
 
 @needs_root
-def test_a_link_that_another_user_made_is_a_trap(tmp_path: Path) -> None:
+def test_symlink_owned_by_another_user_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "ours").mkdir(0o700)
     (tmp_path / "meshflow").symlink_to(tmp_path / "ours")
     os.chown(tmp_path / "meshflow", 12345, 12345, follow_symlinks=False)
@@ -115,7 +115,7 @@ def test_a_link_that_another_user_made_is_a_trap(tmp_path: Path) -> None:
         place(tmp_path / "meshflow").ready()
 
 
-def test_a_file_in_its_place_is_refused(tmp_path: Path) -> None:
+def test_file_or_dangling_link_in_place_of_folder_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "default").touch(0o600)
     with pytest.raises(BadFolder, match="it is not a folder"):
         place(tmp_path).ready()
@@ -124,6 +124,6 @@ def test_a_file_in_its_place_is_refused(tmp_path: Path) -> None:
         place(tmp_path / "dangling").ready()
 
 
-def test_a_place_that_cannot_be_made_is_said_so_with_the_variable_that_names_another() -> None:
+def test_uncreatable_folder_error_names_override_variable() -> None:
     with pytest.raises(BadFolder, match=r"cannot use the folder '/proc/none/meshflow/default'.*MESHFLOW_RUNTIME_DIR"):
         place(Path("/proc/none/meshflow")).ready()

@@ -8,7 +8,7 @@ from tests.network.loopback import node_id
 _ME = node_id(1)
 
 
-def test_a_routing_id_names_the_sender_and_who_it_is_for() -> None:
+def test_routing_id_yields_sender_unless_addressed_to_another_node() -> None:
     routes = Routes(_ME, 10)
     assert routes.sender(routing_id(node_id(2), 1, _ME)) == node_id(2)
     assert routes.sender(routing_id(node_id(3), 1, None)) == node_id(3)
@@ -23,7 +23,7 @@ def test_a_malformed_routing_id_has_no_sender(name: bytes) -> None:
     assert Routes(_ME, 10).sender(name) is None
 
 
-def test_the_connection_heard_of_last_is_the_one_to_answer_over() -> None:
+def test_replies_use_most_recently_active_connection() -> None:
     routes = Routes(_ME, 10)
     first, second = (routing_id(node_id(2), number, _ME) for number in (1, 2))
     for name in (first, second, first):
@@ -42,7 +42,7 @@ def test_a_lost_route_is_back_with_the_next_message() -> None:
     assert routes.route(node_id(2)) == name
 
 
-def test_the_oldest_is_forgotten_beyond_the_limit() -> None:
+def test_oldest_route_is_evicted_over_limit() -> None:
     routes = Routes(_ME, 2)
     names = [routing_id(node_id(number), 1, _ME) for number in (2, 3, 4)]
     for name in names:

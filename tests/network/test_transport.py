@@ -47,7 +47,7 @@ def test_ten_thousand_messages_arrive_in_order_both_ways(loopback: Loopback) -> 
     assert one.counts.dropped == one.counts.bad == 0
 
 
-def test_what_is_sent_before_the_peer_listens_arrives_when_it_does(loopback: Loopback) -> None:
+def test_message_sent_before_peer_listens_is_delivered_later(loopback: Loopback) -> None:
     early = loopback.node()
     address = f"tcp://127.0.0.1:{free_port()}"
     late_id = node_id(2)
@@ -81,7 +81,7 @@ def test_a_seed_and_a_peer_may_be_the_same_node(loopback: Loopback) -> None:
     assert loopback.lost == []
 
 
-def test_a_message_to_nobody_known_is_dropped_and_counted(loopback: Loopback) -> None:
+def test_message_to_unknown_peer_is_dropped_and_counted(loopback: Loopback) -> None:
     node = loopback.node()
     assert not node.send(node_id(99), Probe(1))
     assert node.counts.dropped == 1
@@ -97,7 +97,7 @@ def test_a_full_queue_drops_and_counts_instead_of_blocking(loopback: Loopback) -
     assert node.counts.dropped == accepted.count(False)
 
 
-def test_closing_lets_the_goodbye_go_out(loopback: Loopback) -> None:
+def test_close_flushes_pending_messages(loopback: Loopback) -> None:
     leaving, staying = loopback.pair(LAST_WORDS)
     leaving.send(staying.me, Probe(7))
     loopback.expect(staying)
@@ -135,7 +135,7 @@ def test_an_answer_to_a_client_that_left_is_dropped(loopback: Loopback) -> None:
 # --- the loop's side ---
 
 
-def test_one_descriptor_tells_of_all_sockets_that_come_and_go(loopback: Loopback) -> None:
+def test_fileno_stays_the_same_as_peers_come_and_go(loopback: Loopback) -> None:
     node = loopback.node()
     descriptor = node.fileno()
     for _ in range(3):
@@ -150,7 +150,7 @@ def test_one_descriptor_tells_of_all_sockets_that_come_and_go(loopback: Loopback
 
 
 @pytest.mark.parametrize("is_introduced", [True, False], ids=["over its connection", "as answers over ours"])
-def test_what_is_left_after_the_limit_is_announced_by_has_more_only(loopback: Loopback, is_introduced: bool) -> None:
+def test_has_more_signals_messages_left_after_receive_limit(loopback: Loopback, is_introduced: bool) -> None:
     one, two = loopback.node(), loopback.node()
     two.send_to(one.address, Probe(0))
     loopback.expect(one)
@@ -169,7 +169,7 @@ def test_what_is_left_after_the_limit_is_announced_by_has_more_only(loopback: Lo
     assert not two.has_more()
 
 
-def test_sending_does_not_swallow_the_news_that_something_arrived(loopback: Loopback) -> None:
+def test_send_does_not_swallow_wakeup_for_incoming_message(loopback: Loopback) -> None:
     """ZeroMQ takes news from the descriptor in any call, `send` too."""
     one, two = loopback.pair()
     one.send(two.me, Probe(0))
@@ -219,7 +219,7 @@ def test_idle_connections_are_closed_and_made_again_when_needed(loopback: Loopba
     loopback.run(until=lambda: loopback.messages(two) == [Probe(1), Probe(2)])
 
 
-def test_a_connection_to_an_address_where_nobody_is_stays_no_longer_than_a_look_around(loopback: Loopback) -> None:
+def test_connection_to_dead_address_is_closed_within_two_sweeps(loopback: Loopback) -> None:
     """The dead are asked now and then whether they are back: those connections must not pile up."""
     one = loopback.node()
     one.tick(1000.0)
@@ -261,7 +261,7 @@ def test_a_message_above_the_limit_is_dropped_and_reported_once(loopback: Loopba
     assert one.counts.dropped == 2
 
 
-def test_without_sockets_to_spare_messages_are_dropped_and_the_limit_is_named(loopback: Loopback) -> None:
+def test_socket_exhaustion_drops_messages_and_names_max_sockets(loopback: Loopback) -> None:
     node = loopback.node(settings=TransportSettings(max_sockets=12, linger_s=0.1))
     peers = [loopback.node() for _ in range(5)]
     for peer in peers:
@@ -278,7 +278,7 @@ def test_without_sockets_to_spare_messages_are_dropped_and_the_limit_is_named(lo
 
 
 @pytest.mark.slow
-def test_a_client_that_does_not_read_loses_what_does_not_fit_and_holds_up_nobody(loopback: Loopback) -> None:
+def test_client_that_does_not_read_loses_messages_and_blocks_no_others(loopback: Loopback) -> None:
     settings = TransportSettings(max_queued_messages=5, linger_s=0.01)
     node = loopback.node(settings=settings)
     deaf, line = loopback.line(node.address, settings=settings), loopback.line(node.address)
@@ -290,7 +290,7 @@ def test_a_client_that_does_not_read_loses_what_does_not_fit_and_holds_up_nobody
     assert line.receive(PATIENCE_S) == Draining(1)
 
 
-def test_answers_of_a_store_above_the_limit_are_replaced_by_one_that_says_so(loopback: Loopback) -> None:
+def test_oversized_store_answers_are_replaced_by_error_answer(loopback: Loopback) -> None:
     one, two = loopback.pair(TransportSettings(max_message_bytes=1000, linger_s=0.1))
     assert one.send(two.me, StoreAnswers(5, (b"x" * 2000,)))
     assert loopback.expect(two) == [StoreAnswers(5, (), ANSWERS_TOO_LARGE)]

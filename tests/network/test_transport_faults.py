@@ -67,7 +67,7 @@ def assert_serves(loopback: Loopback, node: Transport) -> None:
 # --- who dies, and who comes after ---
 
 
-def test_twenty_restarts_at_one_address_leave_no_black_hole_and_no_mail_for_the_dead(loopback: Loopback) -> None:
+def test_peer_restarted_at_same_address_is_reachable_and_gets_no_stale_messages(loopback: Loopback) -> None:
     """libzmq 1575 and 2019: a peer that comes back at its address can be out of reach for ever."""
     node = loopback.node()
     peer = loopback.node(bind=f"tcp://127.0.0.1:{free_port()}")
@@ -91,7 +91,7 @@ def test_twenty_restarts_at_one_address_leave_no_black_hole_and_no_mail_for_the_
     loopback.run(until=lambda: descriptor_count() <= before + 10 * 5)  # ten that were not forgotten
 
 
-def test_mail_for_a_node_that_listened_here_before_is_dropped_and_counted(loopback: Loopback) -> None:
+def test_message_for_previous_node_at_address_is_dropped_and_counted(loopback: Loopback) -> None:
     node = loopback.node()
     with stranger(node, KEY, KEY, routing_id(_STRANGER, 1, node_id(77))) as dealer:
         dealer.send(encode_message(Probe(1)))
@@ -133,7 +133,7 @@ def test_a_peer_killed_with_signal_9_is_reported_within_a_tenth_of_a_second(loop
 # --- who has no business here ---
 
 
-def test_with_another_key_nothing_gets_through_and_both_ends_notice(loopback: Loopback) -> None:
+def test_wrong_key_blocks_all_messages_and_is_reported_at_both_ends(loopback: Loopback) -> None:
     node, other = loopback.node(), loopback.node(key=OTHER_KEY)
     other.introduce(node.me, node.address)
     for number in range(100):
@@ -155,9 +155,7 @@ def test_with_another_key_nothing_gets_through_and_both_ends_notice(loopback: Lo
 
 
 @pytest.mark.parametrize("client_key", [OTHER_KEY, None], ids=["a key that is not accepted", "no key"])
-def test_who_only_knows_the_public_key_of_the_mesh_gets_nothing_through(
-    loopback: Loopback, client_key: MeshKey | None
-) -> None:
+def test_peer_with_only_public_mesh_key_is_refused(loopback: Loopback, client_key: MeshKey | None) -> None:
     node = loopback.node()
     with stranger(node, KEY, client_key, routing_id(_STRANGER, 1, None)) as dealer:
         dealer.send(encode_message(Probe(1)))
@@ -202,7 +200,7 @@ def test_another_protocol_version_is_reported_once_at_both_ends(loopback: Loopba
     assert_serves(loopback, node)
 
 
-def test_a_node_and_a_line_report_the_other_version_of_who_answers_them(loopback: Loopback) -> None:
+def test_node_and_client_report_protocol_mismatch_in_reply(loopback: Loopback) -> None:
     with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
         router.setsockopt(zmq.LINGER, 0)
         router.setsockopt(zmq.CURVE_SERVER, 1)
@@ -247,7 +245,7 @@ def test_an_answer_without_its_sender_is_dropped(loopback: Loopback) -> None:
 
 
 @pytest.mark.parametrize("name", [b"me", b"0123456789abcdef", b"0123456789ABCDEF.1.", b"0123456789abcdef.1.0123"])
-def test_a_sender_that_is_no_node_is_dropped(loopback: Loopback, name: bytes) -> None:
+def test_message_with_invalid_sender_id_is_dropped(loopback: Loopback, name: bytes) -> None:
     node = loopback.node()
     with stranger(node, KEY, KEY, name) as dealer:
         dealer.send(encode_message(Probe(1)))
@@ -296,7 +294,7 @@ def test_a_peer_that_refuses_connections_is_reported_disconnected_once(loopback:
     assert node.problems() == []
 
 
-def test_a_client_that_is_gone_leaves_no_way_to_it_and_somebody_is_known_to_have_left(loopback: Loopback) -> None:
+def test_disconnected_client_loses_its_route_and_sets_lost_any(loopback: Loopback) -> None:
     node, other = loopback.pair()
     line = loopback.line(node.address)
     line.send(Probe(1))
@@ -331,7 +329,7 @@ def test_a_peer_that_is_only_silent_is_not_reported(loopback: Loopback) -> None:
 
 
 @pytest.mark.slow
-def test_a_peer_whose_port_takes_in_nobody_is_reported(loopback: Loopback) -> None:
+def test_peer_whose_port_accepts_no_connection_is_reported_silent(loopback: Loopback) -> None:
     """As behind a firewall, while the peer may be heard. Here the queue of those who wait for the port is full."""
     node = loopback.node(settings=HASTY)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server, socket.create_connection(server.getsockname()):
@@ -346,7 +344,7 @@ def test_a_peer_whose_port_takes_in_nobody_is_reported(loopback: Loopback) -> No
     assert loopback.lost == []
 
 
-def test_no_peer_can_make_us_use_another_kind_of_address(loopback: Loopback) -> None:
+def test_non_tcp_or_malformed_peer_address_is_rejected(loopback: Loopback) -> None:
     node = loopback.node()
     for address in (
         "inproc://zeromq.zap.01",
@@ -385,7 +383,7 @@ def test_a_node_that_starts_where_something_else_listened_is_reached(loopback: L
     loopback.run(until=lambda: node.send(peer_id, Probe(2)) and loopback.got[peer.me])
 
 
-def test_a_connection_that_was_given_up_is_not_called_a_full_queue(loopback: Loopback) -> None:
+def test_abandoned_connection_is_not_reported_as_full_queue(loopback: Loopback) -> None:
     """It takes nothing more; that it was given up is not heard before the next look at what was received."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         thread = threading.Thread(target=_greet, args=(server,))

@@ -55,7 +55,7 @@ def assert_refused(loopback: Loopback, node: Transport, key: MeshKey) -> None:
     loopback.run(until=is_told)
 
 
-def test_nodes_in_any_two_neighbouring_steps_of_a_change_reach_each_other(loopback: Loopback) -> None:
+def test_nodes_in_adjacent_key_rotation_steps_reach_each_other(loopback: Loopback) -> None:
     one, two = loopback.node(), loopback.node()
     steps = [(KEY,), _BOTH, _TURNED, (OTHER_KEY,)]
     number = 0
@@ -77,7 +77,7 @@ def test_a_node_that_begins_with_two_keys_reaches_and_is_reached(loopback: Loopb
     greet(loopback, old, both, 2)
 
 
-def test_a_connection_that_was_cut_tries_a_key_that_is_learned_afterwards(loopback: Loopback) -> None:
+def test_broken_connection_reconnects_with_key_added_later(loopback: Loopback) -> None:
     one, two = loopback.pair()
     greet(loopback, one, two, 1)
     two.use_keys(_TURNED)
@@ -87,7 +87,7 @@ def test_a_connection_that_was_cut_tries_a_key_that_is_learned_afterwards(loopba
     loopback.run(until=lambda: Probe(2) in loopback.messages(two))
 
 
-def test_changing_the_key_cuts_who_came_in_with_the_old_one(loopback: Loopback) -> None:
+def test_key_change_disconnects_clients_using_old_key(loopback: Loopback) -> None:
     node = loopback.node()
     line = loopback.line(node.address)
     line.send(AskStatus(1))
@@ -122,7 +122,7 @@ def test_a_client_with_two_keys_gets_through_whichever_the_node_has(
         loopback.run(until=lambda: line.receive(0.0) == Probe(5))
 
 
-def test_a_client_whose_keys_are_all_wrong_is_told_so(loopback: Loopback) -> None:
+def test_client_with_only_wrong_keys_raises_wrong_key(loopback: Loopback) -> None:
     node = loopback.node()
     with (
         closing(ClientConnection(node_id(50), make_key(), node.address, SETTINGS, others=(OTHER_KEY,))) as line,
@@ -131,7 +131,7 @@ def test_a_client_whose_keys_are_all_wrong_is_told_so(loopback: Loopback) -> Non
         loopback.run(until=lambda: line.receive(0.0))
 
 
-def test_what_is_held_back_waits_and_then_arrives_in_order(loopback: Loopback) -> None:
+def test_held_messages_arrive_in_order_after_release(loopback: Loopback) -> None:
     one, two = loopback.pair()
     one.hold()
     for number in range(3):

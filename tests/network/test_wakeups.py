@@ -61,7 +61,7 @@ def is_readable(wakeups: Wakeups) -> bool:
     return bool(select.select([wakeups.fileno()], [], [], 0)[0])
 
 
-def test_the_descriptor_tells_of_each_socket(wakeups: Wakeups, ends: Ends) -> None:
+def test_descriptor_becomes_readable_for_any_socket(wakeups: Wakeups, ends: Ends) -> None:
     writers = [ends.make(number)[0] for number in range(3)]
     wakeups.run(10)
     for number, writer in enumerate(writers):
@@ -73,7 +73,7 @@ def test_the_descriptor_tells_of_each_socket(wakeups: Wakeups, ends: Ends) -> No
         assert ends.drained[-1] == number
 
 
-def test_after_the_limit_there_is_more_though_the_descriptor_is_silent(wakeups: Wakeups, ends: Ends) -> None:
+def test_has_more_is_true_after_limit_although_descriptor_is_not_readable(wakeups: Wakeups, ends: Ends) -> None:
     writer, _ = ends.make(1)
     for _ in range(10):
         writer.send(b"")
@@ -86,7 +86,7 @@ def test_after_the_limit_there_is_more_though_the_descriptor_is_silent(wakeups: 
     assert not wakeups.has_more()
 
 
-def test_news_that_a_send_swallowed_is_found_if_the_socket_is_touched(wakeups: Wakeups, ends: Ends) -> None:
+def test_touch_recovers_wakeup_consumed_by_send(wakeups: Wakeups, ends: Ends) -> None:
     writer, reader = ends.make(1)
     wakeups.run(10)
     assert not wakeups.has_more()
@@ -113,7 +113,7 @@ def test_a_busy_socket_delays_the_others_by_one_call_at_most(wakeups: Wakeups, e
     assert len(ends.drained) <= 30
 
 
-def test_a_removed_socket_is_not_looked_at_any_more(wakeups: Wakeups, ends: Ends) -> None:
+def test_removed_socket_is_not_polled(wakeups: Wakeups, ends: Ends) -> None:
     writer, reader = ends.make(1)
     writer.send(b"")
     wakeups.remove(reader)

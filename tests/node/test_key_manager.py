@@ -83,12 +83,12 @@ def order(held: Sequence[MeshKey], keys: Sequence[MeshKey]) -> UseKeys:
     return UseKeys(1, tuple(key.fingerprint for key in held), tuple(key.text() for key in keys))
 
 
-def test_a_second_key_is_tried_at_once(stage: Stage) -> None:
+def test_added_secondary_key_is_applied_immediately(stage: Stage) -> None:
     stage.keeper.handle(CLIENT, order([OLD], [OLD, NEW]))
     assert stage.told() == ["answer", (OLD, NEW)]
 
 
-def test_another_key_to_listen_with_is_used_after_the_answer_with_a_pause_on_both_sides(stage: Stage) -> None:
+def test_primary_key_switch_follows_answer_with_messages_held_before_and_after(stage: Stage) -> None:
     stage.keeper.handle(CLIENT, order([OLD], [NEW, OLD]))
     assert stage.told() == ["answer", "hold"]
     stage.pass_time()
@@ -97,7 +97,7 @@ def test_another_key_to_listen_with_is_used_after_the_answer_with_a_pause_on_bot
     assert stage.told() == ["release"]
 
 
-def test_what_is_told_during_the_pause_is_done_too(stage: Stage) -> None:
+def test_key_change_requested_during_switch_is_applied_afterwards(stage: Stage) -> None:
     stage.keeper.handle(CLIENT, order([OLD], [NEW, OLD]))
     stage.pass_time()
     stage.keeper.handle(CLIENT, order([NEW, OLD], [NEW]))
@@ -105,7 +105,7 @@ def test_what_is_told_during_the_pause_is_done_too(stage: Stage) -> None:
     assert stage.told() == ["answer", "hold", (NEW, OLD), "answer", "release", (NEW,)]
 
 
-def test_a_file_that_was_changed_by_hand_is_followed(stage: Stage, path: Path) -> None:
+def test_manually_edited_key_file_is_applied(stage: Stage, path: Path) -> None:
     stage.keeper.poll()
     assert stage.told() == []
     replace_keys(path, (NEW,))
@@ -115,7 +115,7 @@ def test_a_file_that_was_changed_by_hand_is_followed(stage: Stage, path: Path) -
     assert stage.told() == ["hold", (NEW,), "release"]
 
 
-def test_a_file_that_cannot_be_used_is_logged_and_changes_nothing(
+def test_invalid_key_file_is_logged_once_and_ignored(
     stage: Stage, path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     path.write_text("nonsense")
@@ -125,7 +125,7 @@ def test_a_file_that_cannot_be_used_is_logged_and_changes_nothing(
     assert caplog.text.count("did not change") == 1
 
 
-def test_without_a_descriptor_the_old_key_stays_until_there_is_one(stage: Stage) -> None:
+def test_key_switch_is_retried_after_descriptor_shortage(stage: Stage) -> None:
     stage.is_out_of_descriptors = True
     stage.keeper.handle(CLIENT, order([OLD], [NEW]))
     stage.pass_time()
@@ -144,7 +144,7 @@ def test_nothing_is_changed_once_the_node_has_ended(stage: Stage) -> None:
     assert stage.told() == ["answer", "hold"]
 
 
-def test_the_log_tells_of_the_change_without_secrets(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
+def test_key_change_is_logged_without_secrets(stage: Stage, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level("INFO"):
         stage.keeper.handle(CLIENT, order([OLD], [OLD, NEW]))
     assert f"{OLD.fingerprint} is in use, {NEW.fingerprint} tried too" in caplog.text

@@ -152,7 +152,7 @@ async def running(node: Stub) -> NodeLoop:
 
 
 @pytest.mark.parametrize("is_at_work", [False, True], ids=["stopped", "at work"])
-def test_a_loop_that_could_not_run_says_so_after_it_has_read_and_before_it_acts(is_at_work: bool) -> None:
+def test_blocked_loop_reports_lateness_after_reading_and_before_timers(is_at_work: bool) -> None:
     """What has arrived meanwhile may be the very answer whose absence it would complain of. Work of its own that takes
     long is no better than being stopped."""
     clock = Clock()
@@ -175,7 +175,7 @@ def test_a_loop_that_could_not_run_says_so_after_it_has_read_and_before_it_acts(
     assert node.late_s == pytest.approx(BLOCKED_S - DUE_S)
 
 
-def test_a_loop_that_runs_in_time_says_nothing() -> None:
+def test_punctual_loop_reports_no_lateness() -> None:
     clock = Clock()
     node = Stub(clock)
 
@@ -190,7 +190,7 @@ def test_a_loop_that_runs_in_time_says_nothing() -> None:
     assert node.notes.count("act") >= 9
 
 
-def test_a_turn_that_is_due_after_a_node_has_closed_does_nothing() -> None:
+def test_loop_tick_after_close_does_nothing() -> None:
     """Its sockets are gone by then."""
     clock = Clock()
     node = Stub(clock)

@@ -84,7 +84,7 @@ def test_a_mail_is_sent_with_tls_and_a_login(scheme: str, password: str, tls: ss
     assert received(scheme, password, tls) == ["login", "mail"]
 
 
-def test_a_wrong_password_is_told_but_not_shown(tls: ssl.SSLContext, caplog: pytest.LogCaptureFixture) -> None:
+def test_rejected_login_is_logged_without_password(tls: ssl.SSLContext, caplog: pytest.LogCaptureFixture) -> None:
     assert "mail" not in received("smtps", "hush, wrong", tls)
     (reported,) = [record.getMessage() for record in caplog.records if record.name == "meshflow.node"]
     assert "refuses the login of 'me@lab.example'" in reported
@@ -101,7 +101,7 @@ def test_no_password_goes_to_a_server_without_tls_or_with_an_unknown_certificate
     assert "certificate verify failed" in caplog.text
 
 
-def test_only_refused_recipients_are_tried_again_and_the_log_has_the_words(caplog: pytest.LogCaptureFixture) -> None:
+def test_only_refused_recipients_are_retried_and_server_reply_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     answers = {"me@lab.example": ["250 OK"], "grey@lab.example": ["250 OK", "450 later"]}
     mails: list[tuple[list[str], bytes]] = []
 

@@ -19,7 +19,7 @@ def monitoring(notices: Notices) -> Monitoring:
     return Monitoring(notices, "", lambda: ME, lambda: [ME, OTHER])
 
 
-def test_only_old_workflow_runs_without_another_living_owner_are_looked_at(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_old_workflow_runs_without_another_live_owner_are_monitored(monkeypatch: pytest.MonkeyPatch) -> None:
     orders: list[list[RunId]] = []
     monkeypatch.setattr(MonitorProcess, "submit", lambda _, runs: orders.append(runs))
     node = monitoring(Notices(("waiting",), command="true", longer_than_s=600.0))
@@ -31,12 +31,12 @@ def test_only_old_workflow_runs_without_another_living_owner_are_looked_at(monke
     assert orders == [[RUN, "own"]]
 
 
-def test_without_the_setting_or_without_recipients_nothing_is_looked_at() -> None:
+def test_runs_are_not_monitored_without_setting_or_recipients() -> None:
     assert not monitoring(Notices()).wants_runs
     assert not monitoring(Notices(("waiting",), longer_than_s=600.0)).wants_runs
 
 
-def test_another_protocol_is_told_in_the_log(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_unsupported_otlp_protocol_is_logged(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_ENDPOINT", "http://127.0.0.1:1")
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")
     monitoring(Notices())

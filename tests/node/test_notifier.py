@@ -48,7 +48,7 @@ def posted() -> Iterator[tuple[str, "Queue[bytes]"]]:
         server.shutdown()
 
 
-def test_a_webhook_gets_the_message_again_if_it_fails(posted: tuple[str, "Queue[bytes]"]) -> None:
+def test_failed_webhook_is_retried_with_same_message(posted: tuple[str, "Queue[bytes]"]) -> None:
     address, got = posted
     Notifier(Notices(webhook=address), pauses_s=[0.0]).notify_end(FAILED)
     first = json.loads(got.get(timeout=PATIENCE_S))
@@ -60,7 +60,7 @@ def test_a_webhook_gets_the_message_again_if_it_fails(posted: tuple[str, "Queue[
     assert json.loads(got.get(timeout=PATIENCE_S)) == first
 
 
-def test_a_command_gets_it_on_its_input(tmp_path: Path) -> None:
+def test_notify_command_gets_notice_on_stdin(tmp_path: Path) -> None:
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     Notifier(Notices(when=("ended",), command=f"cat > '{pipe}'")).notify_end(FAILED)
@@ -68,7 +68,7 @@ def test_a_command_gets_it_on_its_input(tmp_path: Path) -> None:
     assert (json.loads(line)["workflow"], line[-1]) == ("scan", "\n")
 
 
-def test_a_mail_has_a_subject_of_one_line_and_the_command_that_tells_more() -> None:
+def test_mail_has_one_line_subject_and_explain_command() -> None:
     got: Queue[str] = Queue()
 
     class Server(socketserver.StreamRequestHandler):
@@ -91,7 +91,7 @@ def test_a_mail_has_a_subject_of_one_line_and_the_command_that_tells_more() -> N
     assert f"meshflow explain {FAILED.run}" in mail
 
 
-def test_only_what_was_asked_for_is_told_and_a_failure_is_logged(tmp_path: Path) -> None:
+def test_only_configured_states_notify_and_command_failure_is_logged(tmp_path: Path) -> None:
     logged: Queue[str] = Queue()
 
     class Keep(logging.Handler):
@@ -112,7 +112,7 @@ def test_only_what_was_asked_for_is_told_and_a_failure_is_logged(tmp_path: Path)
     assert mark.exists()
 
 
-def test_a_way_that_hangs_holds_up_no_other(tmp_path: Path) -> None:
+def test_hanging_channel_does_not_block_other_channels(tmp_path: Path) -> None:
     pipe, called = tmp_path / "pipe", Queue[Notice]()
     os.mkfifo(pipe)
     notifier = Notifier(Notices(command=f"cat > '{pipe}'"), call=called.put)
@@ -122,7 +122,7 @@ def test_a_way_that_hangs_holds_up_no_other(tmp_path: Path) -> None:
     notifier.close(PATIENCE_S)
 
 
-def test_a_notice_that_fails_holds_up_no_later_one_and_gets_a_last_try_at_the_end() -> None:
+def test_failed_notice_does_not_block_later_ones_and_is_retried_on_close() -> None:
     tried: Queue[str] = Queue()
 
     def call(notice: Notice) -> None:
@@ -153,7 +153,7 @@ def test_waiting_notices_are_bounded_and_the_log_names_those_that_are_lost(caplo
     ]
 
 
-def test_a_webhook_that_has_moved_has_not_got_the_notice(
+def test_webhook_redirect_is_logged_as_failure(
     posted: tuple[str, "Queue[bytes]"], caplog: pytest.LogCaptureFixture
 ) -> None:
     notifier = Notifier(Notices(webhook=f"{posted[0]}moved"), pauses_s=[])
@@ -168,7 +168,7 @@ def test_a_webhook_may_have_a_user_and_a_password(posted: tuple[str, "Queue[byte
     assert got.get(timeout=PATIENCE_S) == b"Basic bWU6YUBi"
 
 
-def test_a_notice_that_first_fails_at_the_end_is_tried_once_more() -> None:
+def test_notice_that_first_fails_during_close_is_retried_once() -> None:
     tried: list[Notice] = []
 
     def call(notice: Notice) -> None:

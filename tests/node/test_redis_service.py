@@ -18,7 +18,7 @@ def keeper(of: Member) -> Member:
     )
 
 
-def test_another_host_has_the_copy_and_only_one() -> None:
+def test_replica_keeper_is_needed_on_exactly_one_other_host() -> None:
     first, second, third = node(1, "192.0.2.1", "a"), node(2, "192.0.2.1", "b"), node(3, "192.0.2.2", "c")
     members = [first, second, third]
     assert not any(is_needed(each, members, 1) for each in members), "nobody has keys"
@@ -29,7 +29,7 @@ def test_another_host_has_the_copy_and_only_one() -> None:
     assert is_needed(second, members, 2)
 
 
-def test_nodes_of_one_name_have_copies_of_each_others_keys() -> None:
+def test_nodes_with_same_name_still_replicate_keys() -> None:
     on_hosts = [node(number, f"192.0.2.{number}", "worker") for number in (1, 2, 3)]
     assert [is_needed(each, [*on_hosts, keeper(on_hosts[0])], 1) for each in on_hosts[1:]] == [True, False]
     on_one = [node(number, "127.0.0.1", "worker") for number in (1, 2)]

@@ -10,7 +10,7 @@ from meshflow.node.loop import notify_ready
 
 
 @pytest.mark.parametrize("is_abstract", [False, True])
-def test_who_asked_is_told_once_that_the_node_is_ready(
+def test_ready_is_sent_once_to_notify_socket(
     is_abstract: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     name = f"{'@' if is_abstract else ''}{tmp_path / 'notify'}"
@@ -25,6 +25,6 @@ def test_who_asked_is_told_once_that_the_node_is_ready(
     assert "NOTIFY_SOCKET" not in os.environ, "tasks do not find it"
 
 
-def test_a_manager_that_is_gone_does_no_harm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_notify_socket_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "gone"))
     notify_ready()

@@ -62,7 +62,7 @@ def test_a_notice_has_the_arguments_without_secrets_as_valid_json(serve: Serve) 
     assert got[0]["text"] == "scan failed (sample=S41 upper=inf db=db://me:***@host token=***): no db://me:***@host"
 
 
-def test_a_lasting_refusal_is_logged_at_once_with_its_words(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
+def test_permanent_http_error_is_logged_at_once_with_its_body(serve: Serve, caplog: pytest.LogCaptureFixture) -> None:
     notifier = Notifier(Notices(webhook=serve(lambda _: (404, f"no_service\nat {PATH}", ""))), pauses_s=[0.0])
     notifier.send(failed())
     notifier.close(PATIENCE_S)
@@ -77,7 +77,7 @@ def test_a_service_that_refuses_unknown_keys_gets_only_the_text(serve: Serve) ->
     post(serve(lambda sent: (200 if [*sent] == ["text"] else 400, "Cannot find field.", "")), PATIENCE_S, failed())
 
 
-def test_no_notice_is_posted_before_the_time_that_the_service_names(serve: Serve) -> None:
+def test_webhook_waits_for_retry_after(serve: Serve) -> None:
     got: list[tuple[str, float]] = []
 
     def answer(sent: dict[str, Any]) -> tuple[int, str, str]:
@@ -92,14 +92,14 @@ def test_no_notice_is_posted_before_the_time_that_the_service_names(serve: Serve
     assert got[1][1] - got[0][1] >= 0.3
 
 
-def test_the_time_may_be_a_date_and_is_limited(serve: Serve) -> None:
+def test_retry_after_may_be_a_date_and_is_capped(serve: Serve) -> None:
     with pytest.raises(Refusal) as refused:
         post(serve(lambda _: (503, "", formatdate(time.time() + 86400, usegmt=True))), PATIENCE_S, failed())
     assert refused.value.wait_s == 3600
 
 
 @pytest.mark.parametrize("host", ["hooks.slack.com", "chat.googleapis.com", "chat.example"])
-def test_texts_of_users_are_no_mentions_or_links(host: str) -> None:
+def test_user_text_is_escaped_against_mentions_and_links(host: str) -> None:
     text = str(
         formatter_for(f"https://{host}/a")(failed("<!channel> <users/all> <https://a.example|b> me@lab"))["text"]
     )
@@ -107,7 +107,7 @@ def test_texts_of_users_are_no_mentions_or_links(host: str) -> None:
     assert text.endswith(" me@lab")
 
 
-def test_services_with_forms_of_their_own() -> None:
+def test_discord_and_teams_get_their_own_payload_formats() -> None:
     notice = failed("@all [a](b) " + "*" * 5000)
     assert not any(each in str(formatter_for("https://chat.example")(notice)["text"]) for each in ("@all", "]("))
     discord: Any = formatter_for("https://discord.com/api/webhooks/1/a")(notice)
@@ -117,7 +117,7 @@ def test_services_with_forms_of_their_own() -> None:
 
 
 @pytest.mark.parametrize(("status", "is_lasting"), [(413, True), (429, False)])
-def test_teams_refuses_in_the_text_of_a_success(serve: Serve, status: int, is_lasting: bool) -> None:
+def test_teams_error_in_http_200_body_counts_as_failure(serve: Serve, status: int, is_lasting: bool) -> None:
     said = f"Webhook message delivery failed with error: Microsoft Teams endpoint returned HTTP error {status}"
     with pytest.raises(Refusal, match=said) as refused:
         post(serve(lambda _: (200, said, "")), PATIENCE_S, failed())
@@ -129,7 +129,7 @@ def test_a_notice_for_teams_fits_its_limit() -> None:
     assert len(json.dumps(formatter_for("https://lab.webhook.office.com/a")(notice))) < 28_000
 
 
-def test_the_address_may_have_any_letters(serve: Serve) -> None:
+def test_webhook_url_may_contain_non_ascii_characters(serve: Serve) -> None:
     got: list[dict[str, Any]] = []
     address = serve(lambda sent: (got.append(sent) or 200, "1", ""))  # type: ignore[func-returns-value]
     post(f"{address}/größe 1?to=温度", PATIENCE_S, failed())

@@ -54,7 +54,7 @@ def printed(path: Path) -> list[str]:
     return ["".join("".join(output.get("text", "")) for output in cell["outputs"]) for cell in cells]
 
 
-def test_25_a_failing_cell_gives_code_1_its_error_in_stderr_and_the_notebook_as_far_as_it_came(
+def test_25_failing_cell_gives_code_1_error_on_stderr_and_partial_notebook(
     run: Run, tmp_path: Path, store: FakeDocument
 ) -> None:
     write(tmp_path / "x.ipynb", "print('before')", "print('now'); 1 / 0", "print('after')")
@@ -77,7 +77,7 @@ def test_25_a_failing_cell_gives_code_1_its_error_in_stderr_and_the_notebook_as_
     assert "ZeroDivisionError" in kept["cells"][1]["outputs"][1]["traceback"][-1]
 
 
-def test_25_a_good_one_is_kept_under_the_default_name_with_values_in_and_out(
+def test_25_successful_notebook_gets_params_returns_results_and_is_saved(
     run: Run, tmp_path: Path, data: MultiTaskData, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (scratch := tmp_path / ("a" * 100)).mkdir()  # Too long for the path of a socket in it.
@@ -91,7 +91,7 @@ def test_25_a_good_one_is_kept_under_the_default_name_with_values_in_and_out(
     assert (tmp_path / "x.ipynb").read_bytes() == original
 
 
-def test_25_two_at_once_do_not_mix_their_folders(run: Run, tmp_path: Path) -> None:
+def test_25_concurrent_notebooks_use_separate_folders(run: Run, tmp_path: Path) -> None:
     source = "import os, time\nopen('mine', 'w').write(name)\ntime.sleep(0.5)\nprint(open('mine').read(), os.listdir())"
 
     def work(folder: Path) -> None:
@@ -111,7 +111,7 @@ def test_25_two_at_once_do_not_mix_their_folders(run: Run, tmp_path: Path) -> No
         assert printed(tmp_path / name / "x.out.ipynb")[1].startswith(f"{name} [")
 
 
-def test_31_two_runs_of_one_notebook_do_not_get_each_others_values(run: Run, tmp_path: Path) -> None:
+def test_31_concurrent_runs_of_one_notebook_keep_their_own_parameters(run: Run, tmp_path: Path) -> None:
     """They began from the same file, in which the second had put its own."""
     write(tmp_path / "x.ipynb", "print(a, flush=True)")
     task = NotebookTask("task", "x.ipynb", params=["a"], output="$a.ipynb", workspace=tmp_path)
@@ -130,7 +130,7 @@ def test_31_two_runs_of_one_notebook_do_not_get_each_others_values(run: Run, tmp
     assert [printed(tmp_path / f"{value}.ipynb")[1] for value in (1, 2)] == ["1\n", "2\n"]
 
 
-def test_an_abort_ends_the_kernel_and_keeps_what_was_done(run: Run, tmp_path: Path, owner: FakeRun) -> None:
+def test_abort_kills_kernel_and_keeps_finished_cells(run: Run, tmp_path: Path, owner: FakeRun) -> None:
     endless = "import os, time\nopen('new', 'w').write(str(os.getpid()))\nos.rename('new', 'alive')\ntime.sleep(600)"
     write(tmp_path / "x.ipynb", "print('done')", endless)
 
@@ -147,14 +147,14 @@ def test_an_abort_ends_the_kernel_and_keeps_what_was_done(run: Run, tmp_path: Pa
     assert printed(tmp_path / "x.out.ipynb")[0] == "done\n"
 
 
-def test_a_result_that_the_notebook_lacks_is_told(run: Run, tmp_path: Path) -> None:
+def test_missing_result_variable_fails_task(run: Run, tmp_path: Path) -> None:
     write(tmp_path / "x.ipynb", "a = 1")
     with pytest.raises(StepFailed, match="no variable 'b'"):
         run(NotebookTask("task", "x.ipynb", results=["a", "b"], workspace=tmp_path))
     assert len(printed(tmp_path / "x.out.ipynb")) == 1
 
 
-def test_one_with_an_image_runs_in_a_container(
+def test_notebook_with_image_runs_in_container(
     run: Run, tmp_path: Path, data: MultiTaskData, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The stand-in for a runtime sees no more than the workspace does."""
@@ -177,7 +177,7 @@ def test_one_with_an_image_runs_in_a_container(
             run(NotebookTask("task", "x.ipynb", image="another", runtime=runtime, **options))
 
 
-def test_an_image_needs_an_executor_of_its_kind_and_an_output_that_it_sees() -> None:
+def test_image_requires_nbdocker_executor_and_output_visible_in_container() -> None:
     assert ExecutorPool().get(NotebookTask("task", "x.ipynb", image="box")).kind == "nbdocker"
     with pytest.raises(UsageError, match="NotebookTask needs one of the kind 'notebook'"):
         NotebookTask("task", "x.ipynb", executor=Executor("lab", "nbdocker"))
@@ -185,7 +185,7 @@ def test_an_image_needs_an_executor_of_its_kind_and_an_output_that_it_sees() -> 
         NotebookTask("task", "x.ipynb", image="box", output="/elsewhere/x.ipynb")
 
 
-def test_a_kernel_that_dies_or_is_not_there_is_told(run: Run, tmp_path: Path) -> None:
+def test_dead_or_missing_kernel_fails_task(run: Run, tmp_path: Path) -> None:
     write(tmp_path / "x.ipynb", "a = 1", "import os; os._exit(1)")
     with pytest.raises(StepFailed, match="the kernel died in code cell 2"):
         run(NotebookTask("task", "x.ipynb", workspace=tmp_path))
@@ -193,9 +193,7 @@ def test_a_kernel_that_dies_or_is_not_there_is_told(run: Run, tmp_path: Path) ->
         run(NotebookTask("task", "x.ipynb", kernel="forth", workspace=tmp_path))
 
 
-def test_a_kernel_that_does_not_start_is_told_in_one_sentence(
-    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_kernel_startup_failure_is_reported_briefly(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """As if ipykernel were missing."""
     write(tmp_path / "x.ipynb", "a = 1")
     spec = tmp_path / "kernels" / "broken" / "kernel.json"
@@ -211,12 +209,12 @@ def test_a_kernel_that_does_not_start_is_told_in_one_sentence(
     assert len(told) == 2
 
 
-def test_a_notebook_that_is_not_there_is_told(run: Run, tmp_path: Path) -> None:
+def test_missing_notebook_file_raises(run: Run, tmp_path: Path) -> None:
     with pytest.raises(WorkflowError, match=r"the notebook of task 'task' cannot be read .*x.ipynb"):
         run(NotebookTask("task", "x.ipynb", workspace=tmp_path))
 
 
-def test_25_a_notebook_is_put_onto_the_volume_also_if_it_has_failed_or_is_no_output(run: Run, tmp_path: Path) -> None:
+def test_25_executed_notebook_is_saved_to_volume_even_if_failed_or_undeclared(run: Run, tmp_path: Path) -> None:
     volume = Volume("disk", str(tmp_path))
     write(tmp_path / "x.ipynb", "print(open('in.txt').read())", "1 / 0")
     (tmp_path / "in.txt").write_text("seen")
@@ -226,7 +224,7 @@ def test_25_a_notebook_is_put_onto_the_volume_also_if_it_has_failed_or_is_no_out
     assert printed(tmp_path / "x.out.ipynb") == ["seen\n", ""]
 
 
-def test_a_retry_runs_it_again_for_its_code_and_not_for_what_it_has_shown(tmp_path: Path) -> None:
+def test_fingerprint_depends_on_notebook_code_not_outputs(tmp_path: Path) -> None:
     task = NotebookTask("fit", "fit.ipynb", workspace=tmp_path)
     assert task.fingerprint_parts()["notebook"] is None
     write(tmp_path / "fit.ipynb", "x = 1")

@@ -19,7 +19,7 @@ def sources(notebook: dict[str, Any]) -> list[str]:
     return [each["source"] for each in notebook["cells"]]
 
 
-def test_it_goes_behind_the_defaults_and_replaces_that_of_an_earlier_run() -> None:
+def test_injected_cell_follows_defaults_and_replaces_earlier_injection() -> None:
     notebook = {"cells": [cell("import os"), cell("a = 1", "parameters"), cell("print(a)")]}
     once = with_parameters(notebook, {"a": 2})
     assert sources(once) == ["import os", "a = 1", "a = 2", "print(a)"]
@@ -27,12 +27,12 @@ def test_it_goes_behind_the_defaults_and_replaces_that_of_an_earlier_run() -> No
     assert sources(notebook) == ["import os", "a = 1", "print(a)"]
 
 
-def test_it_goes_to_the_front_without_defaults_and_is_not_made_without_values() -> None:
+def test_injected_cell_is_first_without_defaults_and_omitted_without_values() -> None:
     assert sources(with_parameters({"cells": [cell("print(a)")]}, {"a": 2})) == ["a = 2", "print(a)"]
     assert sources(with_parameters({"cells": [cell("print(a)")]}, {})) == ["print(a)"]
 
 
-def test_it_has_an_id_where_the_format_wants_one() -> None:
+def test_injected_cell_has_id_only_from_nbformat_4_5() -> None:
     """From 4.5 on cells must have one; before that they must not."""
     for minor, has_id in ((4, False), (5, True)):
         [made] = with_parameters({"nbformat_minor": minor, "cells": []}, {"a": 1})["cells"]
@@ -43,11 +43,11 @@ def test_it_has_an_id_where_the_format_wants_one() -> None:
     "value",
     [None, True, -3, 0.1, math.inf, "a'\n\"b", b"\0", [], [1, [2]], (), (1,), {1, 2}, set(), {"a": (1.5, None)}],
 )
-def test_a_literal_means_the_value(value: object) -> None:
+def test_literal_evaluates_to_original_value(value: object) -> None:
     assert eval(literal("a", value)) == value
 
 
-def test_dates_paths_and_what_numpy_has_can_be_written() -> None:
+def test_literal_supports_dates_paths_and_numpy_values() -> None:
     now, folder = datetime(2026, 1, 2, 3, 4, 5, 6, tzinfo=UTC), Path("/a b/c")
     values = [now, now.date(), now.time(), folder]
     assert eval(literal("a", values)) == values
@@ -56,7 +56,7 @@ def test_dates_paths_and_what_numpy_has_can_be_written() -> None:
     assert eval(literal("a", given)) == [0.5, 3, True, [[1.5, math.inf]]]
 
 
-def test_what_cannot_be_written_is_refused_by_name() -> None:
+def test_unsupported_parameter_value_or_name_is_rejected() -> None:
     with pytest.raises(WorkflowError, match="parameter 'a' is of the type object"):
         literal("a", [object()])
     with pytest.raises(WorkflowError, match="parameter 'a b' is no name"):

@@ -40,47 +40,45 @@ def made(tasks: Sequence[Named]) -> list[Any]:
     return [opened[digest].task(task.name) for digest, task in zip(digests, tasks, strict=True)]
 
 
-def test_tasks_that_differ_in_their_names_cost_little_more_than_those() -> None:
+def test_tasks_differing_only_in_name_pack_compactly() -> None:
     _, bundles = pack_tasks([PythonTask(f"task_{number}", SCRIPT["count"]) for number in range(1000)])
     assert sum(map(len, bundles.values())) < 1000 * 24
 
 
-def test_each_comes_back_with_its_own_name_class_and_options() -> None:
+def test_unpacked_tasks_keep_name_class_and_options() -> None:
     found = made([PythonTask(f"task_{number}", SCRIPT["count"], queue="gpu", retries=2) for number in range(3)])
     assert [each.name for each in found] == ["task_0", "task_1", "task_2"]
     assert [(type(each), each.queue, each.job_options.retries) for each in found] == [(PythonTask, "gpu", 2)] * 3
 
 
-def test_each_has_a_function_with_globals_of_its_own() -> None:
+def test_unpacked_tasks_have_separate_function_globals() -> None:
     found = made([PythonTask(name, SCRIPT["count"]) for name in "abc"])
     assert [each.run(None, None, None, None) for each in found for _ in range(2)] == [1, 2, 1, 2, 1, 2]
 
 
-def test_a_list_that_tasks_shared_is_no_longer_shared() -> None:
+def test_unpacked_tasks_do_not_share_mutable_attributes() -> None:
     items = [1]
     found = made([WithList(name, items) for name in "abc"])
     found[0].items.append(2)
     assert [each.items for each in found] == [[1, 2], [1], [1]]
 
 
-def test_what_differs_in_more_than_the_name_stays_different() -> None:
+def test_tasks_differing_in_other_attributes_stay_distinct() -> None:
     found = made([WithList("a", [1]), WithList("b", [2]), PythonTask("c", queue="x"), PythonTask("d", queue="y")])
     assert [vars(each).get("items", each.queue) for each in found] == [[1], [2], "x", "y"]
 
 
-def test_a_class_that_says_what_is_pickled_of_it_is_asked_for_each_task() -> None:
+def test_custom_reduce_is_called_for_each_task() -> None:
     assert [each.name for each in made([Reduced("a"), Reduced("b")])] == ["a!", "b!"]
 
 
-def test_tasks_that_are_alike_and_in_several_bundles_come_back() -> None:
+def test_similar_tasks_split_across_bundles_round_trip() -> None:
     tasks = [PythonTask(f"{number:01000}", SCRIPT["count"]) for number in range(200)]
     assert len(pack_tasks(tasks)[1]) > 1
     assert [each.name for each in made(tasks)] == [task.name for task in tasks]
 
 
-def test_a_task_process_has_what_the_script_has_set_in_the_environment(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_script_environment_is_applied_only_in_task_process(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("BEAM", "off")
     monkeypatch.chdir("/")
     environment = {"BEAM": "on", FOLDER: str(tmp_path)}

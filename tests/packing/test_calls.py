@@ -69,11 +69,11 @@ class Point:
     [None, True, 7, -1.5, 2j, "text", b"bytes", [1, [2]], {"a": (1, 2)}, {1, 2}, range(3), bytes(10_000), float, len],
     ids=repr,
 )
-def test_what_is_returned_arrives(value: object) -> None:
+def test_return_value_round_trips(value: object) -> None:
     assert made(lambda each: each, (value,)) == [(True, value)]
 
 
-def test_arguments_may_be_given_by_name_and_be_of_any_kind() -> None:
+def test_keyword_and_custom_class_arguments_are_passed() -> None:
     def total(first: Point, *, second: Point) -> int:
         return first.x + second.x
 
@@ -87,7 +87,7 @@ def test_each_call_of_a_batch_has_its_own_outcome() -> None:
     assert isinstance(results[1][1], ZeroDivisionError)
 
 
-def test_functions_and_classes_of_a_script_travel_with_it(tmp_path: Any) -> None:
+def test_script_functions_and_classes_are_sent_by_value(tmp_path: Any) -> None:
     """As `__main__` they cannot be imported by the process that makes the calls."""
     script = tmp_path / "script.py"
     script.write_text(
@@ -117,7 +117,7 @@ sys.stdout.buffer.write(b"--".join([dump_function(area)[1], *(dump_arguments((Sh
 @pytest.mark.parametrize(
     "value", [threading.Lock(), (each for each in "abc"), sys._getframe()], ids=["lock", "gen", "frame"]
 )
-def test_a_result_that_cannot_be_pickled_is_an_error_that_says_so(value: object) -> None:
+def test_unpicklable_result_gives_pickle_failed(value: object) -> None:
     holder = [value]
     callee = Callee(dump_function(len)[1])
     callee._function = lambda: holder[0]
@@ -147,7 +147,7 @@ class Exiting:
 
 
 @pytest.mark.parametrize(("factory", "kind"), [(Unwanted, ZeroDivisionError), (Exiting, SystemExit)])
-def test_a_result_or_an_argument_that_cannot_be_made_again_is_the_error_of_its_call(
+def test_result_or_argument_that_fails_to_unpickle_fails_its_call(
     factory: Callable[[], object], kind: type[BaseException]
 ) -> None:
     callee = Callee(dump_function(lambda: None)[1])
@@ -158,13 +158,13 @@ def test_a_result_or_an_argument_that_cannot_be_made_again_is_the_error_of_its_c
 
 
 @pytest.mark.parametrize("factory", [Unwanted, Exiting])
-def test_a_function_that_cannot_be_made_again_fails_each_call(factory: Callable[[], object]) -> None:
+def test_function_that_fails_to_unpickle_fails_every_call(factory: Callable[[], object]) -> None:
     callee = Callee(pickle.dumps(factory()))
     results = list(load_results(callee.run([b"", b""])))
     assert [is_result for is_result, _ in results] == [False, False]
 
 
-def test_the_same_function_has_the_same_name_and_others_have_others() -> None:
+def test_function_id_is_equal_only_for_equal_functions() -> None:
     def adds(number: int) -> Callable[[int], int]:
         return lambda each: each + number
 
@@ -232,7 +232,7 @@ def raises(error: BaseException) -> Callable[[], Any]:
     return lambda: next(load_results(callee.run([dump_arguments(())])))[1]
 
 
-def test_an_error_arrives_with_its_type_its_attributes_and_the_traceback_there() -> None:
+def test_error_keeps_type_attributes_and_remote_traceback() -> None:
     error = raises(Detailed("too bad", 7))()
     assert isinstance(error, Detailed)
     assert (error.args, error.code) == (("too bad", 7), 7)
@@ -243,7 +243,7 @@ def test_an_error_arrives_with_its_type_its_attributes_and_the_traceback_there()
     assert "packing/calls.py" not in text.partition("in work")[0]
 
 
-def test_a_traceback_has_the_lines_of_code_that_only_this_program_knows(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_remote_traceback_gets_source_lines_known_only_to_client(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(linecache.cache, "cell 1", (1, None, ["def f():\n", "    return g()\n"], "cell 1"))
     there = (
         '  File "cell 1", line 2, in f\n'  # The code of a notebook is in its kernel only,
@@ -271,7 +271,7 @@ def test_the_causes_of_an_error_are_in_the_traceback() -> None:
     ("error", "text"),
     [(Forgetful("this", "that"), "Forgetful: this and that"), (Holding(), "Holding: holds a lock")],
 )
-def test_an_error_that_cannot_be_brought_here_says_what_it_was(error: Exception, text: str) -> None:
+def test_untransferable_error_becomes_remote_error_with_its_text(error: Exception, text: str) -> None:
     arrived = raises(error)()
     assert isinstance(arrived, RemoteError)
     assert str(arrived) == text
@@ -279,19 +279,19 @@ def test_an_error_that_cannot_be_brought_here_says_what_it_was(error: Exception,
 
 
 @pytest.mark.parametrize("error", [Speechless(), Quitter(), Unnoted()], ids=lambda error: type(error).__name__)
-def test_an_error_that_cannot_say_what_it_is_arrives_all_the_same(error: Exception) -> None:
+def test_error_with_broken_str_keeps_its_type(error: Exception) -> None:
     arrived = raises(error)()
     assert type(arrived) is type(error)
     assert type(error).__name__ in str(arrived.__cause__)
 
 
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit(), Base("mine")], ids=repr)
-def test_what_ends_programs_ends_no_process_and_is_the_error_of_its_call(error: BaseException) -> None:
+def test_exit_exceptions_fail_call_without_ending_process(error: BaseException) -> None:
     arrived = raises(error)()
     assert (type(arrived), arrived.args) == (type(error), error.args)
 
 
-def test_a_signal_to_end_the_process_is_no_error_of_a_call() -> None:
+def test_terminated_propagates_instead_of_failing_call() -> None:
     with pytest.raises(Terminated):
         raises(Terminated())()
     with pytest.raises(Terminated):
@@ -307,13 +307,13 @@ def _terminate() -> None:
     raise Terminated
 
 
-def test_an_error_that_lets_nothing_be_set_arrives() -> None:
+def test_error_with_frozen_attributes_round_trips() -> None:
     arrived = raises(Frozen(7))()
     assert isinstance(arrived, Frozen)
     assert isinstance(arrived.__cause__, RemoteTraceback)
 
 
-def test_text_that_is_no_unicode_can_be_told() -> None:
+def test_error_text_with_surrogates_is_escaped() -> None:
     """As the name of a file that is not in UTF-8."""
     arrived = raises(Forgetful(os.fsdecode(b"caf\xe9"), "more"))()
     assert str(arrived) == "Forgetful: caf\\udce9 and more"
@@ -322,7 +322,7 @@ def test_text_that_is_no_unicode_can_be_told() -> None:
 @pytest.mark.parametrize(
     "data", [b"", b"no pickle", pickle.dumps("no error"), pickle.dumps(Unwanted()), pickle.dumps(Exiting())]
 )
-def test_an_error_that_cannot_be_made_again_here_is_told_in_words(data: bytes) -> None:
+def test_error_that_fails_to_unpickle_becomes_remote_error(data: bytes) -> None:
     ((is_result, error),) = load_results([[data, "Odd: thing", "trace"]])
     assert not is_result
     assert isinstance(error, RemoteError)
@@ -332,18 +332,18 @@ def test_an_error_that_cannot_be_made_again_here_is_told_in_words(data: bytes) -
 # --- sizes ---
 
 
-def test_a_large_result_arrives() -> None:
+def test_large_result_round_trips() -> None:
     ((_, value),) = made(bytes, (20 * MAX_RESULT_BYTES,))
     assert len(value) == 20 * MAX_RESULT_BYTES
 
 
-def test_a_batch_whose_results_grow_large_leaves_the_rest_to_another() -> None:
+def test_batch_stops_early_when_results_exceed_size_limit() -> None:
     each = MAX_RESULT_BYTES // 4 + 1
     assert [len(value) for _, value in made(bytes, *[(each,)] * 9)] == [each] * 4
     assert len(made(bytes, *[(2 * MAX_RESULT_BYTES,)] * 9)) == 1
 
 
-def test_a_batch_whose_errors_grow_large_does_so_too() -> None:
+def test_batch_stops_early_when_errors_exceed_size_limit() -> None:
     def fail(size: int) -> None:
         raise ValueError("x" * size)
 
@@ -366,12 +366,12 @@ def test_a_process_that_a_call_forked_makes_no_further_calls(
 
 
 @pytest.mark.parametrize("damaged", [5, None, "text", {}, [b""], [b"", "text"]])
-def test_what_is_no_result_is_not_taken_for_one(damaged: object) -> None:
+def test_corrupt_result_raises_on_load(damaged: object) -> None:
     with pytest.raises((TypeError, ValueError)):
         list(load_results([damaged]))
 
 
-def test_a_batch_of_calls_that_turn_out_long_ends_before_its_time(clock: list[float]) -> None:
+def test_batch_stops_early_when_calls_exceed_time_limit(clock: list[float]) -> None:
     callee = Callee(dump_function(len)[1])
     callee._function = lambda seconds: clock.append(clock.pop() + seconds)
     assert len(callee.run([dump_arguments((MAX_S,))] * 5)) == 1
@@ -379,7 +379,7 @@ def test_a_batch_of_calls_that_turn_out_long_ends_before_its_time(clock: list[fl
     assert len(callee.run([dump_arguments((0.0,))] * 5)) == 5
 
 
-def test_it_is_shown_which_call_of_which_packet_has_begun() -> None:
+def test_progress_cell_records_current_packet_and_call() -> None:
     cells = [0, 0]
     shown = []
     callee = Callee(dump_function(abs)[1])
@@ -388,7 +388,7 @@ def test_it_is_shown_which_call_of_which_packet_has_begun() -> None:
     assert shown == [(7, 1), (7, 2)]
 
 
-def test_results_are_shown_while_later_calls_of_the_packet_run() -> None:
+def test_results_are_published_while_later_calls_of_packet_run() -> None:
     progress = Progress(buffer_bytes=4 * LARGE_BYTES)
     callee = Callee(dump_function(abs)[1])
     seen: list[list[object]] = []
@@ -410,13 +410,13 @@ def test_results_are_shown_while_later_calls_of_the_packet_run() -> None:
     progress.sent()
 
 
-def test_a_process_that_shows_no_results_has_none() -> None:
+def test_fresh_progress_has_no_published_results() -> None:
     progress = Progress()
     assert buffered_results(progress, 3) == []
     progress.sent()
 
 
-def test_of_a_packet_that_is_halted_only_what_has_begun_is_made() -> None:
+def test_halted_packet_starts_no_further_calls() -> None:
     cells = [0, 7]
     callee = Callee(dump_function(abs)[1])
     assert len(callee.run([dump_arguments((1,))] * 3, 7, cells)) == 1, "the first, so that it makes headway"

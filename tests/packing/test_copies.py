@@ -40,7 +40,7 @@ def made(objects: list[object]) -> list[Any]:
     return make()
 
 
-def test_a_copy_does_the_same_and_says_the_same_of_itself() -> None:
+def test_function_copy_has_same_behavior_and_metadata() -> None:
     (original,) = unpickled(PLAIN, "area")
     (copy,) = made([original])
     assert isinstance(original, FunctionType)
@@ -51,7 +51,7 @@ def test_a_copy_does_the_same_and_says_the_same_of_itself() -> None:
     assert copy(1.0) == (math.pi * 9, "m")
 
 
-def test_what_one_copy_does_to_a_global_is_not_seen_by_the_next() -> None:
+def test_function_copies_do_not_share_globals() -> None:
     make: Callable[[], list[Any]] | None = code_factory(unpickled(PLAIN, "area", "twice"))
     assert make is not None
     for _ in range(2):
@@ -61,7 +61,7 @@ def test_what_one_copy_does_to_a_global_is_not_seen_by_the_next() -> None:
         assert twice(1) == 3, "functions that shared their globals do so still"
 
 
-def test_what_is_imported_by_name_stays_what_it_is() -> None:
+def test_objects_imported_by_name_are_not_copied() -> None:
     shared = [PythonTask, json.dumps, math.sin, json, "text", 7, None]
     assert [each is before for each, before in zip(made(shared), shared, strict=True)] == [True] * len(shared)
 
@@ -80,5 +80,5 @@ def test_what_is_imported_by_name_stays_what_it_is() -> None:
         "f = []",
     ],
 )
-def test_what_would_be_shared_between_tasks_is_left_to_unpickling(source: str) -> None:
+def test_functions_that_would_share_state_fall_back_to_unpickling(source: str) -> None:
     assert code_factory(unpickled(source, "f")) is None

@@ -75,7 +75,7 @@ def task_folder(submission: Submission) -> str:
         ("", {"value": "raw"}),
     ],
 )
-def test_tasks_start_where_a_relative_path_was_typed(
+def test_relative_path_argument_runs_tasks_in_submit_directory(
     write_script: WriteScript, typed: Path, parameters: str, arguments: dict[str, Any]
 ) -> None:
     workflow = loaded(write_script, parameters)
@@ -97,14 +97,14 @@ def test_other_arguments_leave_tasks_in_the_folder_of_their_node(
     assert task_folder(pack(loaded(write_script, parameters), {"value": value})) == ""
 
 
-def test_a_path_stays_relative_because_it_may_be_a_name_below_another_folder_or_on_a_volume(
+def test_relative_path_argument_is_not_made_absolute(
     write_script: WriteScript, typed: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert pack(loaded(write_script, "value: Path"), {"value": "raw"}).arguments == {"value": "raw"}
     assert "PosixPath('raw')" in capsys.readouterr().out
 
 
-def test_if_the_script_changes_its_folder_paths_that_exist_where_they_were_typed_become_absolute(
+def test_existing_relative_paths_become_absolute_if_script_changes_directory(
     write_script: WriteScript, typed: Path, capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
     workflow = loaded(write_script, "value: list[Scan]", "os.chdir(Path(__file__).parent)")
@@ -114,7 +114,7 @@ def test_if_the_script_changes_its_folder_paths_that_exist_where_they_were_typed
     assert [record.getMessage().split()[3] for record in caplog.records] == ["'new'"]
 
 
-def test_a_retry_elsewhere_keeps_the_meaning_of_old_paths_and_of_new_ones(
+def test_retry_from_other_directory_resolves_old_and_new_relative_paths(
     write_script: WriteScript, typed: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     workflow = loaded(write_script, "value: Path, out: Path")

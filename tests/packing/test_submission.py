@@ -43,7 +43,7 @@ def load(write_script: WriteScript, tmp_path: Path) -> Load:
 
 
 @pytest.mark.slow
-def test_a_program_brings_what_it_has_set_in_its_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_set_by_program_is_packed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("BEAM", "on")  # As `load_dotenv()` does.
 
     @meshflow.workflow
@@ -75,14 +75,14 @@ def test_a_submission_describes_workflow_and_dags(load: Load) -> None:
     assert submission.arguments == {}
 
 
-def test_queue_and_keeping_of_data_travel_with_the_workflow(load: Load) -> None:
+def test_queue_and_clear_data_store_are_packed(load: Load) -> None:
     workflow = load("")
     submission = pack(Workflow(queue="q", clear_data_store=False))
     assert (submission.spec.queue, submission.spec.clear_data_store) == ("q", False)
     assert (pack(workflow).spec.dags, pack(workflow).dags) == ((), {})
 
 
-def test_who_keeps_the_data_of_a_run_keeps_the_results_of_all_its_tasks(load: Load) -> None:
+def test_keep_data_persists_results_of_all_tasks(load: Load) -> None:
     workflow = load("d = Dag('d')\nd.define({BaseTask('a'): BaseTask('b', persist=True)})")
     assert [task.persist for task in pack(workflow).dags["d"].spec.tasks] == [False, True]
     workflow._clear_data_store = False
@@ -98,7 +98,7 @@ def test_arguments_are_converted_completed_and_encoded(load: Load) -> None:
     assert pack(workflow, {"n": "6"}).arguments == {"n": 6, "x": 1.0, "none": ""}
 
 
-def test_an_argument_with_dots_is_where_the_data_store_looks_for_it(load: Load) -> None:
+def test_dotted_argument_name_becomes_nested_document_key(load: Load) -> None:
     workflow = load("p = Parameters([Option('sample.name', default='gold')])\nd = Dag('d', schema={})")
     assert pack(workflow).arguments == {"sample": {"name": "gold"}}
     assert pack(workflow, {"sample.name": "silver", "beam.energy": 12}).arguments == {
@@ -107,7 +107,7 @@ def test_an_argument_with_dots_is_where_the_data_store_looks_for_it(load: Load) 
     }
 
 
-def test_a_script_with_functions_alone_takes_no_arguments_but_theirs(load: Load) -> None:
+def test_script_with_only_workflow_functions_rejects_undeclared_arguments(load: Load) -> None:
     function = "from datetime import date\nfrom meshflow import workflow\n@workflow\ndef scan(day: date): pass\n"
     assert pack(load(function, day="2026-03-01")).arguments == {"day": "2026-03-01"}
     with pytest.raises(WorkflowArgumentError, match="'flow' has no parameter 'days'; did you mean 'day'"):
@@ -128,24 +128,24 @@ def test_arguments_that_are_missing_or_wrong_are_refused(load: Load) -> None:
         pack(workflow, {"n": 1, "lock": threading.Lock()})
 
 
-def test_a_cycle_that_define_did_not_look_for_is_found(load: Load) -> None:
+def test_pack_rejects_cycle_that_skipped_validation(load: Load) -> None:
     workflow = load("a = BaseTask('a')\nd = Dag('d')\nd.define({a: a}, validate=False)")
     with pytest.raises(WorkflowDefinitionError, match=r"dag 'd' of workflow 'flow' cannot be run: .*: a -> a"):
         pack(workflow)
 
 
-def test_two_tasks_of_one_name_that_define_did_not_look_for_are_found(load: Load) -> None:
+def test_pack_rejects_duplicate_task_names_that_skipped_validation(load: Load) -> None:
     workflow = load("d = Dag('d', schema={BaseTask('a'): BaseTask('a')})")
     with pytest.raises(WorkflowDefinitionError, match="two tasks are named 'a'"):
         pack(workflow)
 
 
-def test_a_dag_without_schema_is_found(load: Load) -> None:
+def test_pack_rejects_dag_without_schema(load: Load) -> None:
     with pytest.raises(DirectedAcyclicGraphUndefined, match="dag 'd' has no schema"):
         pack(load("d = Dag('d')"))
 
 
-def test_a_task_that_cannot_be_pickled_is_named(load: Load) -> None:
+def test_unpicklable_task_error_names_task(load: Load) -> None:
     workflow = load(
         "import threading\nlock = threading.Lock()\ndef init(*_):\n    lock.acquire()\n"
         "d = Dag('d')\nd.define({BaseTask('good'): BaseTask('bad', callback_init=init)})"
@@ -158,7 +158,7 @@ def test_a_task_that_cannot_be_pickled_is_named(load: Load) -> None:
         pack(workflow, max_bytes=10)
 
 
-def test_a_task_that_no_message_could_carry_is_refused_before_anything_starts(load: Load) -> None:
+def test_task_over_message_size_limit_is_rejected(load: Load) -> None:
     workflow = load(
         "table = bytes(40_000_000)\ndef init(*_):\n    len(table)\n"
         "d = Dag('d')\nd.define({BaseTask('large', callback_init=init): None})"
@@ -182,7 +182,7 @@ def test_ten_thousand_tasks_are_packed_in_well_under_a_second(load: Load) -> Non
     assert len(submission.dags["d"].spec.tasks) == 10_002
 
 
-def test_only_tasks_that_have_changed_are_described_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_changed_tasks_are_fingerprinted_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "optics.py").write_text("gain = 1")
     (script := tmp_path / "scan.py").write_text(
         "import optics\nfrom meshflow import task, workflow\n@task\ndef one(n): return n\n"

@@ -24,7 +24,7 @@ def scan(size: int = 1):
 """
 
 
-def test_a_script_is_found_again_with_what_was_given(tmp_path: Path) -> None:
+def test_submission_records_script_path_and_given_arguments(tmp_path: Path) -> None:
     (tmp_path / "beam").mkdir()
     (path := tmp_path / "beam" / "scan.py").write_text(SCRIPT)
     for name, module in ((str(path), "scan"), ("beam.scan", "beam.scan")):
@@ -40,7 +40,7 @@ def came_from(made: Submission) -> Submitted | None:
     return submitted and submitted._replace(installed=())
 
 
-def test_a_function_is_found_again_in_the_file_of_its_program(tmp_path: Path) -> None:
+def test_submission_of_function_records_its_file_and_name(tmp_path: Path) -> None:
     (path := tmp_path / "program.py").write_text(SCRIPT)
     spec = importlib.util.spec_from_file_location("program", path)
     assert spec is not None
@@ -55,7 +55,7 @@ def test_a_function_is_found_again_in_the_file_of_its_program(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_a_function_of_a_prompt_came_from_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_submission_of_interactive_function_records_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     @task
     def one() -> None: ...
 

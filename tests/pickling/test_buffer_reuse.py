@@ -39,7 +39,7 @@ def arguments(data: Any) -> Any:
     ids=["array", "arrays", "bytes", "text", "objects"],
 )
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_what_is_given_to_several_calls_lies_in_one_file(value: object, is_kept: bool) -> None:
+def test_argument_shared_by_calls_uses_one_memory_file(value: object, is_kept: bool) -> None:
     given = KeptValue(value) if is_kept else value
     others = [numpy.full(LARGE_BYTES // 8, number) for number in range(3)]
     calls = [dump_arguments((given, number)) for number in range(3)]
@@ -52,7 +52,7 @@ def test_what_is_given_to_several_calls_lies_in_one_file(value: object, is_kept:
             assert numpy.array_equal(second, last)
 
 
-def test_what_was_changed_in_between_is_sent_anew() -> None:
+def test_argument_mutated_between_calls_is_sent_again() -> None:
     value = numpy.zeros(LARGE)
     calls = []
     for number in range(3):
@@ -61,7 +61,7 @@ def test_what_was_changed_in_between_is_sent_anew() -> None:
     assert [arguments(call)[0][LARGE // 3] for call in calls] == [0, 1, 2]
 
 
-def test_who_changes_what_it_was_given_changes_its_own_copy() -> None:
+def test_call_mutating_shared_argument_changes_only_its_copy() -> None:
     value = numpy.zeros(LARGE)
     calls = [dump_arguments((value,)) for _ in range(2)]
     _, code = dump_function(lambda array: array.__iadd__(1)[0])
@@ -70,7 +70,7 @@ def test_who_changes_what_it_was_given_changes_its_own_copy() -> None:
     assert value[0] == 0
 
 
-def test_two_values_that_go_together_again_and_again_share_a_file() -> None:
+def test_repeated_pair_of_arguments_shares_one_file() -> None:
     one, two = numpy.zeros(LARGE), numpy.ones(LARGE)
     first = dump_arguments((one,))
     calls = [dump_arguments((one, two)) for _ in range(9)]
@@ -80,7 +80,7 @@ def test_two_values_that_go_together_again_and_again_share_a_file() -> None:
     assert (arguments(first)[0] == 0).all()
 
 
-def test_nothing_stays_when_the_calls_have_ended() -> None:
+def test_memory_files_are_released_with_their_calls() -> None:
     value = numpy.zeros(LARGE)
     buffers.files.clear()
     gc.collect()
@@ -92,6 +92,6 @@ def test_nothing_stays_when_the_calls_have_ended() -> None:
     assert MemoryFile.open_count == before
 
 
-def test_small_values_are_kept_too() -> None:
+def test_small_kept_values_round_trip() -> None:
     assert arguments(dump_arguments((KeptValue([1, 2]), KeptValue(None)))) == ([1, 2], None)
     assert "list" in repr(KeptValue([1, 2]))

@@ -36,14 +36,14 @@ def _no_files() -> None:
     ],
     ids=lambda value: f"{type(value).__name__}-{len(value) if hasattr(value, '__len__') else value}",
 )
-def test_what_goes_in_comes_out(value: object) -> None:
+def test_values_round_trip(value: object) -> None:
     data = dump(value)
     assert load(data) == value
     assert load(flat(data)) == value
 
 
 @given(st.lists(st.integers(0, 3 * LARGE_BYTES // 8), min_size=1, max_size=4))
-def test_arrays_of_all_sizes_come_out_aligned(sizes: list[int]) -> None:
+def test_arrays_of_all_sizes_round_trip_aligned(sizes: list[int]) -> None:
     value = [numpy.arange(size, dtype="f8") for size in sizes]
     data = dump(value)
     mapped, copied = load(data), load(flat(data))
@@ -52,19 +52,19 @@ def test_arrays_of_all_sizes_come_out_aligned(sizes: list[int]) -> None:
     assert all(each.ctypes.data % 64 == 0 for each in mapped if each.nbytes >= LARGE_BYTES)
 
 
-def test_only_what_is_large_becomes_a_file() -> None:
+def test_only_large_values_use_memory_file() -> None:
     assert isinstance(dump(numpy.zeros(10)), bytes)
     assert isinstance(dump(numpy.zeros(LARGE)), MemoryFile)
     assert isinstance(dump("x" * (LARGE_BYTES // 2)), bytes)
     assert isinstance(dump("x" * LARGE_BYTES), MemoryFile)
 
 
-def test_an_array_that_is_in_no_one_piece_is_copied() -> None:
+def test_non_contiguous_array_round_trips() -> None:
     value = numpy.arange(2 * LARGE, dtype="f8")[::2]
     assert (load(dump(value)) == value).all()
 
 
-def test_who_changes_what_it_was_given_changes_its_own_copy() -> None:
+def test_mutating_loaded_value_does_not_change_file() -> None:
     """A call that is made again, because its process died, gets what the first one got."""
     data = dump(numpy.zeros(LARGE))
     first = load(data)
@@ -72,7 +72,7 @@ def test_who_changes_what_it_was_given_changes_its_own_copy() -> None:
     assert (load(data) == 0).all()
 
 
-def test_what_was_given_away_is_changed_in_its_file() -> None:
+def test_mutating_owned_result_writes_through_to_file() -> None:
     data = dump_result(numpy.zeros(LARGE), None)
     mine = load(data, is_own=True)
     mine += 1
@@ -85,14 +85,14 @@ def flat(data: bytes | MemoryFile | BorrowedValue) -> bytes:
 
 
 @pytest.mark.parametrize("value", [numpy.arange(LARGE), b"b" * LARGE, [numpy.ones(LARGE), b"c" * LARGE, 7]], ids=type)
-def test_what_comes_back_as_it_came_is_not_copied(value: object) -> None:
+def test_argument_returned_unchanged_is_not_copied(value: object) -> None:
     came = dump(value)
     back = dump_result(load(came), came)
     assert isinstance(back, BorrowedValue)
     assert pickle.dumps(load(back, is_own=True)) == pickle.dumps(value)
 
 
-def test_who_changes_what_came_back_changes_its_own_copy() -> None:
+def test_mutating_returned_argument_does_not_change_original() -> None:
     came = dump(numpy.zeros(LARGE))
     mine = load(dump_result(load(came), came), is_own=True)
     mine += 1
@@ -116,7 +116,7 @@ def changed(came: Any) -> Any:
         lambda came: came[::2],
     ],
 )
-def test_all_else_is_copied(make: Any) -> None:
+def test_other_results_derived_from_argument_are_copied(make: Any) -> None:
     came = dump(numpy.arange(LARGE))
     value = make(load(came))
     back = dump_result(value, came)
@@ -128,7 +128,7 @@ def test_all_else_is_copied(make: Any) -> None:
         assert loaded[1][0] != 9
 
 
-def test_a_part_that_is_most_of_what_came_goes_back_in_its_file() -> None:
+def test_large_slice_of_argument_is_returned_in_same_file() -> None:
     came = dump(numpy.arange(LARGE))
     back = dump_result(load(came)[100:], came)
     assert isinstance(back, BorrowedValue)
@@ -136,7 +136,7 @@ def test_a_part_that_is_most_of_what_came_goes_back_in_its_file() -> None:
     assert (load(flat(back)) == numpy.arange(100, LARGE)).all()
 
 
-def test_bytes_of_all_kinds_are_left_out_of_the_pickle_or_not() -> None:
+def test_bytes_of_any_size_and_content_round_trip() -> None:
     """Some look like what a pickler writes."""
     frame = pickle.dumps(list(range(100_000)))
     values = [b"", b"x" * (LARGE_BYTES - 1), b"y" * LARGE_BYTES, frame, frame[2:], b"B" + bytes(LARGE), ["z" * LARGE]]
@@ -144,11 +144,11 @@ def test_bytes_of_all_kinds_are_left_out_of_the_pickle_or_not() -> None:
     assert load(dump({"a": values, "b": numpy.zeros(0)}))["a"] == values
 
 
-def test_a_pickle_may_be_in_a_file_too() -> None:
+def test_plain_pickle_loads_from_memory_file() -> None:
     assert load(write_memory_file([pickle.dumps([1, 2])])) == [1, 2]
 
 
-def test_a_parcel_outlives_its_sender_in_what_was_mapped() -> None:
+def test_mapped_value_stays_valid_after_file_is_closed() -> None:
     data: Any = dump(numpy.arange(LARGE))
     value = load(data)
     data.close()
@@ -157,7 +157,7 @@ def test_a_parcel_outlives_its_sender_in_what_was_mapped() -> None:
     assert value[-1] == LARGE - 1
 
 
-def test_files_are_closed_with_their_parcels() -> None:
+def test_memory_files_are_closed_when_dropped() -> None:
     gc.collect()
     before = mapped()  # An earlier test may have left some to the garbage collector.
     held = [dump(bytearray(LARGE)) for _ in range(5)]
@@ -168,7 +168,7 @@ def test_files_are_closed_with_their_parcels() -> None:
     assert mapped() <= before
 
 
-def test_beyond_a_number_of_files_values_are_copied(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_are_copied_beyond_open_file_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(buffers, "_MAX_OPEN", 0)
     value = numpy.arange(LARGE)
     data = dump(value)
@@ -179,7 +179,7 @@ def test_beyond_a_number_of_files_values_are_copied(monkeypatch: pytest.MonkeyPa
     assert (load(data) == value).all()
 
 
-def test_what_cannot_be_pickled_is_said() -> None:
+def test_unpicklable_value_raises_pickle_failed() -> None:
     with pytest.raises(PickleFailed, match="generator"):
         dump(each for each in range(3))
 
@@ -194,7 +194,7 @@ def mapped() -> set[int]:
     return found
 
 
-def test_what_is_mapped_takes_a_bounded_number_of_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mapped_values_use_bounded_number_of_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
     buffers.files.clear()  # of other tests
     gc.collect()
     monkeypatch.setattr(buffers, "_MAX_OPEN", 3)
@@ -213,7 +213,7 @@ def test_what_is_mapped_takes_a_bounded_number_of_descriptors(monkeypatch: pytes
     assert mapped() <= before
 
 
-def test_where_nothing_can_be_mapped_values_are_copied(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_are_copied_if_mmap_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     class Refused(mmap.mmap):
         def __new__(cls, *_: object, **__: object) -> "Refused":
             raise OSError(24, "Too many open files")

@@ -31,12 +31,12 @@ def inode(fileno: int) -> int:
 
 
 @pytest.mark.parametrize("size", [10, SIZE])
-def test_pieces_lie_one_behind_the_other(files: FilePool, size: int) -> None:
+def test_fill_concatenates_pieces(files: FilePool, size: int) -> None:
     memory_file = files.fill([b"abc", memoryview(bytes(size)), b"de"])
     assert memory_file.flatten() == b"abc" + bytes(size) + b"de"
 
 
-def test_a_file_that_nobody_has_is_filled_again(files: FilePool) -> None:
+def test_unreferenced_file_is_reused(files: FilePool) -> None:
     first = fill(files, b"a")
     number = inode(first)
     os.close(first)
@@ -46,7 +46,7 @@ def test_a_file_that_nobody_has_is_filled_again(files: FilePool) -> None:
     os.close(again)
 
 
-def test_pieces_lie_one_behind_the_other_in_a_file_that_is_filled_again(files: FilePool) -> None:
+def test_fill_concatenates_pieces_in_reused_file(files: FilePool) -> None:
     for size in (SIZE, SIZE - 5, SIZE - 7):
         memory_file = files.fill([b"abc", memoryview(bytes(size)), b"", b"de"])
         assert memory_file.flatten() == b"abc" + bytes(size) + b"de"
@@ -55,7 +55,7 @@ def test_pieces_lie_one_behind_the_other_in_a_file_that_is_filled_again(files: F
 
 
 @pytest.mark.parametrize("is_given_away", [False, True])
-def test_a_file_that_is_open_or_mapped_stays_as_it_is(files: FilePool, is_given_away: bool) -> None:
+def test_open_or_mapped_file_is_not_reused(files: FilePool, is_given_away: bool) -> None:
     fileno = fill(files, b"a", is_given_away=is_given_away)
     number = inode(fileno)
     others = [fill(files, b"b")]
@@ -72,7 +72,7 @@ def test_a_file_that_is_open_or_mapped_stays_as_it_is(files: FilePool, is_given_
         os.close(each)
 
 
-def test_a_file_that_a_forked_process_has_mapped_stays_as_it_is(files: FilePool) -> None:
+def test_file_mapped_by_forked_process_is_not_reused(files: FilePool) -> None:
     fileno = fill(files, b"a")
     number = inode(fileno)
     mapped = mmap.mmap(fileno, SIZE, flags=mmap.MAP_PRIVATE)
@@ -91,7 +91,7 @@ def test_a_file_that_a_forked_process_has_mapped_stays_as_it_is(files: FilePool)
         os.waitpid(child, 0)
 
 
-def test_a_forked_process_fills_files_of_its_own(files: FilePool) -> None:
+def test_forked_process_does_not_reuse_parent_files(files: FilePool) -> None:
     fileno = fill(files, b"a")
     number = inode(fileno)
     os.close(fileno)
@@ -101,7 +101,7 @@ def test_a_forked_process_fills_files_of_its_own(files: FilePool) -> None:
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_who_is_not_given_a_file_cannot_write_to_it(files: FilePool) -> None:
+def test_file_is_read_only_unless_ownership_is_transferred(files: FilePool) -> None:
     fileno = fill(files, b"a")
     with pytest.raises(OSError, match="Bad file descriptor"):
         os.pwrite(fileno, b"b", 0)
@@ -110,7 +110,7 @@ def test_who_is_not_given_a_file_cannot_write_to_it(files: FilePool) -> None:
     os.close(fileno)
 
 
-def test_what_is_kept_is_bounded() -> None:
+def test_pool_size_is_bounded() -> None:
     files = FilePool(3 * SIZE)
     before = len(os.listdir("/proc/self/fd"))
     held = [fill(files, b"a") for _ in range(5)]
@@ -121,7 +121,7 @@ def test_what_is_kept_is_bounded() -> None:
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_a_file_much_larger_than_needed_is_left_for_others(files: FilePool) -> None:
+def test_much_larger_file_is_not_reused_for_small_value(files: FilePool) -> None:
     large = fill(files, b"a", 5 * SIZE)
     number = inode(large)
     os.close(large)

@@ -33,7 +33,7 @@ def children() -> set[int]:
 
 @pytest.mark.parametrize("kind", [np.array, bytes, bytearray])
 @pytest.mark.parametrize("is_held", [False, True])
-def test_pieces_that_overlap_are_copied_and_what_is_held_stays_as_it_was(kind: Any, is_held: bool) -> None:
+def test_overlapping_pieces_are_copied_and_held_views_stay_intact(kind: Any, is_held: bool) -> None:
     before = np.arange(3 * MB).tobytes()
     view = memoryview(kind(memoryview(before)))
     held = view[MB:] if is_held else None
@@ -46,7 +46,7 @@ def test_pieces_that_overlap_are_copied_and_what_is_held_stays_as_it_was(kind: A
     assert held is None or held == before[MB:]
 
 
-def test_an_array_needs_no_fork() -> None:
+def test_array_is_moved_without_fork() -> None:
     before, array = children(), np.ones(2 * MB)
     _, move = begun([memoryview(array[5:]).cast("B")], {"array": array})
     assert children() == before
@@ -66,7 +66,7 @@ def test_a_finalizer_does_not_change_the_result(way: str) -> None:
 
 
 @pytest.mark.parametrize("memory", ["private", "shared", "kept out of forks"])
-def test_the_file_has_the_data_as_it_was_at_the_beginning(memory: str) -> None:
+def test_file_has_data_as_of_start_of_move(memory: str) -> None:
     with mmap.mmap(-1, 9 * MB, mmap.MAP_SHARED if memory == "shared" else mmap.MAP_PRIVATE) as mapped:
         mapped[:] = b"a" * 9 * MB
         if memory == "kept out of forks":
@@ -77,7 +77,7 @@ def test_the_file_has_the_data_as_it_was_at_the_beginning(memory: str) -> None:
         assert (file.flatten(), mapped[:]) == (b"a" * 9 * MB, b"b" * 9 * MB)
 
 
-def test_if_the_copying_process_is_killed_there_is_no_result() -> None:
+def test_killed_copy_process_raises_memory_error() -> None:
     before = children()
     _, move = begun([memoryview(bytearray(9 * MB))])
     (pid,) = children() - before
@@ -100,7 +100,7 @@ def test_a_huge_result_is_passed_on_in_its_file_until_it_is_changed() -> None:
     assert buffers.load(buffers.dump_shared((result, 1)))[0][77] == 5
 
 
-def test_the_content_of_a_parcel_can_be_read_without_the_parcel() -> None:
+def test_unwritten_content_reads_same_as_memory_file() -> None:
     value = [np.arange(100_000), b"x" * 70_000, "text"]
     content, memory_file = LazyFile(*pickler.dump_parts(value, buffers.LARGE_BYTES)), buffers.dump(value)
     assert isinstance(memory_file, MemoryFile)
@@ -117,7 +117,7 @@ def again(value: object) -> Any:
 
 
 @pytest.mark.parametrize("kind", ["M8[ns]", "m8[s]", ">M8[D]"])
-def test_large_arrays_of_times_are_not_copied(kind: str) -> None:
+def test_large_datetime_arrays_are_not_copied(kind: str) -> None:
     times = np.arange(MB).astype(kind).reshape(-1, 4).T
     found = again(times)
     assert (found.dtype, found.tobytes()) == (times.dtype, times.tobytes())

@@ -18,13 +18,13 @@ def by_value() -> Iterator[None]:
     cloudpickle.unregister_pickle_by_value(textwrap)
 
 
-def test_a_function_of_a_module_is_made_by_importing_it() -> None:
+def test_module_function_is_pickled_by_reference() -> None:
     named = dump_function(textwrap.dedent)
     assert pickle.loads(named[1]) is textwrap.dedent
     assert dump_function(textwrap.dedent) == named
 
 
-def test_not_if_the_module_has_another_by_now(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_function_replaced_in_its_module_is_pickled_by_value(monkeypatch: pytest.MonkeyPatch) -> None:
     function = textwrap.dedent
     dump_function(function)
     monkeypatch.setattr(textwrap, "dedent", len)
@@ -33,7 +33,7 @@ def test_not_if_the_module_has_another_by_now(monkeypatch: pytest.MonkeyPatch) -
     assert made("  a") == "a"
 
 
-def test_not_if_the_module_is_to_go_by_value(request: pytest.FixtureRequest) -> None:
+def test_function_of_by_value_module_is_not_pickled_by_reference(request: pytest.FixtureRequest) -> None:
     named = dump_function(textwrap.dedent)
     request.getfixturevalue("by_value")
     assert dump_function(textwrap.dedent) != named

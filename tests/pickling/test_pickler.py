@@ -89,7 +89,7 @@ THIS_PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 Pack = Callable[..., tuple[list[str], dict[str, bytes]]]
 
 
-def test_a_task_of_a_script_is_made_again_from_bundle_and_name(pack: Pack, script: ModuleType) -> None:
+def test_script_task_loads_from_bundle_by_name(pack: Pack, script: ModuleType) -> None:
     (digest,), bundles = pack(("t", script.double), unit="mm")
     task = bundling.load_task(bundles[digest], "t")
     assert (task.name, task.more, task.function(4)) == ("t", {"unit": "mm"}, (1, 8))
@@ -143,7 +143,7 @@ def test_large_code_is_not_repeated_for_every_64_kib_of_tasks(script: ModuleType
     assert 1 <= len(bundles) <= 2
 
 
-def test_each_loading_has_globals_of_its_own(pack: Pack, script: ModuleType) -> None:
+def test_each_loaded_task_has_separate_globals(pack: Pack, script: ModuleType) -> None:
     (digest,), bundles = pack(("t", script.double))
     bundle = bundling.Bundle(bundles[digest])
     first, second = bundle.task("t"), bundle.task("t")
@@ -153,13 +153,13 @@ def test_each_loading_has_globals_of_its_own(pack: Pack, script: ModuleType) -> 
     assert script.CALLS == []
 
 
-def test_a_class_means_the_same_to_a_task_and_its_function(pack: Pack, script: ModuleType) -> None:
+def test_task_and_its_function_share_class_identity(pack: Pack, script: ModuleType) -> None:
     (digest,), bundles = pack(("t", script.current_mode))
     task = bundling.load_task(bundles[digest], "t")
     assert task.mode is task.function()
 
 
-def test_a_function_that_a_task_has_twice_stays_one_function(pack: Pack, script: ModuleType) -> None:
+def test_function_referenced_twice_keeps_its_identity(pack: Pack, script: ModuleType) -> None:
     (digest,), bundles = pack(("t", script.double), again=script.double)
     task = bundling.load_task(bundles[digest], "t")
     assert task.more["again"] is task.function
@@ -171,14 +171,14 @@ def test_closures_keep_their_values_apart(pack: Pack, script: ModuleType) -> Non
     assert bundling.load_task(bundles[digests[1]], "b").function(1) == 11
 
 
-def test_a_function_mentions_a_dag_without_its_tasks(pack: Pack, script: ModuleType) -> None:
+def test_dag_referenced_by_function_is_pickled_without_its_tasks(pack: Pack, script: ModuleType) -> None:
     (digest,), bundles = pack(("t", script.uses_dag))
     dag = bundling.load_task(bundles[digest], "t").function()
     assert isinstance(dag, Dag)
     assert (dag.name, dag.autostart, dag.queue) == ("sub", False, "q")
 
 
-def test_tasks_behind_a_large_one_share_code_with_those_before_it(script: ModuleType) -> None:
+def test_tasks_after_large_task_share_code_with_those_before_it(script: ModuleType) -> None:
     tasks = [script.FunctionTask(name, script.double) for name in "abc"]
     tasks[1].more = {"table": list(range(100_000))}
     digests, bundles = bundling.pack_tasks(tasks)
@@ -208,7 +208,7 @@ def test_a_task_of_an_installed_module_needs_no_code_by_value() -> None:
         ("triple", {"lock": threading.Lock()}, "its more: TypeError: cannot pickle '_thread.lock' object"),
     ],
 )
-def test_what_cannot_be_pickled_in_a_task_is_named(
+def test_pickle_error_names_task_and_unpicklable_part(
     function: str, more: dict[str, Any], reason: str, pack: Pack, script: ModuleType
 ) -> None:
     with pytest.raises(PickleFailed) as raised:
@@ -217,7 +217,7 @@ def test_what_cannot_be_pickled_in_a_task_is_named(
     assert str(raised.value).startswith(f"task '{bad}' cannot be pickled: {reason}")
 
 
-def test_a_task_that_refuses_as_a_whole_is_named() -> None:
+def test_task_with_failing_reduce_is_named_in_error() -> None:
     class Stubborn(BaseTask):
         def __reduce__(self) -> Any:
             raise RuntimeError("I stay here")
@@ -226,7 +226,7 @@ def test_a_task_that_refuses_as_a_whole_is_named() -> None:
         bundling.pack_tasks([Stubborn("t")])
 
 
-def test_a_closure_with_an_empty_cell_is_no_obstacle_to_the_message() -> None:
+def test_empty_closure_cell_does_not_break_error_message() -> None:
     lock = threading.Lock()
 
     def function(*_: object) -> Any:
@@ -237,13 +237,13 @@ def test_a_closure_with_an_empty_cell_is_no_obstacle_to_the_message() -> None:
     later = 1
 
 
-def test_a_task_over_the_limit_is_named_with_its_size(script: ModuleType) -> None:
+def test_oversized_task_error_names_task_and_size(script: ModuleType) -> None:
     tasks = [script.FunctionTask("small", script.triple), script.FunctionTask("big", script.triple, x=b"x" * 10_000)]
     with pytest.raises(PickleFailed, match=r"task 'big' cannot be pickled: it takes 1\d{4} bytes, more than the limit"):
         bundling.pack_tasks(tasks, max_bytes=10_000)
 
 
-def test_a_task_that_cannot_be_made_here_says_what_is_missing() -> None:
+def test_task_load_error_names_missing_module() -> None:
     bundle = pickle.dumps((THIS_PYTHON, pickle.dumps([]), {"t": b"cno_such_module_anywhere\nx\n."}))
     with pytest.raises(
         WorkflowImportError, match=r"task 't' cannot be loaded on this node: ModuleNotFoundError: .*inst"
@@ -251,7 +251,7 @@ def test_a_task_that_cannot_be_made_here_says_what_is_missing() -> None:
         bundling.load_task(bundle, "t")
 
 
-def test_code_of_another_python_is_told_as_such() -> None:
+def test_load_error_reports_python_version_mismatch() -> None:
     (digest,), bundles = bundling.pack_tasks([BaseTask("t")])
     _, code, tasks = pickle.loads(bundles[digest])
     assert bundling.load_task(pickle.dumps(("3.5", code, tasks)), "t").name == "t"
@@ -262,7 +262,7 @@ def test_code_of_another_python_is_told_as_such() -> None:
 # --- data ---
 
 
-def test_data_comes_back_with_aliases_default_and_history() -> None:
+def test_data_round_trips_with_aliases_default_and_history() -> None:
     data = MultiTaskData(dataset=TaskData({"x": {1, 2}}, task_history=["a"]), aliases=["a"])
     data.add_dataset("b", TaskData({"y": lambda: 7}))
     data.set_default_by_alias("b")
@@ -274,13 +274,13 @@ def test_data_comes_back_with_aliases_default_and_history() -> None:
 PLAIN = {"numbers": [1, -(2**70), 0.5, True, None], "bytes": (b"b", bytearray(b"a")), "text": {"ä"}, 4: {"in": {}}}
 
 
-def test_a_large_array_may_stay_in_the_pickle() -> None:
+def test_large_array_round_trips_inline() -> None:
     array = numpy.arange(100_000, dtype=numpy.int32)
     back = datasets.load_data(datasets.dump_inline(MultiTaskData(dataset=TaskData({"array": array}))))
     assert (back["array"] == array).all()
 
 
-def test_plain_data_comes_back_equal_and_cloudpickle_is_not_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plain_data_round_trips_without_cloudpickle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cloudpickle.Pickler, "dump", None)
     shared = [1]
     data = MultiTaskData(dataset=TaskData(PLAIN | {"one": shared, "two": shared}), aliases=["a"])
@@ -320,7 +320,7 @@ sys.stdout.buffer.write(pickle.dumps(made))
 """
 
 
-def test_what_a_program_defines_goes_with_its_data_wherever_it_stands() -> None:
+def test_objects_defined_in_main_are_pickled_by_value_anywhere_in_data() -> None:
     """It can be found by name where it is pickled, as `__main__`, but not where it is read."""
     made = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, check=True).stdout
     read = "import pickle, sys; from meshflow.pickling.pickler import loads; "
@@ -330,16 +330,14 @@ def test_what_a_program_defines_goes_with_its_data_wherever_it_stands() -> None:
     assert len(done.stdout.splitlines()) == len(pickle.loads(made)) == 10
 
 
-def test_an_object_of_a_class_of_a_script_comes_back_as_the_class_its_tasks_have(
-    pack: Pack, script: ModuleType
-) -> None:
+def test_instance_of_script_class_shares_class_identity_with_tasks(pack: Pack, script: ModuleType) -> None:
     """Of a class shipped by value there is one per process, however many tasks and data bring it along."""
     (digest,), bundles = pack(("t", script.current_mode))
     task = bundling.load_task(bundles[digest], "t")
     assert pickler.loads(pickler.dumps(task.mode)) is bundling.load_task(bundles[digest], "t").mode
 
 
-def test_the_key_of_a_value_that_cannot_be_pickled_is_named() -> None:
+def test_pickle_error_names_key_of_unpicklable_value() -> None:
     data = MultiTaskData(dataset=TaskData({"fine": 1, "lock": threading.Lock()}))
     with pytest.raises(
         PickleFailed, match=r"the value under 'lock' \(lock\) cannot be pickled: TypeError: cannot pickle"
@@ -347,7 +345,7 @@ def test_the_key_of_a_value_that_cannot_be_pickled_is_named() -> None:
         datasets.dump_inline(data)
 
 
-def test_data_that_is_too_large_as_a_whole_has_no_key_to_name() -> None:
+def test_oversized_data_error_names_whole_result() -> None:
     data = MultiTaskData(dataset=TaskData({"a": "x" * 100, "b": "x" * 100}))
     with pytest.raises(PickleFailed, match=r"the result of the task cannot be pickled: it takes .* limit of 100"):
         datasets.dump_inline(data, max_bytes=100)
@@ -364,7 +362,7 @@ class Large:
         return "x" * 100
 
 
-def test_data_that_is_too_large_is_not_pickled_again_to_say_so() -> None:
+def test_oversized_data_is_not_pickled_again_for_error_message() -> None:
     large = Large()
     with pytest.raises(PickleFailed, match="limit of 100"):
         datasets.dump_inline(MultiTaskData(dataset=TaskData({"a": large})), max_bytes=100)
@@ -376,7 +374,7 @@ def test_code_that_is_shipped_keeps_its_file_so_that_tracebacks_show_lines() -> 
     assert outer.__code__.co_filename == outer().__code__.co_filename == __file__
 
 
-def test_recursion_too_deep_is_a_failure_like_any_other() -> None:
+def test_excessive_recursion_raises_pickle_failed() -> None:
     value: list[Any] = []
     for _ in range(100_000):
         value = [value]

@@ -1,4 +1,4 @@
-"""The streams of random numbers of tasks; `tests/system/test_what_scripts_set.py` has real ones."""
+"""The streams of random numbers of tasks; `tests/system/test_script_settings.py` has real ones."""
 
 import pickle
 import random
@@ -27,7 +27,7 @@ def in_task(name: str, generator: object) -> Any:
 
 
 @pytest.mark.parametrize("make", MAKERS)
-def test_a_seed_that_looks_like_chance_is_a_seed(make: Callable[..., Any]) -> None:
+def test_random_looking_seed_counts_as_seeded(make: Callable[..., Any]) -> None:
     assert random_streams.is_unseeded(make())
     assert not random_streams.is_unseeded(
         make(7 if make is np.random.RandomState else 0x87351080E25CB0FAD77A44A3BE03B491)
@@ -35,7 +35,7 @@ def test_a_seed_that_looks_like_chance_is_a_seed(make: Callable[..., Any]) -> No
 
 
 @pytest.mark.parametrize("make", MAKERS)
-def test_an_import_draws_the_same_in_any_task_and_takes_no_numbers_of_it(make: Callable[..., Any]) -> None:
+def test_import_time_draws_are_same_in_every_task_and_leave_task_stream_unchanged(make: Callable[..., Any]) -> None:
     def draws(name: str, *, is_importing: bool = True) -> tuple[float, float]:
         random_streams.begin(name)
         random_streams.register_generators([generator := make(1)])
@@ -50,13 +50,13 @@ def test_an_import_draws_the_same_in_any_task_and_takes_no_numbers_of_it(make: C
 
 
 @pytest.mark.parametrize("make", MAKERS)
-def test_generators_without_a_seed_are_sent_alike(make: Callable[..., Any]) -> None:
+def test_unseeded_generators_pickle_identically(make: Callable[..., Any]) -> None:
     assert pickle.dumps(random_streams.reduce_stream(make())) == pickle.dumps(random_streams.reduce_stream(make()))
     assert random_streams.is_unseeded(in_task("a", make()))
 
 
 @pytest.mark.parametrize("make", MAKERS)
-def test_only_numbers_from_a_seed_count_as_drawn(make: Callable[..., Any]) -> None:
+def test_only_seeded_generators_count_as_drawn(make: Callable[..., Any]) -> None:
     in_task("a", make()).random()
     assert random_streams.used_identity() == ""
     generator = in_task("a", make(1))

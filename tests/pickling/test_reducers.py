@@ -83,7 +83,7 @@ assert __file__ in trace and "lambda: 1 / 0" in trace, trace
 '''
 
 
-def test_what_a_script_defines_works_elsewhere_and_comes_back(tmp_path: Path) -> None:
+def test_script_definitions_round_trip_through_another_process(tmp_path: Path) -> None:
     script = tmp_path / "program.py"
     script.write_text(PROGRAM)
     ended = subprocess.run([sys.executable, script], capture_output=True, text=True, env={"PYTHONPATH": "."})

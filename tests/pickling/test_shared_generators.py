@@ -37,7 +37,7 @@ def draw(source: Any, _: object = None) -> float:
     return float((source if isinstance(source, random.Random) else np.random.default_rng(source)).random())
 
 
-def test_calls_that_share_an_argument(make: Make) -> None:
+def test_calls_sharing_generator_argument_draw_different_numbers(make: Make) -> None:
     def drawn(count: int) -> list[float]:
         prepared, shared = PreparedFunction(CallOptions(), draw), make(1)
         calls = [prepared.call(([{"rng": shared}],)) for _ in range(count)]
@@ -49,20 +49,20 @@ def test_calls_that_share_an_argument(make: Make) -> None:
     assert drawn(1) == [draw(make(1))]
 
 
-def test_such_calls_do_not_share_a_stored_result(make: Make) -> None:
+def test_calls_sharing_generator_have_different_cache_keys(make: Make) -> None:
     prepared, shared = PreparedFunction(CallOptions(cache=True), draw), make(1)
     calls: list[Any] = [prepared.call((each,)) for each in (shared, shared, make(1))]
     assert calls[0].key == calls[2].key != calls[1].key
 
 
-def test_a_generator_is_remembered_as_long_as_it_exists(make: Make) -> None:
+def test_generator_use_count_is_kept_while_generator_lives(make: Make) -> None:
     uses, kept = random_streams.UseCounter(limit=2), make(1)
     counts = [uses.count_uses([kept, make(2)])[id(kept)] for _ in range(20)]
     assert counts == [*range(20)]
     assert len(uses._counts) < 6
 
 
-def test_a_generator_at_the_top_of_a_script(make: Make) -> None:
+def test_script_level_generator_gives_each_task_its_own_stream(make: Make) -> None:
     source = make(1)
     code = pickler.dump_function(lambda: draw(source))[0]
 
@@ -73,7 +73,7 @@ def test_a_generator_at_the_top_of_a_script(make: Make) -> None:
     assert drawn("a") == drawn("a") != drawn("b")
 
 
-def test_generators_in_closures_and_defaults_of_modules(make: Make) -> None:
+def test_generators_in_closures_and_defaults_give_each_task_its_own_stream(make: Make) -> None:
     def drawn(name: str) -> tuple[float, ...]:
         enclosed, first, second = make(1), make(2), make(3)
 
@@ -109,7 +109,7 @@ def result_of(made: Any, data: MultiTaskData) -> Any:
     return next(iter(made.run(data, NOTHING, NOTHING, NOTHING).data.default_dataset.data.values()))[0]
 
 
-def test_a_result_that_several_tasks_get(make: Make) -> None:
+def test_generator_result_gives_each_child_task_its_own_stream(make: Make) -> None:
     load = loaded(lambda source: [task(draw)(source) for _ in range(2)], make(1))
     assert result_of(*load("draw")) == result_of(*load("draw")) != result_of(*load("draw_2"))
     alone = loaded(task(draw), make(1))
@@ -119,7 +119,7 @@ def test_a_result_that_several_tasks_get(make: Make) -> None:
     assert shared.cache_inputs(data, NOTHING) != single.cache_inputs(data, NOTHING)
 
 
-def test_a_result_that_all_instances_get(make: Make) -> None:
+def test_generator_result_gives_each_map_instance_its_own_stream(make: Make) -> None:
     load = loaded(lambda source: task(name="draw")(lambda _, rng: draw(rng)).map([0, 1], rng=source), make(1))
 
     def drawn(name: str) -> Any:
@@ -130,7 +130,7 @@ def test_a_result_that_all_instances_get(make: Make) -> None:
     assert drawn("draw[0]") == drawn("draw[0]") != drawn("draw[1]")
 
 
-def test_a_list_that_has_one_generator_several_times(make: Make) -> None:
+def test_generator_repeated_in_mapped_list_gives_different_streams(make: Make) -> None:
     made, data = loaded(task(draw).map, [make(1)] * 3 + [make(2)])("draw")
     drawn = [draw(*pickler.loads(row)) for row in made.split(data)]
     assert (len({*drawn}), drawn[0], drawn[3]) == (4, draw(make(1)), draw(make(2)))

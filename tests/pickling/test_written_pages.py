@@ -29,14 +29,14 @@ def start(mapped: mmap.mmap) -> int:
     return found
 
 
-def test_reading_is_not_writing(mapped: mmap.mmap) -> None:
+def test_reading_does_not_mark_pages_written(mapped: mmap.mmap) -> None:
     assert is_unwritten(start(mapped), SIZE)
     assert mapped[: SIZE // 2].count(b"a") == SIZE // 2
     assert is_unwritten(start(mapped), SIZE)
 
 
 @pytest.mark.parametrize("page", [0, 17, PAGES - 1])
-def test_one_byte_is_enough(mapped: mmap.mmap, page: int) -> None:
+def test_writing_one_byte_marks_only_its_page_written(mapped: mmap.mmap, page: int) -> None:
     at = page * mmap.PAGESIZE + 5
     mapped[at] = mapped[at]
     assert not is_unwritten(start(mapped), SIZE)
@@ -45,7 +45,7 @@ def test_one_byte_is_enough(mapped: mmap.mmap, page: int) -> None:
     assert is_unwritten(start(mapped) + (page + 1) * mmap.PAGESIZE, SIZE - (page + 1) * mmap.PAGESIZE)
 
 
-def test_what_the_kernel_writes_counts_too(mapped: mmap.mmap) -> None:
+def test_kernel_write_marks_page_written(mapped: mmap.mmap) -> None:
     reader, writer = os.pipe()
     os.write(writer, b"b")
     with memoryview(mapped) as view:
@@ -55,12 +55,12 @@ def test_what_the_kernel_writes_counts_too(mapped: mmap.mmap) -> None:
     os.close(writer)
 
 
-def test_memory_of_no_file_counts_as_written() -> None:
+def test_anonymous_memory_counts_as_written() -> None:
     content = bytearray(SIZE)
     at = address_of(memoryview(content))
     assert at is not None
     assert not is_unwritten(at, SIZE)
 
 
-def test_what_cannot_be_written_to_has_no_address_to_tell() -> None:
+def test_read_only_buffer_has_no_address() -> None:
     assert address_of(memoryview(b"abc")) is None

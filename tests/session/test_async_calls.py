@@ -65,7 +65,7 @@ def run(act: Act) -> list[dict[str, Any]]:
     return complaints
 
 
-def test_calls_of_one_turn_go_together_but_for_the_first_which_goes_at_once() -> None:
+def test_first_call_is_sent_at_once_and_rest_of_loop_iteration_is_batched() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         futures = [scope.submit(abs, number) for number in range(300)]
         assert [len(calls) for calls in sender.made] == [1, 128, 128]
@@ -80,7 +80,7 @@ def test_calls_of_one_turn_go_together_but_for_the_first_which_goes_at_once() ->
     assert run(act) == []
 
 
-def test_what_goes_together_is_of_one_function_and_in_order() -> None:
+def test_batches_hold_one_function_and_keep_order() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         for function in (abs, abs, abs, len, len, abs):
             scope.submit(function, ())  # type: ignore[arg-type]
@@ -91,7 +91,7 @@ def test_what_goes_together_is_of_one_function_and_in_order() -> None:
     run(act)
 
 
-def test_a_call_that_becomes_ready_while_the_client_is_being_closed_ends_like_all_others() -> None:
+def test_call_becoming_ready_during_close_fails_as_closed() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         argument = asyncio.get_running_loop().create_future()
         future = scope.submit(abs, argument)
@@ -110,7 +110,7 @@ def test_a_call_that_becomes_ready_while_the_client_is_being_closed_ends_like_al
     assert run(act) == []
 
 
-def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
+def test_submit_on_closed_client_raises_and_pending_calls_fail() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         first, second = scope.submit(abs, 1), scope.submit(abs, 2)
         scope._calls.close()
@@ -123,7 +123,7 @@ def test_who_submits_while_the_client_is_closed_hears_of_it() -> None:
     assert run(act) == []
 
 
-def test_the_first_error_is_raised_at_once_and_of_others_nobody_complains() -> None:
+def test_gather_raises_first_error_at_once_without_logging_later_ones() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         long, bad, worse = (scope.submit(abs, number) for number in range(3))
         gathering = asyncio.ensure_future(gather([long, bad, worse]))
@@ -139,7 +139,7 @@ def test_the_first_error_is_raised_at_once_and_of_others_nobody_complains() -> N
     assert run(act) == []
 
 
-def test_of_several_that_have_failed_before_the_first_is_raised_and_of_others_nobody_complains() -> None:
+def test_gather_of_failed_futures_raises_first_without_logging_others() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         futures = [scope.submit(abs, number) for number in range(3)]
         await asyncio.sleep(0)
@@ -154,7 +154,7 @@ def test_of_several_that_have_failed_before_the_first_is_raised_and_of_others_no
     assert run(act) == []
 
 
-def test_errors_stand_in_the_place_of_results_if_that_is_wanted() -> None:
+def test_gather_with_return_exceptions_returns_errors_in_place() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         futures = [scope.submit(abs, number) for number in range(3)]
         gathering = asyncio.ensure_future(gather([*futures, futures[0]], return_exceptions=True))
@@ -171,7 +171,7 @@ def test_errors_stand_in_the_place_of_results_if_that_is_wanted() -> None:
     assert run(act) == []
 
 
-def test_one_that_is_cancelled_cancels_who_gathers_and_not_the_others() -> None:
+def test_cancelled_future_cancels_gather_but_not_other_futures() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         first, second = (scope.submit(abs, number) for number in range(2))
         gathering = asyncio.ensure_future(gather([first, second]))
@@ -196,7 +196,7 @@ def test_other_awaitables_are_gathered_too() -> None:
     assert run(act) == []
 
 
-def test_futures_come_as_they_end_those_that_have_ended_first() -> None:
+def test_as_completed_yields_finished_futures_first_then_in_completion_order() -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         futures: list[AsyncFuture[int]] = [scope.submit(abs, number) for number in range(4)]
         await asyncio.sleep(0)

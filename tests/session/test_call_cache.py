@@ -83,7 +83,7 @@ def scope(sender: FakeSender) -> Iterator[CallScope]:
         yield CallScope(calls, CallOptions(cache=True))
 
 
-def test_what_was_called_before_is_not_called_again(scope: CallScope, sender: FakeSender) -> None:
+def test_repeated_call_is_served_from_cache(scope: CallScope, sender: FakeSender) -> None:
     first = scope.map(MAGNITUDE, [-1, -2])
     again = scope.map(MAGNITUDE, [-2, -3, -1])
     assert [future.result() for future in first] == [[1], [2]]
@@ -92,21 +92,21 @@ def test_what_was_called_before_is_not_called_again(scope: CallScope, sender: Fa
     assert sender.made == [(-1,), (-2,), (-3,)]
 
 
-def test_another_client_finds_it_too(sender: FakeSender) -> None:
+def test_cache_is_shared_between_clients(sender: FakeSender) -> None:
     for is_cached in (False, True):
         with closing(Calls(lambda: sender)) as calls:
             future = CallScope(calls, CallOptions(cache=True)).submit(MAGNITUDE, -5)
             assert (future.result(), future.is_cached, future.done()) == ([5], is_cached, True)
 
 
-def test_without_the_option_nothing_is_kept_or_found(scope: CallScope, sender: FakeSender) -> None:
+def test_cache_is_neither_read_nor_written_when_disabled(scope: CallScope, sender: FakeSender) -> None:
     plain = scope.options(cache=False)
     for each in (plain, scope, plain):
         each.submit(MAGNITUDE, -1).result()
     assert len(sender.made) == 3
 
 
-def test_a_call_that_raises_is_made_again(scope: CallScope, sender: FakeSender) -> None:
+def test_failed_call_is_not_cached(scope: CallScope, sender: FakeSender) -> None:
     def fail(_: object) -> int:
         raise ValueError("broken")
 
@@ -117,13 +117,13 @@ def test_a_call_that_raises_is_made_again(scope: CallScope, sender: FakeSender) 
     assert len(sender.made) == 2
 
 
-def test_what_is_kept_is_what_was_returned_before_anybody_could_change_it(scope: CallScope) -> None:
+def test_mutating_result_does_not_change_cached_value(scope: CallScope) -> None:
     first = scope.submit(MAGNITUDE, -1)
     first.result().append(99)
     assert scope.submit(MAGNITUDE, -1).result() == [1]
 
 
-def test_what_cannot_be_pickled_is_not_kept(scope: CallScope, sender: FakeSender) -> None:
+def test_unpicklable_result_is_not_cached(scope: CallScope, sender: FakeSender) -> None:
     sender.function = lambda _: threading.Lock()
     for _ in range(2):
         future = scope.submit(MAGNITUDE, -1)
@@ -131,14 +131,14 @@ def test_what_cannot_be_pickled_is_not_kept(scope: CallScope, sender: FakeSender
         assert not future.is_cached
 
 
-def test_what_is_too_large_for_a_message_is_kept_in_parts(scope: CallScope, sender: FakeSender) -> None:
+def test_result_over_message_limit_is_cached_in_parts(scope: CallScope, sender: FakeSender) -> None:
     sender.function = lambda _: b"x" * (MAX_BYTES + 1)
     for is_cached in (False, True):
         future = scope.submit(MAGNITUDE, -1)
         assert (future.result(), future.is_cached) == ([b"x" * (MAX_BYTES + 1)], is_cached)
 
 
-def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(scope: CallScope, sender: FakeSender) -> None:
+def test_large_result_is_returned_even_if_store_rejects_it(scope: CallScope, sender: FakeSender) -> None:
     sender.function = lambda _: bytes(MAX_BYTES + 1)
     sender.refuse = lambda ask: "away" if isinstance(ask.requests[0], PutBlob) else ""
     for _ in range(2):
@@ -146,7 +146,7 @@ def test_a_result_in_parts_arrives_even_if_the_store_does_not_take_it(scope: Cal
         assert (future.result(), future.is_cached) == ([bytes(MAX_BYTES + 1)], False)
 
 
-def test_what_cannot_be_named_is_called(scope: CallScope) -> None:
+def test_call_without_computable_cache_key_is_executed(scope: CallScope) -> None:
     class Odd:
         def __reduce__(self) -> tuple[object, ...]:
             if threading.current_thread() is threading.main_thread() and self.count:
@@ -158,14 +158,14 @@ def test_what_cannot_be_named_is_called(scope: CallScope) -> None:
     assert scope.submit(MAGNITUDE, Odd()).result() == [0]
 
 
-def test_what_cannot_be_read_back_is_called(scope: CallScope, sender: FakeSender) -> None:
+def test_corrupt_cache_entry_is_recomputed(scope: CallScope, sender: FakeSender) -> None:
     key = key_of_magnitude(-1)
     sender.store.perform(save_requests(key, b"nonsense", time.time()))
     assert scope.submit(MAGNITUDE, -1).result() == [1]
     assert len(sender.made) == 1
 
 
-def test_what_was_used_is_kept_for_another_period(scope: CallScope, sender: FakeSender) -> None:
+def test_cache_hit_renews_entry_for_another_period(scope: CallScope, sender: FakeSender) -> None:
     key = key_of_magnitude(-1)
     now = time.time()
     sender.store.perform([PutBlob(generation(now - PERIOD_S), key, dumps("before"))])
@@ -174,9 +174,7 @@ def test_what_was_used_is_kept_for_another_period(scope: CallScope, sender: Fake
     assert sender.store.perform(lookup_requests(key, now))[0] == dumps("before")
 
 
-def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(
-    scope: CallScope, sender: FakeSender
-) -> None:
+def test_unresponsive_store_is_bypassed_after_one_timeout(scope: CallScope, sender: FakeSender) -> None:
     sender.is_silent = True
     first = scope.submit(MAGNITUDE, -1)
     assert not first.done()
@@ -187,7 +185,7 @@ def test_a_store_that_does_not_answer_is_waited_for_once_and_then_left_alone(
     assert len(sender.made) == 2
 
 
-def test_results_are_kept_in_parts_that_fit_into_a_message_and_not_without_end(
+def test_cache_writes_are_split_by_message_size_and_backlog_is_bounded(
     scope: CallScope, sender: FakeSender, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshflow.session.connection.call_cache._WAITING_BYTES", 25_000)
@@ -199,7 +197,7 @@ def test_results_are_kept_in_parts_that_fit_into_a_message_and_not_without_end(
     assert not sender.cache.is_saving
 
 
-def test_what_is_looked_for_when_the_client_is_closed_is_not_lost(
+def test_calls_with_pending_cache_lookup_complete_on_close(
     scope: CallScope, sender: FakeSender, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sender.is_silent = True

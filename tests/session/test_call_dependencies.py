@@ -60,7 +60,7 @@ def submit(calls: Calls, *arguments: Any, **keywords: Any) -> futures.Future[Any
     return calls.submit(CallOptions(), print, arguments, keywords)
 
 
-def test_a_call_goes_when_all_its_futures_have_results_wherever_they_stand(calls: Calls, sender: FakeSender) -> None:
+def test_call_is_sent_once_all_nested_futures_resolve(calls: Calls, sender: FakeSender) -> None:
     one, two = futures.Future[int](), futures.Future[int]()
     submit(calls, one, [two, (3, {"key": one})], Point(two, 4), last=two)
     one.set_result(1)
@@ -69,7 +69,7 @@ def test_a_call_goes_when_all_its_futures_have_results_wherever_they_stand(calls
     assert sender.arguments() == [((1, [2, (3, {"key": 1})], Point(2, 4)), {"last": 2})]
 
 
-def test_what_is_changed_after_a_call_was_submitted_does_not_matter(calls: Calls, sender: FakeSender) -> None:
+def test_mutating_argument_after_submit_has_no_effect(calls: Calls, sender: FakeSender) -> None:
     late, values = futures.Future[int](), [1, 2]
     submit(calls, values, late)
     values.append(3)
@@ -77,7 +77,7 @@ def test_what_is_changed_after_a_call_was_submitted_does_not_matter(calls: Calls
     assert sender.arguments() == [(([1, 2], 0), None)]
 
 
-def test_rows_of_a_map_wait_each_for_its_own(calls: Calls, sender: FakeSender) -> None:
+def test_each_map_row_waits_only_for_its_own_futures(calls: Calls, sender: FakeSender) -> None:
     late = futures.Future[int]()
     made = calls.map(CallOptions(), print, [(1,), (late,), (3,)])
     assert sender.arguments() == [((1,), None), ((3,), None)]
@@ -87,7 +87,7 @@ def test_rows_of_a_map_wait_each_for_its_own(calls: Calls, sender: FakeSender) -
 
 
 @pytest.mark.slow
-def test_an_error_is_handed_on_at_once_through_any_number_of_calls(calls: Calls, sender: FakeSender) -> None:
+def test_error_propagates_immediately_through_long_chain_of_calls(calls: Calls, sender: FakeSender) -> None:
     first = futures.Future[int]()
     last = first
     for _ in range(3000):
@@ -98,7 +98,7 @@ def test_an_error_is_handed_on_at_once_through_any_number_of_calls(calls: Calls,
     assert sender.made == []
 
 
-def test_a_cancellation_is_handed_on(calls: Calls) -> None:
+def test_cancellation_propagates_to_dependent_calls(calls: Calls) -> None:
     first = futures.Future[int]()
     second = submit(calls, first)
     third = submit(calls, second)
@@ -116,7 +116,7 @@ def test_a_call_that_waits_fails_when_its_client_is_closed(calls: Calls) -> None
             future.result(0)
 
 
-def test_a_result_that_cannot_be_sent_is_the_error_of_the_call_that_is_to_get_it(calls: Calls) -> None:
+def test_unpicklable_future_result_fails_dependent_call(calls: Calls) -> None:
     late = futures.Future[Any]()
     waiting = submit(calls, late)
     late.set_result(threading.Lock())
@@ -124,12 +124,12 @@ def test_a_result_that_cannot_be_sent_is_the_error_of_the_call_that_is_to_get_it
         waiting.result(0)
 
 
-def test_what_cannot_be_pickled_beside_a_future_is_refused_at_once(calls: Calls) -> None:
+def test_unpicklable_argument_next_to_future_raises_at_submit(calls: Calls) -> None:
     with pytest.raises(PickleFailed, match=r"argument 2 \(lock\)"):
         submit(calls, futures.Future(), threading.Lock())
 
 
-def test_gather_gives_what_it_is_given_with_results_in_it() -> None:
+def test_gather_replaces_futures_with_results_in_nested_structure() -> None:
     one, two, failed = futures.Future[Any](), futures.Future[Any](), futures.Future[Any]()
     one.set_result(1)
     two.set_result([2])
@@ -148,14 +148,14 @@ class Interrupted(futures.Future[int]):
         raise KeyboardInterrupt
 
 
-def test_who_interrupts_gather_ends_the_calls(calls: Calls) -> None:
+def test_interrupting_gather_cancels_calls(calls: Calls) -> None:
     made = [submit(calls, 1), submit(calls, futures.Future())]
     with pytest.raises(KeyboardInterrupt):
         gather([Interrupted(), *made])
     assert [future.cancelled() for future in made] == [True, True]
 
 
-def test_who_interrupts_what_gives_results_one_by_one_ends_the_calls(calls: Calls) -> None:
+def test_interrupting_result_iterator_cancels_calls(calls: Calls) -> None:
     done = futures.Future[int]()
     done.set_result(1)
     for give in (as_completed, lambda made: executor._in_order(deque(made), None)):
@@ -167,5 +167,5 @@ def test_who_interrupts_what_gives_results_one_by_one_ends_the_calls(calls: Call
         assert [future.cancelled() for future in made] == [True, True]
 
 
-def test_options_are_the_same_for_who_checks_types() -> None:
+def test_typed_options_match_call_options_fields() -> None:
     assert list(Options.__annotations__) == [field.name for field in fields(CallOptions)]

@@ -19,7 +19,7 @@ def future() -> CallFuture[int]:
     return CallFuture(Call(Function("f", "f"), b""), Calls(list))
 
 
-def test_it_has_no_condition_if_nobody_waits() -> None:
+def test_condition_is_not_created_without_waiter() -> None:
     one = future()
     one.set_result(1)
     assert (one.done(), one.result(), one.exception(), one.running(), one.cancelled()) == (True, 1, None, False, False)
@@ -30,7 +30,7 @@ def test_it_has_no_condition_if_nobody_waits() -> None:
 
 
 @pytest.mark.parametrize("look", [lambda each: None, lambda each: each.done()], ids=["unseen", "seen"])
-def test_an_error_is_raised_as_it_was(look: Callable[[CallFuture[int]], object]) -> None:
+def test_result_raises_original_exception(look: Callable[[CallFuture[int]], object]) -> None:
     one = future()
     look(one)
     one.set_exception(KeyError("k"))
@@ -40,7 +40,7 @@ def test_an_error_is_raised_as_it_was(look: Callable[[CallFuture[int]], object])
 
 
 @pytest.mark.parametrize("look", [lambda each: None, lambda each: each.done()], ids=["unseen", "seen"])
-def test_it_ends_once(look: Callable[[CallFuture[int]], object]) -> None:
+def test_future_can_be_resolved_only_once(look: Callable[[CallFuture[int]], object]) -> None:
     one = future()
     look(one)
     one.set_result(1)
@@ -51,7 +51,7 @@ def test_it_ends_once(look: Callable[[CallFuture[int]], object]) -> None:
     assert one.result() == 1
 
 
-def test_one_that_is_cancelled_again_says_nothing(caplog: pytest.LogCaptureFixture) -> None:
+def test_repeated_cancel_logs_nothing(caplog: pytest.LogCaptureFixture) -> None:
     one = future()
     assert one.cancel()
     assert one.cancel()
@@ -59,7 +59,7 @@ def test_one_that_is_cancelled_again_says_nothing(caplog: pytest.LogCaptureFixtu
     assert caplog.messages == []
 
 
-def test_callbacks_are_called_whether_they_come_before_or_after_the_end() -> None:
+def test_done_callbacks_run_whether_added_before_or_after_completion() -> None:
     one, called = future(), list[str]()
     one.add_done_callback(lambda _: called.append("before"))
     one.set_result(1)
@@ -67,7 +67,7 @@ def test_callbacks_are_called_whether_they_come_before_or_after_the_end() -> Non
     assert called == ["before", "after"]
 
 
-def test_a_cancelled_one_stays_so() -> None:
+def test_cancelled_future_stays_cancelled() -> None:
     one = future()
     assert one.cancel()
     assert one.cancel()
@@ -78,14 +78,14 @@ def test_a_cancelled_one_stays_so() -> None:
     assert one.call.is_cancelled
 
 
-def test_it_cannot_be_sent_before_it_has_a_result() -> None:
+def test_pickling_pending_future_raises_with_hint() -> None:
     with pytest.raises(PickleFailed, match=r"a future among the arguments .* give its result\(\)"):
         dump_arguments((future(),))
     with pytest.raises(PickleFailed, match=r"argument 1 \(set\) .* send its result\(\)"):
         dump_arguments(({future()},))
 
 
-def test_it_says_how_far_it_is() -> None:
+def test_repr_shows_future_state() -> None:
     waiting, running, done, failed = (future() for _ in range(4))
     running.call.batch = 1
     done.set_result(1)
@@ -94,14 +94,14 @@ def test_it_says_how_far_it_is() -> None:
     assert told == ["waits>", "runs, or is about to>", "returned int>", "raised KeyError>"]
 
 
-def test_one_that_has_begun_is_not_cancelled() -> None:
+def test_running_future_cannot_be_cancelled() -> None:
     one = future()
     one.call.batch = 1
     assert one.running()
     assert not one.cancel()
 
 
-def test_with_the_futures_of_the_standard_library() -> None:
+def test_future_works_with_stdlib_wait_and_as_completed() -> None:
     some = [future() for _ in range(4)]
     some[0].set_result(0)
     timer = threading.Timer(0.01, _end, (some,))
@@ -117,7 +117,7 @@ def _end(some: list[CallFuture[int]]) -> None:
 
 
 @pytest.mark.slow
-def test_whoever_comes_in_the_very_moment_of_the_end_is_not_left_waiting() -> None:
+def test_waiter_racing_with_completion_does_not_hang() -> None:
     """Two threads, one that waits and one that ends, begin together, again and again."""
     for number in range(2000):
         one, start, got = future(), threading.Barrier(2), list[int]()
@@ -134,7 +134,7 @@ def test_whoever_comes_in_the_very_moment_of_the_end_is_not_left_waiting() -> No
         assert got == [number]
 
 
-def test_an_error_that_is_false_as_a_truth_value_is_raised_too() -> None:
+def test_falsy_exception_is_raised() -> None:
     """As one that is a collection, and empty."""
 
     class Problems(Exception):

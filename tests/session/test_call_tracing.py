@@ -31,7 +31,7 @@ def told(exported: InMemorySpanExporter) -> list[tuple[str, dict[str, Any], str 
     return [(span.name, dict(span.attributes or {}), span.status.description) for span in spans]
 
 
-def test_a_call_or_a_map_is_a_span_until_its_last_result(exported: InMemorySpanExporter) -> None:
+def test_call_or_map_span_lasts_until_last_result(exported: InMemorySpanExporter) -> None:
     sender = FakeSender()
     scope = CallScope(Calls(lambda: cast(CallSender, sender)), CallOptions())
     scope.submit(abs, 0)
@@ -48,7 +48,7 @@ def test_a_call_or_a_map_is_a_span_until_its_last_result(exported: InMemorySpanE
     assert len(exported.get_finished_spans()) == 3  # The first call was made outside of any span.
 
 
-def test_so_it_is_in_an_event_loop(exported: InMemorySpanExporter) -> None:
+def test_async_calls_and_maps_create_spans(exported: InMemorySpanExporter) -> None:
     async def act(scope: AsyncCallScope, sender: FakeSender) -> None:
         with trace.get_tracer("program").start_as_current_span("request"):
             futures = [scope.submit(abs, 1), *await scope.map(abs, [2, 3])]

@@ -49,12 +49,12 @@ def ended(task: int, numbers: Sequence[float]) -> TaskEnded:
     return TaskEnded(task, 1, State.COMPLETED, value(*numbers))
 
 
-def test_results_are_in_the_order_of_the_calls_whatever_ended_first() -> None:
+def test_results_are_in_call_order_not_completion_order() -> None:
     log = Log(ended(1, [9.0]), ended(0, [1.0, 4.0]))
     assert results_of(log.ask, view(_0_1=State.COMPLETED, _2_2=State.COMPLETED)) == [1.0, 2.0, 3.0]
 
 
-def test_the_first_error_is_raised_or_stands_in_its_place() -> None:
+def test_first_error_is_raised_or_returned_in_place() -> None:
     log = Log(ended(0, [1.0, -1.0, 4.0]))
     with pytest.raises(ValueError, match=r"math domain error|expected a nonnegative input"):
         results_of(log.ask, view(_0_2=State.COMPLETED))
@@ -74,20 +74,20 @@ def test_a_run_without_calls_has_no_results() -> None:
     assert results_of(Log().ask, view()) == []
 
 
-def test_a_run_of_a_workflow_is_refused() -> None:
+def test_results_of_workflow_run_raise_not_found() -> None:
     with pytest.raises(NotFound, match="only runs that map_durable has started"):
         results_of(Log().ask, view(fit=State.COMPLETED))
     with pytest.raises(NotFound, match="only runs that map_durable has started"):
         results_of(Log().ask, RunView(RUN))
 
 
-def test_a_run_is_called_like_its_function_or_as_told_and_keeps_its_data() -> None:
+def test_run_name_defaults_to_function_name_and_data_is_kept() -> None:
     packed = pack_calls(math.sqrt, [(1.0,)])
     assert (packed.spec.name, packed.spec.clear_data_store) == ("sqrt", False)
     assert pack_calls(math.sqrt, [(1.0,)], "roots").spec.name == "roots"
 
 
-def test_what_cannot_be_pickled_is_refused_before_anything_is_sent() -> None:
+def test_unpicklable_argument_raises_before_sending() -> None:
     import threading
 
     with pytest.raises(PickleFailed):

@@ -8,7 +8,7 @@ from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import DAG, RUN, creation, dag_log, workflow_log
 
 
-def test_the_nodes_are_asked_late_and_the_less_often_the_longer_it_takes(client: Client, mesh: FakeMesh) -> None:
+def test_node_reports_are_polled_after_delay_with_backoff(client: Client, mesh: FakeMesh) -> None:
     mesh.store.perform([creation()])
     began, asked = mesh.clock.now, []
 
@@ -25,14 +25,14 @@ def test_the_nodes_are_asked_late_and_the_less_often_the_longer_it_takes(client:
     assert asked == [0.5, 1.5, 12.5]
 
 
-def test_a_run_explains_itself_without_the_store(client: Client, mesh: FakeMesh) -> None:
+def test_explain_reports_unreachable_store(client: Client, mesh: FakeMesh) -> None:
     mesh.store.perform([creation()])
     run = client.run(RUN)
     mesh.alice.store_error = mesh.bob.store_error = "disk full"
     assert str(run.explain()) == "run of 'simple' pauses: the store does not answer: disk full"
 
 
-def test_tasks_that_their_owner_holds_back_have_reached_a_limit(client: Client, mesh: FakeMesh) -> None:
+def test_tasks_held_back_by_owner_are_explained_as_limit_reached(client: Client, mesh: FakeMesh) -> None:
     mesh.store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
     run = client.run(RUN)
     mesh.alice.owned, mesh.bob.is_behind = (RUN, DAG), True

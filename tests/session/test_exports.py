@@ -44,12 +44,12 @@ class Peak:
     ],
     ids=lambda _: "",
 )
-def test_all_that_is_like_a_table_is_written_as_csv(value: object, text: str, tmp_path: Path) -> None:
+def test_tabular_values_are_written_as_csv(value: object, text: str, tmp_path: Path) -> None:
     save(value, tmp_path / "a.CSV")
     assert (tmp_path / "a.CSV").read_text() == text
 
 
-def test_arrays_and_pickles_are_read_again_exactly(tmp_path: Path) -> None:
+def test_arrays_and_pickles_round_trip_exactly(tmp_path: Path) -> None:
     cube = np.array(FLOATS * 2, "f4").reshape(2, 2, 2)
     for name, value in {"a.npy": cube, "b.npy": FLOATS, "c.npz": {"file": cube}, "d.pkl": Peak("S1", 1.5)}.items():
         save(value, tmp_path / name)
@@ -76,7 +76,7 @@ def test_arrays_and_pickles_are_read_again_exactly(tmp_path: Path) -> None:
     ],
     ids=lambda _: "",
 )
-def test_what_does_not_fit_is_refused_and_the_old_file_stays(
+def test_value_unsuited_to_format_is_rejected_and_old_file_is_kept(
     value: object, name: str, why: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pyarrow", None)
@@ -87,7 +87,7 @@ def test_what_does_not_fit_is_refused_and_the_old_file_stays(
 
 
 @pytest.mark.slow
-def test_a_table_of_pandas_keeps_its_index_in_each_format(tmp_path: Path) -> None:
+def test_dataframe_keeps_index_in_each_format(tmp_path: Path) -> None:
     pd = pytest.importorskip("pandas")
     pytest.importorskip("pyarrow")
     frame = pd.DataFrame({"scan": list("abcd"), "n": range(4), "x": FLOATS}).set_index(["scan", "n"])
@@ -98,7 +98,7 @@ def test_a_table_of_pandas_keeps_its_index_in_each_format(tmp_path: Path) -> Non
     assert frame.equals(pd.DataFrame(np.load(tmp_path / "a.npy")).set_index(["scan", "n"]))
 
 
-def test_a_pipe_gets_all_values_and_a_terminal_says_that_it_has_not() -> None:
+def test_piped_text_is_complete_and_terminal_text_is_marked_truncated() -> None:
     array = np.linspace(0, 1, 6000).reshape(3000, 2)
     np.testing.assert_array_equal(np.loadtxt(io.StringIO(as_text(array).text)), array)
     assert repr(array[1234, 1].item()) in as_text({"fit": [Peak("S1", array)]}).text
@@ -107,7 +107,7 @@ def test_a_pipe_gets_all_values_and_a_terminal_says_that_it_has_not() -> None:
 
 @settings(derandomize=True, deadline=None, database=None, max_examples=40)
 @given(st.lists(st.floats(allow_nan=False), min_size=1, max_size=12), st.integers(30, 100))
-def test_a_terminal_never_has_to_break_a_number(numbers: list[float], width: int) -> None:
+def test_terminal_text_fits_width_without_splitting_numbers(numbers: list[float], width: int) -> None:
     row = {f"c{place}": each for place, each in enumerate(numbers)}
     for value in ([row, row], {"fit": {"values": numbers}}, np.array([numbers])):
         text = as_text(value, width).text
@@ -116,7 +116,7 @@ def test_a_terminal_never_has_to_break_a_number(numbers: list[float], width: int
         assert all(words & {repr(each), f"{each:.6g}"} for each in numbers)
 
 
-def test_any_name_is_one_safe_file_name() -> None:
+def test_attachment_filename_is_sanitized() -> None:
     header = attachment('../a"b\r\nX: é\udcff' + "x" * 500 + ".csv")["Content-Disposition"]
     assert header.isascii()
     assert header.isprintable()
@@ -145,7 +145,7 @@ def test_parquet_has_the_exact_value_of_each_cell(tmp_path: Path) -> None:
     save(pd.DataFrame({"day": [date(2026, 3, 1), math.nan], "v": [np.ones(2), None]}), tmp_path / "a.parquet")
 
 
-def test_a_picture_has_the_values_of_its_array_or_is_refused(tmp_path: Path) -> None:
+def test_image_export_is_lossless_or_rejected(tmp_path: Path) -> None:
     image = pytest.importorskip("PIL.Image")
     counts = np.array([[0, 256], [40_000, 3]], "u2")
     colours = np.random.default_rng(1).integers(0, 256, (30, 30, 3), "u1")
@@ -172,7 +172,7 @@ class Regression(Line):
         return {"slope": self.slope, "error": 0.25, "_library": math}
 
 
-def test_a_tuple_with_more_fields_than_items_keeps_them_all(tmp_path: Path) -> None:
+def test_tuple_with_extra_fields_exports_all_fields(tmp_path: Path) -> None:
     assert jsonable([Line(2.0), Regression(2.0)]) == [[2.0], {"slope": 2.0, "error": 0.25}]
     save(Regression(2.0), tmp_path / "a.npz")
     with np.load(tmp_path / "a.npz") as arrays:
@@ -181,7 +181,7 @@ def test_a_tuple_with_more_fields_than_items_keeps_them_all(tmp_path: Path) -> N
         save(Regression(2.0), tmp_path / "a.npy")
 
 
-def test_a_wide_table_says_that_it_is_rounded_and_its_rows_stay_apart() -> None:
+def test_wide_table_notes_rounding_and_keeps_close_values_distinct() -> None:
     rows = [{"energy": 100 / 3 + n, "close": 5 + n * 1e-9} | {f"c{k}": n + k + 1 / 7 for k in range(5)} for n in (1, 2)]
     text = as_text(rows, 80).text
     assert {repr(100 / 3 + 1), "5.000000001", "5.000000002", "1.14286"} <= set(text.split())

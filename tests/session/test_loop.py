@@ -64,7 +64,7 @@ def test_calls_that_wait_fail_when_the_client_is_closed(start: Callable[..., Cli
         future.result(PATIENCE_S)
 
 
-def test_calls_that_come_after_the_close_fail_at_once(start: Callable[..., ClientLoop]) -> None:
+def test_calls_after_close_fail_immediately(start: Callable[..., ClientLoop]) -> None:
     thread = start()
     thread.close()
     made, future = call()
@@ -75,7 +75,7 @@ def test_calls_that_come_after_the_close_fail_at_once(start: Callable[..., Clien
     thread.close()
 
 
-def test_who_waits_for_a_run_is_told_that_the_client_was_closed_but_not_that_the_program_ends(
+def test_run_waiter_fails_on_client_close_but_not_at_interpreter_exit(
     start: Callable[..., ClientLoop], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A thread that is told would complain on stderr."""
@@ -119,7 +119,7 @@ def test_the_client_may_be_closed_by_the_callback_of_a_future(start: Callable[..
     assert not thread._thread.is_alive()
 
 
-def test_a_callback_that_calls_again_when_all_is_over_is_refused(start: Callable[..., ClientLoop]) -> None:
+def test_resubmitting_from_callback_during_shutdown_is_rejected(start: Callable[..., ClientLoop]) -> None:
     """Such as one that submits anew what has failed: it would be called for that, too, and so on."""
     thread = start()
     made, future = call()
@@ -153,7 +153,7 @@ def test_if_the_thread_fails_no_call_hangs(start: Callable[..., ClientLoop], mon
 
 
 @pytest.mark.slow
-def test_a_program_whose_mesh_does_not_answer_is_told_once(
+def test_unreachable_mesh_is_logged_once(
     start: Callable[..., ClientLoop], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loop, "_WARN_AFTER", 2)
@@ -188,7 +188,7 @@ class Settled:
 @pytest.mark.parametrize(
     "value", [b"", b"\xc1", b"\x90", b"\x91\x05"], ids=["nothing", "no msgpack", "none", "a number"]
 )
-def test_results_that_make_no_sense_fail_their_calls_only(start: Callable[..., ClientLoop], value: bytes) -> None:
+def test_corrupt_results_fail_only_their_calls(start: Callable[..., ClientLoop], value: bytes) -> None:
     settled = Settled(start())
     made, future = call()
     settled.deliver(CallResults((made,), value))
@@ -196,7 +196,7 @@ def test_results_that_make_no_sense_fail_their_calls_only(start: Callable[..., C
         future.result(0.0)
 
 
-def test_a_future_that_was_settled_by_another_is_left_alone(start: Callable[..., ClientLoop]) -> None:
+def test_already_resolved_future_is_not_overwritten(start: Callable[..., ClientLoop]) -> None:
     settled = Settled(start())
     made, future = call(-3)
     future.set_result(7)
@@ -204,7 +204,7 @@ def test_a_future_that_was_settled_by_another_is_left_alone(start: Callable[...,
     assert future.result() == 7
 
 
-def test_what_is_printed_goes_where_the_program_prints(
+def test_call_output_is_forwarded_to_stdout_and_stderr(
     start: Callable[..., ClientLoop], capsys: pytest.CaptureFixture[str]
 ) -> None:
     settled = Settled(start())
@@ -215,7 +215,7 @@ def test_what_is_printed_goes_where_the_program_prints(
     assert capsys.readouterr() == ("stdout", "stderr")
 
 
-def test_a_program_without_streams_loses_what_is_printed_and_no_more(
+def test_call_output_is_dropped_if_stdout_is_none(
     start: Callable[..., ClientLoop], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settled = Settled(start())
@@ -225,7 +225,7 @@ def test_a_program_without_streams_loses_what_is_printed_and_no_more(
     assert settled.thread._caller.printed == []
 
 
-def test_what_a_lease_cannot_be_fed_does_not_end_the_thread(
+def test_failure_to_send_to_lease_drops_lease_and_thread_survives(
     start: Callable[..., ClientLoop], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As when the program has no descriptors left."""

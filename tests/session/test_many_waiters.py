@@ -50,7 +50,7 @@ def end(mesh, *ended):
     mesh.store.perform([Append(replace(batch, run=run)) for run in ended for batch in workflow_log()])
 
 
-def test_a_thousand_runs_are_asked_about_together_and_less_often():
+def test_thousand_runs_are_polled_in_batches_and_less_often():
     mesh = Waiting()
     begin(mesh, *runs(1000))
     waiting = [mesh.wait(run) for run in runs(1000)]
@@ -69,7 +69,7 @@ def test_a_thousand_runs_are_asked_about_together_and_less_often():
     assert mesh.waits.is_idle
 
 
-def test_a_push_tells_the_end_at_once():
+def test_pushed_end_resolves_wait_without_polling():
     mesh = Waiting()
     (run,) = runs(1)
     begin(mesh, run)
@@ -82,7 +82,7 @@ def test_a_push_tells_the_end_at_once():
     assert len(mesh.asked) == asked
 
 
-def test_news_of_one_run_are_asked_for_and_of_several_those_of_all():
+def test_one_run_is_watched_by_id_and_several_by_watching_all_runs():
     mesh = Waiting()
     first, second, third = runs(3)
     begin(mesh, first, second, third)
@@ -102,7 +102,7 @@ def test_news_of_one_run_are_asked_for_and_of_several_those_of_all():
     assert mesh.watched[3:] == [third]
 
 
-def test_two_may_wait_for_the_same_run_and_one_may_give_up():
+def test_cancelling_one_waiter_does_not_affect_others_of_same_run():
     mesh = Waiting()
     (run,) = runs(1)
     begin(mesh, run)
@@ -115,7 +115,7 @@ def test_two_may_wait_for_the_same_run_and_one_may_give_up():
     assert one.result(0) == other.result(0)
 
 
-def test_what_nobody_waits_for_any_more_is_not_asked_about():
+def test_run_without_waiters_is_not_polled():
     mesh = Waiting()
     (run,) = runs(1)
     begin(mesh, run)
@@ -125,7 +125,7 @@ def test_what_nobody_waits_for_any_more_is_not_asked_about():
     assert mesh.asked == []
 
 
-def test_a_run_that_is_not_there_is_told_and_others_are_waited_for():
+def test_unknown_run_raises_not_found_without_affecting_other_waiters():
     mesh = Waiting()
     here, missing = runs(2)
     begin(mesh, here)
@@ -136,7 +136,7 @@ def test_a_run_that_is_not_there_is_told_and_others_are_waited_for():
     assert not waiting.done()
 
 
-def test_a_store_that_is_away_is_asked_again():
+def test_poll_is_retried_after_store_outage():
     mesh = Waiting()
     (run,) = runs(1)
     begin(mesh, run)
@@ -150,7 +150,7 @@ def test_a_store_that_is_away_is_asked_again():
     assert future.result(0).state is State.COMPLETED
 
 
-def test_who_waits_hears_why_it_is_in_vain():
+def test_close_fails_waiters_with_given_error():
     mesh = Waiting()
     future = mesh.wait(runs(1)[0])
     mesh.waits.close(RuntimeError("closed"))

@@ -17,19 +17,19 @@ from tests.client.fake_mesh import TIMEOUT_S, FakeMesh, FakeNode
 from tests.client.run_stories import OWNER, RECORD, RUN, creation
 
 
-def test_without_any_address_there_is_no_mesh() -> None:
+def test_connect_without_addresses_raises_no_mesh() -> None:
     with pytest.raises(NoMesh, match="no node runs on this host") as missed:
         Mesh(FakeMesh().dial, list, timeout_s=1.0).connect()
     assert "in Python: with meshflow.local()" in "".join(format_exception(missed.value))
 
 
-def test_a_node_that_is_not_there_is_told_with_its_reason(mesh: FakeMesh) -> None:
+def test_unreachable_node_raises_no_mesh_with_reason(mesh: FakeMesh) -> None:
     lost = Mesh(mesh.dial, lambda: ["tcp://192.0.2.9:9"], timeout_s=TIMEOUT_S, now=mesh.clock)
     with pytest.raises(NoMesh, match=r"192\.0\.2\.9:9.*connection refused"):
         lost.connect()
 
 
-def test_silent_nodes_are_waited_for_no_longer_than_the_timeout(mesh: FakeMesh) -> None:
+def test_connect_to_unresponsive_nodes_times_out(mesh: FakeMesh) -> None:
     mesh.alice.is_silent = mesh.bob.is_silent = True
     before = mesh.clock.now
     with pytest.raises(NoMesh, match="did not answer within 5 s"):
@@ -37,14 +37,14 @@ def test_silent_nodes_are_waited_for_no_longer_than_the_timeout(mesh: FakeMesh) 
     assert mesh.clock.now - before <= TIMEOUT_S + 0.1
 
 
-def test_a_wrong_key_is_said_as_such(mesh: FakeMesh) -> None:
+def test_key_mismatch_raises_wrong_key(mesh: FakeMesh) -> None:
     for node in mesh.nodes.values():
         node.problem = WrongKey(node.member.address)
     with pytest.raises(WrongKey):
         mesh.connect().connect()
 
 
-def test_the_first_node_that_answers_is_taken_and_the_others_are_let_go(mesh: FakeMesh) -> None:
+def test_first_responding_node_is_used_and_other_links_are_closed(mesh: FakeMesh) -> None:
     mesh.alice.is_silent = True
     connected = mesh.connect()
     connected.connect()
@@ -65,7 +65,7 @@ def test_requests_are_answered_by_the_store_of_the_mesh(mesh: FakeMesh) -> None:
     assert mesh.connect().perform([LoadRun(RUN), ListRuns()]) == [RECORD, (RECORD,)]
 
 
-def test_another_node_takes_over_when_the_one_in_use_is_gone(mesh: FakeMesh) -> None:
+def test_client_fails_over_when_connection_is_lost(mesh: FakeMesh) -> None:
     mesh.store.perform([creation()])
     connected = mesh.connect()
     connected.connect()
@@ -76,7 +76,7 @@ def test_another_node_takes_over_when_the_one_in_use_is_gone(mesh: FakeMesh) -> 
     assert any(isinstance(message, StoreAsk) for message in mesh.bob.heard)
 
 
-def test_another_node_takes_over_when_the_one_in_use_falls_silent(mesh: FakeMesh) -> None:
+def test_client_fails_over_when_node_stops_responding(mesh: FakeMesh) -> None:
     mesh.store.perform([creation()])
     connected = mesh.connect()
     connected.connect()
@@ -84,7 +84,7 @@ def test_another_node_takes_over_when_the_one_in_use_falls_silent(mesh: FakeMesh
     assert connected.perform([LoadRun(RUN)]) == [RECORD]
 
 
-def test_no_node_left_is_no_mesh(mesh: FakeMesh) -> None:
+def test_losing_all_nodes_raises_no_mesh(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.connect()
     mesh.alice.is_silent = mesh.bob.is_silent = True
@@ -92,13 +92,13 @@ def test_no_node_left_is_no_mesh(mesh: FakeMesh) -> None:
         connected.perform([LoadRun(RUN)])
 
 
-def test_a_store_that_does_not_answer_is_not_a_missing_mesh(mesh: FakeMesh) -> None:
+def test_store_error_raises_store_unavailable_not_no_mesh(mesh: FakeMesh) -> None:
     mesh.alice.store_error = mesh.bob.store_error = "disk full"
     with pytest.raises(StoreUnavailable, match="disk full"):
         mesh.connect().perform([LoadRun(RUN)])
 
 
-def test_a_blocked_store_is_not_a_missing_mesh_although_the_last_node_is_silent(mesh: FakeMesh) -> None:
+def test_locked_store_raises_store_unavailable_even_if_last_node_is_unresponsive(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.connect()
     mesh.alice.store_error, mesh.bob.is_silent = "process 12 holds the lock", True
@@ -115,7 +115,7 @@ def test_a_store_that_is_busy_is_waited_for_while_its_node_is_there(mesh: FakeMe
     assert not any(isinstance(message, StoreAsk) for message in mesh.bob.heard)
 
 
-def test_a_store_that_hangs_is_not_waited_for_without_end(mesh: FakeMesh) -> None:
+def test_request_to_hung_store_times_out(mesh: FakeMesh) -> None:
     mesh.alice.store_free_at = mesh.bob.store_free_at = math.inf
     before = mesh.clock.now
     with pytest.raises(StoreUnavailable, match="is there, but its store does not answer"):
@@ -123,7 +123,7 @@ def test_a_store_that_hangs_is_not_waited_for_without_end(mesh: FakeMesh) -> Non
     assert mesh.clock.now - before < 60
 
 
-def test_news_that_come_while_an_answer_is_awaited_are_kept(mesh: FakeMesh) -> None:
+def test_pushes_received_during_request_are_buffered(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.hint(Watch(RUN, 10.0))
     mesh.push(Watched(None))
@@ -132,7 +132,7 @@ def test_news_that_come_while_an_answer_is_awaited_are_kept(mesh: FakeMesh) -> N
     assert connected.next_push(0.0) is None
 
 
-def test_news_are_awaited_for_the_time_given(mesh: FakeMesh) -> None:
+def test_waiting_for_push_returns_none_after_timeout(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.hint(Watch(RUN, 10.0))
     before = mesh.clock.now
@@ -140,7 +140,7 @@ def test_news_are_awaited_for_the_time_given(mesh: FakeMesh) -> None:
     assert mesh.clock.now - before == pytest.approx(0.5)
 
 
-def test_nodes_are_listed_with_what_each_says_of_itself(mesh: FakeMesh) -> None:
+def test_nodes_are_listed_with_their_own_status_reports(mesh: FakeMesh) -> None:
     mesh.bob.is_silent = True
     reports = mesh.connect().nodes()
     assert [(report.member.name, report.state) for report in reports] == [("alice", "alive"), ("bob", "silent")]
@@ -148,7 +148,7 @@ def test_nodes_are_listed_with_what_each_says_of_itself(mesh: FakeMesh) -> None:
     assert reports[0].status.done_count == 7
 
 
-def test_dead_and_draining_members_are_told_apart(mesh: FakeMesh) -> None:
+def test_dead_and_draining_members_have_distinct_states(mesh: FakeMesh) -> None:
     mesh.alice.member = replace(mesh.alice.member, is_draining=True)
     mesh.bob.member = replace(mesh.bob.member, status=Status.DEAD)
     assert [report.state for report in mesh.connect().nodes()] == ["draining", "dead"]
@@ -163,13 +163,13 @@ def test_a_node_is_drained_over_a_link_of_its_own(mesh: FakeMesh) -> None:
     assert not connected.drain(mesh.bob.member)
 
 
-def test_an_unknown_node_goes_by_the_beginning_of_its_id(mesh: FakeMesh) -> None:
+def test_unknown_node_is_named_by_id_prefix(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     assert connected.node_name(NodeId("0123456789abcdef")) == "01234567"
     assert connected.node_name(NodeId("")) == ""
 
 
-def test_a_node_that_joined_later_is_asked_about_once(mesh: FakeMesh) -> None:
+def test_name_of_late_joining_node_is_looked_up_once(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.connect()
     late = replace(mesh.bob.member, id=NodeId("0123456789abcdef"), name="carol", address="tcp://192.0.2.1:3")
@@ -179,20 +179,20 @@ def test_a_node_that_joined_later_is_asked_about_once(mesh: FakeMesh) -> None:
     assert len(asked) == 2
 
 
-def test_a_node_that_only_the_store_knows_so_far_is_known_by_name(mesh: FakeMesh) -> None:
+def test_node_name_is_resolved_from_store(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.perform([RegisterNode(NodeId("0123456789abcdef"), "tcp://192.0.2.1:3", 1.0, "carol")])
     assert connected.node_name(NodeId("0123456789abcdef")) == "carol"
 
 
-def test_a_node_that_is_gone_is_known_by_name_if_the_mesh_knows_it(mesh: FakeMesh) -> None:
+def test_name_of_departed_node_is_resolved_from_mesh(mesh: FakeMesh) -> None:
     mesh.alice.names = {"0123456789abcdef": "carol"}
     connected = mesh.connect()
     connected.connect()
     assert connected.node_name(NodeId("0123456789abcdef")) == "carol"
 
 
-def test_after_close_the_next_call_finds_a_node_again(mesh: FakeMesh) -> None:
+def test_request_after_close_reconnects(mesh: FakeMesh) -> None:
     connected = mesh.connect()
     connected.connect()
     connected.close()

@@ -11,7 +11,7 @@ from tests.client.fake_mesh import FakeClock, FakeMesh
 from tests.client.run_stories import RECORD, RUN, creation, dag_log, workflow_log
 
 
-def test_texts_are_escaped_and_there_is_a_plain_text() -> None:
+def test_display_escapes_html_and_has_plain_text_form() -> None:
     bundle = DisplayContent("<Run>", (Bar("<i>", 1, 2),), ("<script>",)).bundle()
     assert bundle["text/plain"] == "<Run>\n<i>: 1/2 tasks done\n<script>"
     assert '<progress value="1" max="2">' in bundle["text/html"]
@@ -52,7 +52,7 @@ def test_one_thread_sends_only_changes_and_ends_with_the_last_display() -> None:
     assert len(threads) == 2
 
 
-def test_old_and_surplus_displays_are_left_and_say_so() -> None:
+def test_expired_and_surplus_displays_stop_updating_with_notice() -> None:
     clock, looks = FakeClock(), count()
     shown: list[DisplayContent] = []
     displays = Displays(clock, lambda _: None)

@@ -52,7 +52,7 @@ def ended(task: int, value: Value = Value(), state: State = State.COMPLETED, **m
     return TaskEnded(task, 1, state, value, **more)  # type: ignore[arg-type]
 
 
-def test_the_result_of_a_task_that_ran_again_as_its_value_was_lost_is_the_last_one() -> None:
+def test_task_rerun_for_lost_value_returns_latest_result() -> None:
     again = replace(ended(0, Value(b"again")), attempt=2)
     ran = view("d")
     ran.dags["d:1"].tasks[0].attempt = 2
@@ -60,7 +60,7 @@ def test_the_result_of_a_task_that_ran_again_as_its_value_was_lost_is_the_last_o
     assert find_result(store.ask, ran, "first") == b"again"
 
 
-def test_a_small_result_is_in_the_log_behind_others_and_attempts_that_failed() -> None:
+def test_small_result_is_found_in_log_after_other_tasks_and_failed_attempts() -> None:
     parts: list[list[Entry]] = [
         [TaskStarted(0, 1, 1, NodeId("n")), ended(1, Value(b"other"))],
         [ended(0, Value(), State.FAILED, retry=True)],
@@ -69,7 +69,7 @@ def test_a_small_result_is_in_the_log_behind_others_and_attempts_that_failed() -
     assert find_result(Store(d=parts).ask, view("d"), "first") == b"mine"
 
 
-def test_a_large_result_is_among_the_blobs_of_the_workflow_run() -> None:
+def test_large_result_is_read_from_run_blobs() -> None:
     store = Store(d=[[ended(0, Value(b"", "value/x", 3))]])
     store.blobs[RUN, "value/x"] = b"big"
     assert find_result(store.ask, view("d"), "first", "d:1") == b"big"
@@ -78,7 +78,7 @@ def test_a_large_result_is_among_the_blobs_of_the_workflow_run() -> None:
         find_result(store.ask, view("d"), "first")
 
 
-def test_a_task_that_failed_has_no_result_and_the_reason_is_told() -> None:
+def test_result_of_failed_task_raises_with_reason() -> None:
     entry = ended(1, Value(), State.FAILED, reason="ValueError: no\ntraceback")
     with pytest.raises(NotFound, match=r"it ended failed \(ValueError: no\)$"):
         find_result(Store(d=[[entry]]).ask, view("d"), "second")
@@ -94,14 +94,14 @@ def test_a_task_that_failed_has_no_result_and_the_reason_is_told() -> None:
         ("unknown", "run .* has no task 'unknown'; see its tasks: meshflow status"),
     ],
 )
-def test_a_task_that_has_not_run_to_its_end_has_none(task: str, told: str) -> None:
+def test_result_of_unfinished_task_raises_not_found(task: str, told: str) -> None:
     ran = view("d")
     ran.dags["d:1"].tasks[-1].reason = "no parent selected it"
     with pytest.raises(NotFound, match=told):
         find_result(Store().ask, ran, task)
 
 
-def test_a_name_that_several_dag_runs_have_must_be_told_apart() -> None:
+def test_task_name_in_several_dag_runs_is_ambiguous() -> None:
     store = Store(d=[[ended(0, Value(b"d's"))]], e=[[ended(0, Value(b"e's"))]])
     with pytest.raises(Ambiguous, match="d:1, e:1"):
         find_result(store.ask, view("d", "e"), "first")
@@ -110,7 +110,7 @@ def test_a_name_that_several_dag_runs_have_must_be_told_apart() -> None:
         find_result(store.ask, view("d", "e"), "first", "f:1")
 
 
-def test_a_log_that_was_removed_is_told_of() -> None:
+def test_result_from_removed_log_raises_not_found() -> None:
     with pytest.raises(NotFound, match="has been removed"):
         find_result(Store().ask, view("d"), "first")
 

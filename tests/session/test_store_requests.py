@@ -17,7 +17,7 @@ def ask(mesh, key):
     return told
 
 
-def test_what_is_asked_is_answered_once_in_order():
+def test_requests_are_sent_in_order_and_answered_once():
     mesh = AskedStore()
     first, second = ask(mesh, "a"), ask(mesh, "b")
     sent = mesh.flush_requests()
@@ -29,7 +29,7 @@ def test_what_is_asked_is_answered_once_in_order():
     assert mesh.asks.deadline() == math.inf
 
 
-def test_what_a_node_was_asked_that_is_gone_or_out_of_touch_is_asked_again():
+def test_request_is_resent_after_node_disconnects_or_leaves():
     mesh = AskedStore()
     told = ask(mesh, "a")
     (lost,) = mesh.flush_requests()
@@ -45,7 +45,7 @@ def test_what_a_node_was_asked_that_is_gone_or_out_of_touch_is_asked_again():
     assert told == [(None,)]
 
 
-def test_without_a_node_one_is_waited_for():
+def test_request_waits_until_node_is_available():
     mesh = AskedStore()
     mesh.asks.set_members([])
     told = ask(mesh, "a")
@@ -57,7 +57,7 @@ def test_without_a_node_one_is_waited_for():
     assert told == [(None,)]
 
 
-def test_a_node_that_is_silent_or_has_no_store_now_is_not_the_next_to_be_asked():
+def test_unresponsive_or_storeless_node_is_skipped_for_next_request():
     mesh = AskedStore()
     silent = ask(mesh, "a")
     (first,) = mesh.flush_requests()
@@ -73,7 +73,7 @@ def test_a_node_that_is_silent_or_has_no_store_now_is_not_the_next_to_be_asked()
     assert mesh.asks.home == first.to
 
 
-def test_nodes_that_reach_the_store_by_themselves_are_asked_if_there_are_any():
+def test_nodes_with_direct_store_access_are_preferred():
     mesh = AskedStore()
     mesh.asks.set_members([member(ALICE, has_store=False), member(BOB)])
     assert mesh.asks.home == BOB
@@ -81,7 +81,7 @@ def test_nodes_that_reach_the_store_by_themselves_are_asked_if_there_are_any():
     assert mesh.asks.home == ALICE
 
 
-def test_answers_that_are_too_large_for_a_message_come_in_parts():
+def test_requests_are_split_if_reply_exceeds_message_size():
     mesh = AskedStore()
     keys = [str(number) for number in range(5)]
     mesh.store.perform([PutBlob(RUN, key, key.encode()) for key in keys])
@@ -93,7 +93,7 @@ def test_answers_that_are_too_large_for_a_message_come_in_parts():
     assert told == [(b"0", b"1", b"2"), None]
 
 
-def test_who_waits_when_the_client_is_closed_is_told():
+def test_close_resolves_pending_requests_with_none():
     mesh = AskedStore()
     told = ask(mesh, "a")
     mesh.asks.close(mesh.now)

@@ -65,7 +65,7 @@ def whole():
     return mesh.next_push(mesh.follow())
 
 
-def test_what_has_happened_is_read_and_what_happens_is_pushed(whole):
+def test_past_events_are_read_and_new_events_are_pushed(whole):
     mesh = Hosting()
     mesh.store.perform([creation()])
     listening = mesh.follow()
@@ -83,7 +83,7 @@ def test_what_has_happened_is_read_and_what_happens_is_pushed(whole):
     assert mesh.listeners.deadline() == math.inf
 
 
-def test_who_is_busy_reads_what_was_too_much_to_keep(whole, monkeypatch):
+def test_slow_subscriber_rereads_events_after_buffer_overflow(whole, monkeypatch):
     monkeypatch.setattr(subscriptions, "_MAX_BUFFERED_COUNT", 1)
     mesh = Hosting()
     mesh.store.perform([creation()])
@@ -97,7 +97,7 @@ def test_who_is_busy_reads_what_was_too_much_to_keep(whole, monkeypatch):
     assert sorted(map(str, told)) == sorted(map(str, whole))
 
 
-def test_a_store_that_is_away_is_asked_again(whole):
+def test_read_is_retried_after_store_outage(whole):
     mesh = Hosting()
     mesh.store.perform(whole_run())
     refusals = iter(["away", "away"])
@@ -105,13 +105,13 @@ def test_a_store_that_is_away_is_asked_again(whole):
     assert mesh.next_push(mesh.follow()) == whole
 
 
-def test_a_run_that_is_not_there_is_told():
+def test_following_unknown_run_raises_not_found():
     mesh = Hosting()
     with pytest.raises(NotFound, match=RUN):
         mesh.next_push(mesh.follow())
 
 
-def test_who_listens_hears_why_it_is_in_vain():
+def test_close_fails_subscribers_with_given_error():
     mesh = Hosting()
     step = mesh.step(mesh.follow())
     mesh.listeners.close(RuntimeError("closed"))

@@ -23,16 +23,14 @@ def warnings(client: Client, caplog: pytest.LogCaptureFixture) -> list[str]:
     return [record.getMessage() for record in caplog.records]
 
 
-def test_a_run_on_a_queue_that_no_node_serves_is_told_once(
-    client: Client, mesh: FakeMesh, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_run_on_unserved_queue_warns_once(client: Client, mesh: FakeMesh, caplog: pytest.LogCaptureFixture) -> None:
     mesh.store.perform([CreateRun(replace(RECORD, queue="gpu"), {})])
     assert warnings(client, caplog) == [
         f"run {RUN} waits on queue 'gpu', which no node serves; start one: meshflow node --queues gpu"
     ]
 
 
-def test_tasks_of_a_part_are_told_and_those_of_other_runs_are_not(
+def test_warning_covers_queues_of_child_flows_but_not_of_other_runs(
     client: Client, mesh: FakeMesh, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Several queues have jobs that wait; one of them is of a flow that the run has started."""

@@ -55,7 +55,7 @@ def test_the_end_is_known_from_pushes_without_reading_anything_more(store: Memor
     assert waiter.take() == []
 
 
-def test_lost_pushes_are_made_good_by_reading_after_a_second(store: MemoryStore) -> None:
+def test_lost_pushes_are_recovered_by_polling_after_one_second(store: MemoryStore) -> None:
     waiter = Waiter(RUN)
     ask(waiter, store, 0.0)
     store.perform(whole_run()[1:])
@@ -65,7 +65,7 @@ def test_lost_pushes_are_made_good_by_reading_after_a_second(store: MemoryStore)
     assert waiter.record == ENDED
 
 
-def test_a_gap_is_read_at_once(store: MemoryStore) -> None:
+def test_gap_in_pushes_triggers_immediate_read(store: MemoryStore) -> None:
     waiter = Waiter(RUN)
     ask(waiter, store, 0.0)
     store.perform([*map(Append, workflow_log())])
@@ -101,7 +101,7 @@ def test_pushes_in_any_order_and_number_end_in_the_same_record(store: MemoryStor
     assert waiter.record == ends
 
 
-def test_a_short_log_is_read_again_once_all_nodes_know_who_watches(store: MemoryStore) -> None:
+def test_short_log_is_reread_after_watch_has_propagated(store: MemoryStore) -> None:
     begin, end = workflow_log()
     store.perform([Append(begin)])
     waiter = Waiter(RUN)
@@ -131,7 +131,7 @@ def test_a_final_record_needs_no_log(store: MemoryStore) -> None:
     assert (waiter.record.state, waiter.record.reason) == (State.STOPPED, "enough")
 
 
-def test_an_end_that_is_pushed_before_the_store_answers_waits_for_the_record(store: MemoryStore) -> None:
+def test_end_pushed_before_store_reply_waits_for_record(store: MemoryStore) -> None:
     waiter = Waiter(RUN)
     for step in workflow_log():
         waiter.receive(Watched(step), 0.0)
@@ -160,6 +160,6 @@ def test_a_run_that_does_not_exist_or_is_removed_is_gone(store: MemoryStore) -> 
     assert waiter.requests(9.0) == []
 
 
-def test_a_waiter_is_not_given_what_it_did_not_ask() -> None:
+def test_answer_to_unexpected_request_raises() -> None:
     with pytest.raises(AssertionError, match="PutBlob"):
         Waiter(RUN).answered(PutBlob(RUN, "k", b""), True, 0.0)

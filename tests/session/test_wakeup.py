@@ -11,7 +11,7 @@ def rings(wakeup: Wakeup) -> bool:
     return bool(select.select([wakeup], [], [], 0)[0])
 
 
-def test_it_rings_until_it_is_told_to_be_quiet() -> None:
+def test_wakeup_stays_readable_until_cleared() -> None:
     wakeup = Wakeup()
     assert not rings(wakeup)
     wakeup.set()
@@ -23,7 +23,7 @@ def test_it_rings_until_it_is_told_to_be_quiet() -> None:
     wakeup.close()
 
 
-def test_who_rings_late_does_not_write_to_what_has_its_descriptor_now() -> None:
+def test_wakeup_after_close_does_not_write_to_reused_descriptor() -> None:
     reader, writer = os.pipe()
     wakeup = Wakeup()
     fileno = wakeup.fileno()

@@ -62,15 +62,15 @@ def caught(store: type[CarelessStore] | None = None, *, claims: bool = False, tr
     raise AssertionError(f"not caught within {len(VARIED)} seeds")
 
 
-def test_appends_that_are_not_conditional_are_caught() -> None:
+def test_checks_catch_unconditional_appends() -> None:
     assert caught(CarelessStore, claims=False)
 
 
-def test_claims_that_are_not_conditional_are_caught() -> None:
+def test_checks_catch_unconditional_claims() -> None:
     assert caught(CarelessStore, claims=True, trouble="partitions")
 
 
-def test_attempts_that_are_not_queued_again_when_their_node_is_lost_are_caught(
+def test_checks_catch_lost_attempts_that_are_not_requeued(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def keep_still(self: DagOwner, task: int, why: str) -> list[Effect]:
@@ -82,7 +82,7 @@ def test_attempts_that_are_not_queued_again_when_their_node_is_lost_are_caught(
     assert "never ended" in str(caught()) or "open" in str(caught())
 
 
-def test_completion_that_is_not_compared_with_the_attempt_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checks_catch_results_accepted_from_stale_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     def is_any(self: ActiveAttempts, attempt: Attempt, node: NodeId) -> bool:
         return attempt.task in self
 
@@ -95,7 +95,7 @@ def test_completion_that_is_not_compared_with_the_attempt_is_caught(monkeypatch:
     assert caught(trouble="partitions")
 
 
-def test_members_that_do_not_refute_their_death_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checks_catch_members_that_do_not_refute_their_death(monkeypatch: pytest.MonkeyPatch) -> None:
     def accept(self: Beliefs, *_: object) -> list[Effect]:
         return []
 

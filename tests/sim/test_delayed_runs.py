@@ -41,7 +41,7 @@ def test_a_run_starts_at_its_time(in_s: float) -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_it_starts_once_though_its_owner_dies_around_its_time(seed: int) -> None:
+def test_delayed_run_starts_once_when_a_node_dies_near_start_time(seed: int) -> None:
     cluster = mesh(seed)
     due_at = cluster.now + 10.0
     runs = [submit(cluster, 10.0) for _ in range(5)]
@@ -54,7 +54,7 @@ def test_it_starts_once_though_its_owner_dies_around_its_time(seed: int) -> None
     check_all(cluster)
 
 
-def test_it_starts_late_when_no_node_was_there_at_its_time() -> None:
+def test_delayed_run_starts_late_if_no_node_was_up_at_start_time() -> None:
     cluster = mesh()
     run = submit(cluster, 10.0)
     for node in cluster.alive():
@@ -68,7 +68,7 @@ def test_it_starts_late_when_no_node_was_there_at_its_time() -> None:
     assert cluster.record(run).start_at == pytest.approx(back_at - 50.0 + WALL_OFFSET_S)
 
 
-def test_it_can_be_cancelled_before_it_starts() -> None:
+def test_delayed_run_can_be_cancelled_before_it_starts() -> None:
     cluster = mesh()
     run = submit(cluster, 3600.0)
     cluster.run(5.0)

@@ -22,22 +22,22 @@ OFTEN = 60
 @pytest.mark.parametrize(
     "first", [*range(0, OFTEN, CHUNK), *(pytest.param(first, marks=LONG) for first in range(OFTEN, 1000, CHUNK))]
 )
-def test_the_promises_hold_under_faults(first: int) -> None:
+def test_invariants_hold_under_faults(first: int) -> None:
     for seed in range(first, first + CHUNK):
         play(Scenario(seed))
 
 
-def test_stale_owners_are_seen_to_be_fenced() -> None:
+def test_appends_of_stale_owners_are_fenced_under_partitions() -> None:
     refused = [play(Scenario(seed, trouble="partitions")).cluster.refused_append_count() for seed in VARIED[:15]]
     assert sum(refused) >= 4
 
 
 @pytest.mark.parametrize("seed", range(10_000, 10_008))
-def test_the_promises_hold_under_rough_faults_on_more_nodes(seed: int) -> None:
+def test_invariants_hold_under_heavy_faults_on_eight_nodes(seed: int) -> None:
     play(Scenario(seed, nodes=8, trouble="rough"))
 
 
-def test_a_result_may_be_made_of_a_value_that_was_lost_before_its_run_was_cancelled() -> None:
+def test_checks_accept_result_computed_from_value_lost_before_cancel() -> None:
     play(Scenario(12, trouble="rough"))
 
 
@@ -45,7 +45,7 @@ def test_without_faults_no_append_is_refused() -> None:
     assert play(Scenario(1, trouble="none")).cluster.refused_append_count() == 0
 
 
-def test_the_same_seed_tells_the_same_story_under_any_hash_seed() -> None:
+def test_simulation_is_deterministic_under_any_hash_seed() -> None:
     program = (
         "from meshflow.testing.sim.scenario import Scenario, Story; simulation = Story(Scenario(7)); simulation.run(); "
         "print(simulation.cluster.world.digest())"

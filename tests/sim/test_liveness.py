@@ -43,7 +43,7 @@ def wide(count: int, duration_s: float = 0.01) -> DagDefinition:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_killed_owner_is_followed_by_another_within_five_seconds(seed: int) -> None:
+def test_killed_owner_is_replaced_within_five_seconds(seed: int) -> None:
     cluster = mesh(4, seed=seed)
     run = submit(cluster, chain(10))
     cluster.run(0.5)
@@ -57,7 +57,7 @@ def test_a_killed_owner_is_followed_by_another_within_five_seconds(seed: int) ->
     check_all(cluster)
 
 
-def test_the_full_rate_is_back_within_five_seconds_when_the_store_is() -> None:
+def test_throughput_recovers_within_five_seconds_after_store_outage() -> None:
     """Long after it went away, when as many results wait as may, and nothing is handed out any more."""
     cluster = Cluster(1, settings=NodeSettings(MembershipSettings(), owner=OwnerSettings(max_backlog=20)))
     for _ in range(3):
@@ -78,7 +78,7 @@ def started_in_the_last_second(cluster: Cluster) -> int:
     return executed_between(cluster, cluster.now - 1.0, cluster.now).total()
 
 
-def test_when_all_nodes_die_the_next_one_finishes_what_was_accepted() -> None:
+def test_new_node_finishes_accepted_run_after_all_nodes_died() -> None:
     cluster = mesh(3)
     run = submit(cluster, chain(5))
     cluster.run(0.5)
@@ -111,7 +111,7 @@ def test_joins_within_joins_need_no_more_than_one_slot() -> None:
     assert cluster.record(run).state is State.COMPLETED
 
 
-def test_two_dags_that_wait_for_all_others_do_not_wait_for_each_other_for_ever() -> None:
+def test_two_dags_that_join_all_do_not_deadlock() -> None:
     waits = Program(0.01, (("join_dags", ""),))
     cluster = mesh(2, slots=1)
 
@@ -121,7 +121,7 @@ def test_two_dags_that_wait_for_all_others_do_not_wait_for_each_other_for_ever()
     assert cluster.record(run).state is State.COMPLETED
 
 
-def test_a_task_on_a_queue_that_nobody_serves_waits_until_somebody_does() -> None:
+def test_task_on_unserved_queue_runs_once_a_node_serves_it() -> None:
     cluster = mesh(2)
     run = submit(cluster, define("main", {"t": Program()}, [], {"t": {"queue": "gpu"}}))
     assert not cluster.run_until_final(10.0)
@@ -132,7 +132,7 @@ def test_a_task_on_a_queue_that_nobody_serves_waits_until_somebody_does() -> Non
     assert cluster.record(run).state is State.COMPLETED
 
 
-def test_a_run_that_waits_for_such_a_queue_can_be_cancelled() -> None:
+def test_run_on_unserved_queue_can_be_cancelled() -> None:
     cluster = mesh(2)
     run = submit(cluster, define("main", {"t": Program()}, [], queue="nowhere"))
     cluster.run(1.0)

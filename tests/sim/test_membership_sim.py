@@ -72,33 +72,33 @@ def p99(of: list[Outcome]) -> float:
 
 
 @pytest.mark.parametrize("nodes", [250, pytest.param(1000, marks=LONG)])
-def test_in_a_large_mesh_all_deaths_are_known_to_all_and_nobody_else_is_buried(nodes: int) -> None:
+def test_large_mesh_detects_all_deaths_without_false_positives(nodes: int) -> None:
     outcome = silence(Setup(nodes, seed=1, victims=10, loss=0.01))
     assert outcome.seconds < 8.0
     assert outcome.false_death_count == 0
 
 
 @pytest.mark.parametrize(("nodes", "bound_s"), [(2, 3.0), (3, 3.5), (10, 4.0), (30, 5.0)])
-def test_a_node_that_falls_silent_is_known_to_be_dead(nodes: int, bound_s: float) -> None:
+def test_silent_node_is_detected_as_dead_in_time(nodes: int, bound_s: float) -> None:
     assert p99(outcomes(silence, Setup(nodes), runs=min(40, 300 // nodes))) < bound_s
 
 
-def test_silence_is_found_in_spite_of_loss() -> None:
+def test_silent_node_is_detected_despite_packet_loss() -> None:
     assert p99(outcomes(silence, Setup(10, loss=0.05), runs=40)) < 4.5
 
 
 @pytest.mark.parametrize(("nodes", "victims"), [(2, 1), (3, 1), (3, 2), (10, 1), (10, 9), (100, 5)])
-def test_a_process_that_dies_with_its_connections_is_known_to_be_dead_within_a_second(nodes: int, victims: int) -> None:
+def test_crashed_process_is_detected_within_a_second(nodes: int, victims: int) -> None:
     assert p99(outcomes(crash, Setup(nodes, victims=victims), runs=min(10, 200 // nodes))) < 1.0
 
 
 @pytest.mark.parametrize("preset", ["local", "lan"])
-def test_a_process_that_died_while_all_others_stood_still_is_known_to_be_dead_as_soon(preset: str) -> None:
+def test_crash_during_stall_of_all_other_nodes_is_detected_within_a_second(preset: str) -> None:
     """Although they read its last words, and its answers, after the end of its connections."""
     assert max(each.seconds for each in outcomes(sleep, Setup(4, settings=PRESETS[preset]), runs=60)) < 1.0
 
 
-def test_a_node_that_is_stopped_for_two_seconds_is_not_buried() -> None:
+def test_node_paused_for_two_seconds_is_not_declared_dead() -> None:
     """Its connections stand, so it has the time that every suspect has."""
     for seed in range(20):
         mesh = MembershipMesh(10, seed=seed)
@@ -108,7 +108,7 @@ def test_a_node_that_is_stopped_for_two_seconds_is_not_buried() -> None:
         assert mesh.deaths == [], f"seed {seed}"
 
 
-def test_a_node_that_was_stopped_for_long_buries_nobody_and_is_back_at_once() -> None:
+def test_long_paused_node_rejoins_quickly_and_declares_no_others_dead() -> None:
     mesh = MembershipMesh(10)
     mesh.run(3.0)
     mesh.stall(0, 60.0)
@@ -123,24 +123,24 @@ def test_a_node_that_was_stopped_for_long_buries_nobody_and_is_back_at_once() ->
 # --- costs ---
 
 
-def test_in_peace_nobody_is_suspected_and_the_cost_per_node_does_not_grow_with_the_mesh() -> None:
+def test_idle_mesh_has_no_false_deaths_and_constant_cost_per_node() -> None:
     small, large = idle(Setup(40)), idle(Setup(160))
     assert small.false_death_count == large.false_death_count == 0
     assert large.messages_per_node_s < 1.1 * small.messages_per_node_s < 9.0
     assert large.bytes_per_node_s < 1.1 * small.bytes_per_node_s < 500.0
 
 
-def test_in_a_small_mesh_who_was_just_heard_is_not_probed() -> None:
+def test_small_idle_mesh_skips_probes_of_recently_heard_members() -> None:
     """What a node sends when nothing happens is most of what it costs then."""
     assert idle(Setup(2)).messages_per_node_s < 2.0
     assert idle(Setup(3)).messages_per_node_s < 3.0
 
 
-def test_loss_alone_kills_nobody() -> None:
+def test_packet_loss_alone_causes_no_false_deaths() -> None:
     assert idle(Setup(100, loss=0.05)).false_death_count == 0
 
 
-def test_sizes_are_estimated_well_enough() -> None:
+def test_message_size_estimate_is_close_to_encoded_size() -> None:
     """The estimate counts the frames around a message, which the encoding does not."""
     rng = random.Random(1)
     mesh = MembershipMesh(5)
@@ -163,12 +163,12 @@ def test_sizes_are_estimated_well_enough() -> None:
 
 
 @pytest.mark.parametrize(("nodes", "runs"), [(5, 60), (9, 60), (30, 20), (100, 3)])
-def test_what_a_node_says_of_itself_is_known_to_all_after_a_few_rounds_of_gossip(nodes: int, runs: int) -> None:
+def test_record_change_reaches_all_members_within_a_few_gossip_rounds(nodes: int, runs: int) -> None:
     """Nobody is missed so that it learns by sync, seconds later; most likely that is just below a power of ten."""
     assert max(each.seconds for each in outcomes(change, Setup(nodes), runs)) < 6 * LAN.gossip_interval_s
 
 
-def test_news_that_nobody_spreads_is_not_known_to_all() -> None:
+def test_record_change_of_partitioned_node_does_not_reach_others() -> None:
     """So the test above would fail if views were taken for up to date too easily."""
     mesh = MembershipMesh(5)
     mesh.run(1.0)
@@ -187,7 +187,7 @@ def test_many_nodes_that_start_at_once_with_one_seed_know_each_other_soon() -> N
     assert p99(outcomes(join, Setup(30), runs=10)) < 3.0
 
 
-def test_a_goodbye_is_known_to_all_within_a_second_and_is_no_death() -> None:
+def test_leave_reaches_all_members_within_a_second_and_is_not_a_death() -> None:
     mesh = MembershipMesh(50)
     mesh.run(3.0)
     mesh.leave(0)
@@ -206,7 +206,7 @@ def test_after_a_partition_all_views_become_equal(nodes: int, victims: int, runs
     assert p99([partition(replace(setup, seed=seed)) for seed in range(runs)]) < HEALED_S
 
 
-def test_a_partition_that_nobody_looks_across_does_not_heal() -> None:
+def test_partition_does_not_heal_if_dead_members_are_never_contacted() -> None:
     """So the tests above would fail if the dead were not contacted."""
     blind = replace(LAN, revive_interval_s=1e9)
     assert partition(Setup(10, victims=5, settings=blind)).seconds == math.inf
@@ -227,7 +227,7 @@ def test_seeds_heal_a_partition_that_outlasted_all_tombstones() -> None:
 
 
 @pytest.mark.parametrize("holds", [False, True])
-def test_a_node_behind_a_link_that_comes_and_goes_does_not_bury_the_others(holds: bool) -> None:
+def test_reconnected_node_does_not_get_healthy_members_declared_dead(holds: bool) -> None:
     """While it was away it took others for dead. When it is back, that must not count, even if it arrives then."""
     for seed in range(8):
         mesh = MembershipMesh(10, seed=seed)
@@ -244,7 +244,7 @@ def test_a_node_behind_a_link_that_comes_and_goes_does_not_bury_the_others(holds
 # --- slow nodes, and what keeps them from doing harm ---
 
 
-def test_lifeguard_keeps_slow_nodes_from_burying_healthy_ones() -> None:
+def test_lifeguard_reduces_false_deaths_caused_by_slow_nodes() -> None:
     """The paper saw false deaths of healthy members fall more than 50 times."""
     with_it = sum(slow(Setup(32, seed, victims=4), lasts_s=25.0).false_death_count for seed in range(1))
     swim = Setup(32, victims=4, settings=replace(LAN, has_lifeguard=False))

@@ -60,7 +60,7 @@ def test_no_job_waits_while_a_slot_that_could_run_it_is_idle(count: int, fan_out
 
 
 @pytest.mark.parametrize("count", COUNTS)
-def test_jobs_that_were_fetched_too_early_because_tasks_grew_long_are_given_back_soon(count: int) -> None:
+def test_prefetched_jobs_are_returned_soon_when_tasks_turn_slow(count: int) -> None:
     """A node holds 10 ms of work ahead, as measured on earlier tasks; what is stuck goes back after 20 ms."""
     cluster = mesh(count)
     work_off(cluster, (0.005, 0.05, 0.2), 6 * count)
@@ -113,7 +113,7 @@ def test_a_retry_waits_for_its_delay_which_grows_with_the_backoff() -> None:
     assert pauses == [pytest.approx(delay_s, abs=0.02) for delay_s in (0.5, 1.0, 2.0)]
 
 
-def test_what_is_more_urgent_goes_first_and_equals_go_in_order() -> None:
+def test_tasks_start_by_priority_then_in_order() -> None:
     cluster = mesh(1, slots=1)
     priorities = {f"t{index}": index % 3 for index in range(9)}
     options: dict[str, Options] = {name: {"priority": priority} for name, priority in priorities.items()}

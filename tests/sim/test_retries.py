@@ -62,7 +62,7 @@ def fan(bad: State = State.FAILED) -> Cluster:
 
 
 @pytest.mark.parametrize("bad", [State.FAILED, State.ABORTED])
-def test_only_what_failed_and_what_hangs_on_it_is_executed(bad: State) -> None:
+def test_retry_executes_only_failed_task_and_its_descendants(bad: State) -> None:
     cluster = fan(bad)
     before = len(cluster.world.executions)
     retry = cluster.retry(cluster.accepted[0])
@@ -73,7 +73,7 @@ def test_only_what_failed_and_what_hangs_on_it_is_executed(bad: State) -> None:
     check_all(cluster)
 
 
-def test_a_retry_whose_owners_are_killed_goes_on() -> None:
+def test_retry_continues_after_its_owner_is_killed() -> None:
     cluster = fan()
     before = len(cluster.world.executions)
     retry = cluster.retry(cluster.accepted[0])
@@ -121,11 +121,11 @@ def caught(store: type[MemoryStore] = MemoryStore) -> Violation:
     raise AssertionError("not caught")
 
 
-def test_a_retry_that_forgets_who_had_started_a_dag_run_is_caught() -> None:
+def test_checks_catch_retry_that_keeps_old_start_dag_keys() -> None:
     assert "asked for" in str(caught(OldKeys))
 
 
-def test_a_retry_that_keeps_tasks_that_were_refused_a_dag_run_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_checks_catch_retry_that_keeps_tasks_with_refused_start_dag(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(PreviousDag, "refuse", lambda *_: None)
     cluster = Cluster(5)
     for _ in range(2):

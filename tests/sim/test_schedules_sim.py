@@ -46,7 +46,7 @@ def check_each_time_had_its_run(cluster: Cluster, schedule: RunId, count: int) -
     check_all(cluster)
 
 
-def test_a_mesh_at_rest_makes_each_run_in_time() -> None:
+def test_idle_mesh_creates_each_scheduled_run_on_time() -> None:
     cluster, schedule = mesh(1)
     cluster.run(58.0)
     check_each_time_had_its_run(cluster, schedule, 5)
@@ -54,7 +54,7 @@ def test_a_mesh_at_rest_makes_each_run_in_time() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_nodes_die_and_stand_still_around_each_time(seed: int) -> None:
+def test_each_scheduled_time_gets_one_run_despite_killed_and_paused_nodes(seed: int) -> None:
     cluster, schedule = mesh(seed)
     rng = cluster.rng
     if seed % 2:
@@ -78,7 +78,7 @@ def test_nodes_die_and_stand_still_around_each_time(seed: int) -> None:
 @pytest.mark.parametrize(
     ("missed", "times"), [(Missed.LATEST, [2200.0]), (Missed.SKIP, []), (Missed.ALL, [1000.0, 1600.0, 2200.0])]
 )
-def test_a_full_stop_is_made_up_for_as_the_schedule_says(missed: Missed, times: list[float]) -> None:
+def test_times_missed_in_full_outage_follow_catch_up_policy(missed: Missed, times: list[float]) -> None:
     cluster, _ = mesh(1, "*/10 * * * *", missed)
     cluster.run(420.0)
     for node in cluster.alive():

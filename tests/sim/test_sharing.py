@@ -27,7 +27,7 @@ def test_a_small_run_does_not_wait_for_a_large_one(nodes: int, duration_s: float
     assert [cluster.record(run).state for run in (large, *small)] == [State.RUNNING, *[State.COMPLETED] * 4]
 
 
-def test_a_run_of_short_tasks_keeps_a_slot_beside_a_run_of_long_ones() -> None:
+def test_run_of_short_tasks_is_not_starved_by_run_of_long_tasks() -> None:
     cluster = mesh(1)
     cluster.submit(*flat(100, 2.0))
     cluster.run(0.5)
@@ -55,7 +55,7 @@ def loops(edges: str) -> DagDefinition:
 
 
 @pytest.mark.parametrize("dag", [make(edges) for make in (maps, loops) for edges in ("ab bc", "ac bc")])
-def test_a_few_frames_are_held_for_each_slot_although_the_node_is_used_to_short_tasks(dag: DagDefinition) -> None:
+def test_few_large_values_are_held_per_slot_even_after_short_tasks(dag: DagDefinition) -> None:
     cluster = mesh(1)
     cluster.submit(*flat(300, 0.0001))
     assert cluster.run_until_final(5.0)
@@ -68,6 +68,6 @@ def test_a_few_frames_are_held_for_each_slot_although_the_node_is_used_to_short_
 
 
 @pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 300), marks=LONG)])
-def test_the_promises_hold_for_maps_of_maps_and_their_retries(seeds: range) -> None:
+def test_invariants_hold_for_maps_of_maps_and_their_retries(seeds: range) -> None:
     for seed in seeds:
         play(Scenario(seed, trouble=("usual", "rough", "none")[seed % 3], retry=True, streams=True))

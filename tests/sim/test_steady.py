@@ -47,7 +47,7 @@ def test_no_job_waits_while_a_slot_is_idle_for_longer_than_two_round_trips(
 
 
 @pytest.mark.parametrize(("nodes", "owners", "seconds"), [pytest.param(20, 4, 15.0, marks=LONG), (60, 3, 2.0)])
-def test_short_tasks_beside_long_ones_take_as_long_as_with_an_omniscient_scheduler_and_half_as_much_again(
+def test_short_task_latency_is_within_1_5_times_that_of_ideal_scheduler(
     nodes: int, owners: int, seconds: float
 ) -> None:
     short = [job for seed in range(2) for job in play(nodes, owners, seconds, seed).short]
@@ -60,7 +60,7 @@ def test_short_tasks_beside_long_ones_take_as_long_as_with_an_omniscient_schedul
     assert late < 1.5 * best
 
 
-def test_a_job_costs_the_same_in_a_mesh_of_any_size() -> None:
+def test_messages_per_job_do_not_depend_on_mesh_size() -> None:
     """If owners are as many in proportion, and chance does not fill a small one. One mesh alone may be unlucky."""
     per_job = {}
     for nodes in (40, 80, 200):

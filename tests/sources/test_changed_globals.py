@@ -43,19 +43,19 @@ def packed(tmp_path, change):
 @pytest.mark.parametrize(
     ("change", "name"), [('SETTINGS["gain"] = number', "SETTINGS"), ("GAIN = number", "GAIN"), ("GAIN = 7", "")]
 )
-def test_a_sweep_over_a_global_is_warned_of(tmp_path, capsys, change, name):
+def test_changing_global_after_task_call_warns(tmp_path, capsys, change, name):
     packed(tmp_path, change)
     warning = f"warning: the workflow changes {name} after it has called task 'measure', but tasks only get its last"
     assert [line[: len(warning)] for line in capsys.readouterr().err.splitlines()] == ([warning] if name else [])
 
 
-def test_globals_that_texts_name_are_sent(tmp_path):
+def test_globals_referenced_only_in_strings_are_sent(tmp_path):
     dag = packed(tmp_path, "pass")
     tasks = [load_task(dag.payloads[each.payload], each.name) for each in dag.spec.tasks[:2]]
     assert [each._function() for each in tasks] == [5, "line"]
 
 
-def test_a_workflow_that_returns_several_values_is_told_which_one_is_its_result(capsys) -> None:
+def test_workflow_returning_tuple_warns_which_task_is_the_result(capsys) -> None:
     @task
     def fit(before=None):
         return 1

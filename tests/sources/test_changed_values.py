@@ -36,7 +36,7 @@ def rig(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> Iterator[
     del sys.modules["large_rig"]
 
 
-def test_those_that_functions_write_to_are_sent_after_each_change(rig: Any) -> None:
+def test_large_arrays_written_by_functions_are_resent_after_each_change(rig: Any) -> None:
     values = ProgramValues([rig.__file__])
     for value in (1, 2):
         rig.set_up(value)
@@ -45,7 +45,7 @@ def test_those_that_functions_write_to_are_sent_after_each_change(rig: Any) -> N
         assert values.are_current()
 
 
-def test_or_named_if_they_are_huge(
+def test_written_arrays_over_size_limit_are_named_in_warning(
     rig: Any, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(changed_values, "_MAX_ARRAY_BYTES", 2_000_000)

@@ -103,7 +103,7 @@ def printed_elsewhere(host: Path, script: str) -> str:
     return done.stdout.decode().strip()
 
 
-def test_modules_have_the_names_that_the_install_gives_them(host: Path) -> None:
+def test_modules_import_under_names_mapped_by_editable_install(host: Path) -> None:
     write(host / "project", {"lib/__init__.py": "from .tilt import angle", "lib/tilt.py": "angle = 1"})
     write(host / "project", {"more/__init__.py": "angle = 2", "third/__init__.py": "angle = 3", "one.py": "angle = 4"})
     packages = {"beam": "lib", "beam.optics": "more", "lab.motors": "third"}
@@ -146,7 +146,7 @@ def build(path: Path, source: str, *needed: Path, folder: str = "") -> Path:
 @pytest.mark.parametrize(
     ("module", "folder"), [("fast", "."), ("fast", "../lib"), ("beam.fast", ".libs"), ("beam.fast", "../beam.libs")]
 )
-def test_a_compiled_module_brings_its_libraries_and_theirs(host: Path, module: str, folder: str) -> None:
+def test_snapshot_includes_transitive_shared_libraries_of_extension(host: Path, module: str, folder: str) -> None:
     path = host / "flows" / f"{module.replace('.', '/')}.so"
     write(host, {"flows/beam/__init__.py": ""})
     base = build(path.parent / folder / "libbase-1a2b.so.3.1", "int base(void) { return 6; }")
@@ -156,7 +156,7 @@ def test_a_compiled_module_brings_its_libraries_and_theirs(host: Path, module: s
 
 
 @pytest.mark.parametrize(("module", "library"), [("gain", "libgain.so.1"), ("beam.gain", "libgain.so")])
-def test_a_module_brings_the_library_that_it_loads_with_ctypes(host: Path, module: str, library: str) -> None:
+def test_snapshot_includes_library_loaded_with_ctypes(host: Path, module: str, library: str) -> None:
     path = host / "flows" / f"{module.replace('.', '/')}.py"
     build(path.with_name(library), "int gain(void) { return 7; }")
     path.write_text(f"import ctypes, pathlib\nlib = ctypes.CDLL(pathlib.Path(__file__).with_name({library!r}))")
@@ -164,7 +164,7 @@ def test_a_module_brings_the_library_that_it_loads_with_ctypes(host: Path, modul
     assert printed_elsewhere(host, f"import {module}\nprint({module}.lib.gain())") == "7"
 
 
-def test_a_changed_library_changes_the_module_for_retries_and_the_cache(host: Path) -> None:
+def test_changed_shared_library_changes_module_fingerprint(host: Path) -> None:
     write(host, {"flow.py": "import fast"})
     gain = build(host / "lib/libgain.so.1", "int gain(void) { return 7; }")
     module = build(host / "fast.so", EXTENSION, gain, folder="lib")

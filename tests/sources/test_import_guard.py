@@ -53,13 +53,13 @@ asyncio.run(main())
 @pytest.mark.parametrize(
     "program", ["meshflow.Client().submit(measure)", "meshflow.shared_client().submit(measure)", ASYNC]
 )
-def test_a_script_that_is_listed_makes_no_client(program: str, write_script: WriteScript) -> None:
+def test_listing_script_does_not_create_client(program: str, write_script: WriteScript) -> None:
     folder = write_script("measure.py", f"{WORKFLOW}\n{program}\n").parent
     workflows, problems = found(folder)
     assert ([workflow.name for workflow in workflows], problems) == (["measure"], [])
 
 
-def test_a_script_that_is_listed_asks_nobody(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_listing_script_does_not_read_stdin(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO("for somebody else"))
     _, problems = found(write_script("measure.py", f"{WORKFLOW}\ninput('which one? ')\n").parent)
     assert "EOFError" in str(problems[0])
@@ -75,14 +75,14 @@ def test_a_script_that_is_submitted_does_not_submit_itself_as_well(itself: str, 
     assert not hasattr(import_script(path), "after")
 
 
-def test_an_error_of_the_script_is_still_told(write_script: WriteScript) -> None:
+def test_script_error_is_still_reported(write_script: WriteScript) -> None:
     folder = write_script("measure.py", f"{WORKFLOW}\n1 / 0\n").parent
     workflows, problems = found(folder)
     assert workflows == []
     assert "ZeroDivisionError" in str(problems[0])
 
 
-def test_what_a_script_prints_is_no_data_of_a_command(
+def test_script_output_is_redirected_to_stderr_in_commands(
     write_script: WriteScript, capfd: pytest.CaptureFixture[str]
 ) -> None:
     path = write_script("measure.py", f"{WORKFLOW}\nimport os\nos.system('echo from a program')\n")

@@ -36,7 +36,7 @@ def origin(write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.Monkey
     activate(None)
 
 
-def test_modules_are_those_of_the_snapshot_until_another_is_entered(origin: Origin) -> None:
+def test_modules_import_from_snapshot_until_it_is_left(origin: Origin) -> None:
     path = list(sys.path)
     assert activate(origin) is activate(origin)
     module = __import__("beside_flow")
@@ -45,7 +45,7 @@ def test_modules_are_those_of_the_snapshot_until_another_is_entered(origin: Orig
     assert (sys.path, "beside_flow" in sys.modules) == (path, False)
 
 
-def test_what_the_script_has_pickled_as_a_program_can_be_read(
+def test_pickles_referring_to_main_resolve_to_script(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     script = write_script("flows/flow.py", "class Frame:\n    size = 7")
@@ -61,7 +61,7 @@ def test_what_the_script_has_pickled_as_a_program_can_be_read(
         pickle.loads(pickled)
 
 
-def test_modules_of_python_are_left_to_who_has_an_eye_on_them(origin: Origin) -> None:
+def test_snapshot_finder_ignores_stdlib_modules(origin: Origin) -> None:
     """As `processes/runner/shared_memory.py` has on shared memory, which a call would delete for its program."""
     activate(origin)
     first = sys.meta_path[0]
@@ -69,7 +69,7 @@ def test_modules_of_python_are_left_to_who_has_an_eye_on_them(origin: Origin) ->
     assert first.find_spec("multiprocessing.shared_memory", multiprocessing.__path__) is None
 
 
-def test_a_module_beside_the_script_comes_ahead_of_one_that_is_loaded(
+def test_module_next_to_script_shadows_already_loaded_module(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As `click` is by the command line."""
@@ -88,7 +88,7 @@ def test_a_module_beside_the_script_comes_ahead_of_one_that_is_loaded(
     assert __import__("click") is click
 
 
-def test_a_program_keeps_its_own_module_by_a_name_of_the_standard_library(
+def test_program_module_shadows_stdlib_module_of_same_name(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As `python flow.py` begins in its folder."""
@@ -108,7 +108,7 @@ def test_a_program_keeps_its_own_module_by_a_name_of_the_standard_library(
     assert __import__("statistics") is statistics
 
 
-def test_a_failure_tells_what_the_node_lacks(origin: Origin) -> None:
+def test_failure_note_explains_what_node_is_missing(origin: Origin) -> None:
     pytest.importorskip("numpy")
     assert failure_hint("ImportError: x") == ""
     activate(origin)
@@ -124,7 +124,7 @@ def test_a_failure_tells_what_the_node_lacks(origin: Origin) -> None:
     assert "Path(__file__).parent / 'flow.py'" in failure_hint("FileNotFoundError: [Errno 2] No file: 'flow.py'\n  'x'")
 
 
-def test_data_that_was_not_taken_along_is_read_where_it_is(
+def test_package_data_omitted_from_snapshot_is_read_from_original_path(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "MAX_BYTES", 1000)

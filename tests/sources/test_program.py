@@ -21,7 +21,7 @@ NAME = "imported_a_moment_ago"
 
 
 @pytest.mark.parametrize("file", [None, "<stdin>"])
-def test_what_a_prompt_has_just_imported_goes_along(
+def test_snapshot_includes_module_just_imported_interactively(
     file: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     main = ModuleType("__main__")
@@ -43,7 +43,9 @@ def test_what_a_prompt_has_just_imported_goes_along(
     assert any(path.endswith(f"/{NAME}.py") for path in kept[-1].digests)
 
 
-def test_what_a_function_of_a_prompt_imports_goes_along(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_includes_module_imported_inside_interactive_function(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     main = ModuleType("__main__")
     exec(f"def call():\n    import {NAME}", vars(main))
     monkeypatch.setitem(sys.modules, "__main__", main)
@@ -60,7 +62,7 @@ def test_what_a_function_of_a_prompt_imports_goes_along(tmp_path: Path, monkeypa
     assert any(path.endswith(f"/{NAME}.py") for path in kept[-1].digests)
 
 
-def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
+def test_snapshot_includes_modules_of_argument_classes_for_installed_function(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / f"{NAME}.py").write_text("class Frame: pass")
@@ -80,7 +82,7 @@ def test_what_arguments_are_of_goes_along_with_functions_that_are_installed(
     assert any(path.endswith(f"/{NAME}.py") for path in kept[0].digests)
 
 
-def test_what_the_program_has_set_in_its_environment_goes_along(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environment_changes_of_program_are_sent_with_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also with functions that are installed, whenever it was set."""
     monkeypatch.setattr(process_environment, "_initial_environment", lambda: {b"PATH": b"/bin", b"GONE": b"1"})
     monkeypatch.setattr(os, "environ", os._Environ({b"PATH": b"/bin"}, *[lambda each: each] * 4))  # type: ignore[arg-type]
@@ -99,9 +101,7 @@ def test_what_the_program_has_set_in_its_environment_goes_along(monkeypatch: pyt
     assert os.environb == {b"PATH": b"/bin", b"DETECTOR": b"7", b"MESHFLOW_TASK_PROCESS": b"7"}
 
 
-def test_an_edit_reaches_calls_and_workflows_when_the_program_has_it_itself(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_edited_module_is_sent_only_after_program_reloads_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     main = ModuleType("__main__")
     main.__file__ = str(tmp_path / "script.py")
     monkeypatch.setitem(sys.modules, "__main__", main)

@@ -55,7 +55,7 @@ def test_without_folders_sys_path_is_searched(
         assert find_script("a_flow_on_sys_path", None).resolve() == path
 
 
-def test_a_path_is_taken_as_it_is(write_script: WriteScript, tmp_path: Path) -> None:
+def test_explicit_path_is_used_without_search(write_script: WriteScript, tmp_path: Path) -> None:
     path = write_script("flow.py", "")
     assert find_script(str(path), []) == path
     with pytest.raises(WorkflowNotFound, match="there is no workflow file"):
@@ -65,7 +65,7 @@ def test_a_path_is_taken_as_it_is(write_script: WriteScript, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "latin-1"])
-def test_a_script_may_come_from_windows(tmp_path: Path, encoding: str) -> None:
+def test_script_with_windows_encoding_and_uppercase_extension_loads(tmp_path: Path, encoding: str) -> None:
     path = tmp_path / "SCAN.PY"
     mark = "# -*- coding: latin-1 -*-\r\n" if encoding == "latin-1" else ""
     path.write_bytes(f"{mark}size = 'Größe'\r\n".encode(encoding))
@@ -74,7 +74,7 @@ def test_a_script_may_come_from_windows(tmp_path: Path, encoding: str) -> None:
     assert import_script(path).size == "Größe"
 
 
-def test_an_unknown_name_is_answered_with_a_similar_one_and_where_was_looked(
+def test_unknown_name_error_suggests_similar_name_and_lists_searched_folders(
     write_script: WriteScript, tmp_path: Path
 ) -> None:
     write_script("simple.py", "")
@@ -89,9 +89,7 @@ def test_an_unknown_name_is_answered_with_a_similar_one_and_where_was_looked(
         find_script("xyz", [tmp_path / str(index) for index in range(8)])
 
 
-def test_a_name_that_is_that_of_a_yaml_file_is_answered_with_the_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unknown_name_error_suggests_matching_yaml_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "nightly.YML").touch()
     monkeypatch.chdir(tmp_path)
     with pytest.raises(WorkflowNotFound, match=r"did you mean 'nightly\.YML'"):
@@ -108,14 +106,14 @@ def test_scripts_are_listed_folder_by_folder_in_order_of_name(write_script: Writ
 # --- importing ---
 
 
-def test_a_script_that_reads_its_arguments_has_those_of_a_plain_start(write_script: WriteScript) -> None:
+def test_script_sees_argv_of_plain_start(write_script: WriteScript) -> None:
     before = list(sys.argv)
     path = write_script("flow.py", "import sys\narguments = sys.argv\nsys.argv = None")
     assert import_script(path).arguments == [str(path)]
     assert sys.argv == before
 
 
-def test_the_folder_that_a_script_changes_to_is_for_it_alone(write_script: WriteScript, tmp_path: Path) -> None:
+def test_chdir_in_script_does_not_leak_to_importer(write_script: WriteScript, tmp_path: Path) -> None:
     before = os.getcwd()
     script = Script(write_script("flow.py", f"import os\nos.chdir({str(tmp_path)!r})"))
     assert (os.getcwd(), script.working_folder) == (before, str(tmp_path))
@@ -130,7 +128,7 @@ def test_a_script_may_import_from_a_package_of_its_own_name(write_script: WriteS
     assert import_script(write_script("flow.py", "from flow.core import x")).x == 1
 
 
-def test_a_script_sees_itself_under_the_name_of_its_file(write_script: WriteScript) -> None:
+def test_script_module_is_named_after_its_file(write_script: WriteScript) -> None:
     path = write_script(
         "a_flow.py",
         "import sys\nname, file = __name__, __file__\nis_known = vars(sys.modules[__name__]) is globals()\n",
@@ -141,7 +139,7 @@ def test_a_script_sees_itself_under_the_name_of_its_file(write_script: WriteScri
 
 
 @pytest.mark.parametrize("name", ["queue", "json", "pytest", "bisect"])
-def test_a_script_named_like_an_installed_module_takes_and_gives_no_harm(name: str, write_script: WriteScript) -> None:
+def test_script_named_like_installed_module_does_not_shadow_it(name: str, write_script: WriteScript) -> None:
     path = write_script(f"{name}.py", f"own = 1\nimport {name}\nother = {name}\nimport asyncio\nname = __name__\n")
     installed = __import__(name)
     module = import_script(path)
@@ -156,7 +154,7 @@ def test_dataclasses_with_postponed_annotations_work_in_a_script(write_script: W
     assert import_script(write_script("flow.py", text)).Point(1, y=2).y == 2
 
 
-def test_an_edit_is_seen_at_the_next_import_even_within_a_second_and_of_the_same_size(
+def test_reimport_sees_edit_with_same_size_within_one_second(
     write_script: WriteScript,
 ) -> None:
     path = write_script("flow.py", "x = 1")
@@ -166,7 +164,7 @@ def test_an_edit_is_seen_at_the_next_import_even_within_a_second_and_of_the_same
     assert not (path.parent / "__pycache__").exists()
 
 
-def test_modules_and_packages_beside_the_script_can_be_imported(write_script: WriteScript) -> None:
+def test_sibling_modules_and_packages_are_importable(write_script: WriteScript) -> None:
     write_script("beside.py", "value = 1")
     write_script("package/__init__.py", "from package.inner import value")
     write_script("package/inner.py", "value = 2")
@@ -188,7 +186,7 @@ def test_each_folder_has_its_own_modules(write_script: WriteScript) -> None:
     assert values == ["one", "two"]
 
 
-def test_a_folder_whose_name_only_begins_alike_is_not_the_scripts(
+def test_folder_with_same_name_prefix_is_not_treated_as_script_folder(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_script("folder2/elsewhere.py", "value = 1")
@@ -201,7 +199,7 @@ def test_a_folder_whose_name_only_begins_alike_is_not_the_scripts(
         sys.modules.pop("elsewhere", None)
 
 
-def test_what_was_imported_before_is_put_back(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_previously_imported_module_is_restored(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> None:
     beside = write_script("beside_before.py", "value = 1")
     before = ModuleType("beside_before")
     before.__file__ = str(beside)
@@ -212,7 +210,7 @@ def test_what_was_imported_before_is_put_back(write_script: WriteScript, monkeyp
     assert sys.modules["beside_before"] is before
 
 
-def test_a_module_that_has_taken_the_place_of_a_foreign_one_is_known_as_a_neighbour(
+def test_sibling_module_is_reloaded_after_replacing_foreign_module(
     write_script: WriteScript, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     beside = write_script("beside.py", "value = 1")
@@ -226,7 +224,7 @@ def test_a_module_that_has_taken_the_place_of_a_foreign_one_is_known_as_a_neighb
     assert sys.modules["beside"] is old
 
 
-def test_meshflow_is_no_neighbour_even_in_its_own_checkout(write_script: WriteScript) -> None:
+def test_meshflow_is_not_treated_as_sibling_module_in_its_checkout(write_script: WriteScript) -> None:
     import meshflow
 
     root = Path(meshflow.__file__).parent.parent
@@ -236,7 +234,7 @@ def test_meshflow_is_no_neighbour_even_in_its_own_checkout(write_script: WriteSc
     assert sys.modules["meshflow"] is meshflow
 
 
-def test_what_is_installed_is_no_neighbour_of_a_script_installed_beside_it(write_script: WriteScript) -> None:
+def test_installed_modules_are_not_siblings_of_installed_script(write_script: WriteScript) -> None:
     write_script("site-packages/library.py", "value = 1")
     path = write_script("site-packages/flow.py", "import library\nvalue = library.value")
     try:
@@ -246,15 +244,13 @@ def test_what_is_installed_is_no_neighbour_of_a_script_installed_beside_it(write
         sys.modules.pop("library", None)
 
 
-def test_a_script_may_change_sys_path(write_script: WriteScript, tmp_path: Path) -> None:
+def test_sys_path_changes_of_script_are_reverted(write_script: WriteScript, tmp_path: Path) -> None:
     before = list(sys.path)
     import_script(write_script("flow.py", f"import sys\nsys.path.remove({str(tmp_path)!r})"))
     assert sys.path == before
 
 
-def test_folders_and_archives_that_a_script_puts_on_sys_path_are_its_own(
-    write_script: WriteScript, tmp_path: Path
-) -> None:
+def test_folders_and_archives_added_to_sys_path_are_in_snapshot(write_script: WriteScript, tmp_path: Path) -> None:
     write_script("lib/shapes.py", "width = 1")
     write_script("lib/later.py", "")
     with ZipFile(tmp_path / "more.zip", "w") as archive:
@@ -274,7 +270,7 @@ def test_folders_and_archives_that_a_script_puts_on_sys_path_are_its_own(
     assert import_script(path).shapes.width == 5
 
 
-def test_where_nothing_is_installed_the_folder_comes_last(
+def test_script_folder_is_last_on_sys_path_without_site_packages(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with monkeypatch.context() as patch:
@@ -299,9 +295,7 @@ def test_where_nothing_is_installed_the_folder_comes_last(
         ("import json\njson.loads('x')\n", "line 2: JSONDecodeError"),
     ],
 )
-def test_what_goes_wrong_in_a_script_is_told_with_file_line_and_reason(
-    text: str, reason: str, write_script: WriteScript
-) -> None:
+def test_script_error_is_reported_with_file_line_and_reason(text: str, reason: str, write_script: WriteScript) -> None:
     path = write_script("flow.py", text)
     with pytest.raises(WorkflowImportError) as raised:
         import_script(path)
@@ -311,24 +305,24 @@ def test_what_goes_wrong_in_a_script_is_told_with_file_line_and_reason(
     assert "\n" not in message
 
 
-def test_a_syntax_error_beside_the_script_is_told_with_its_own_place(write_script: WriteScript) -> None:
+def test_syntax_error_in_sibling_module_is_reported_with_its_location(write_script: WriteScript) -> None:
     beside = write_script("beside.py", "x = (")
     with pytest.raises(WorkflowImportError, match=f"cannot be imported: {beside}, line 1: '\\(' was never closed"):
         import_script(write_script("flow.py", "import beside"))
 
 
-def test_a_file_that_is_not_there_is_told_without_a_line(tmp_path: Path) -> None:
+def test_missing_script_is_reported_without_line_number(tmp_path: Path) -> None:
     with pytest.raises(WorkflowImportError, match=f"cannot be imported: {tmp_path / 'flow.py'}: FileNotFoundError"):
         import_script(tmp_path / "flow.py")
 
 
-def test_a_dag_that_cannot_be_run_comes_out_as_it_is(write_script: WriteScript) -> None:
+def test_invalid_graph_error_propagates_unwrapped(write_script: WriteScript) -> None:
     text = "from meshflow.models import BaseTask, Dag\na = BaseTask('a')\nDag('d').define({a: a})"
     with pytest.raises(InvalidGraph, match="a -> a"):
         import_script(write_script("flow.py", text))
 
 
-def test_an_interrupt_is_not_the_scripts_fault(write_script: WriteScript) -> None:
+def test_keyboard_interrupt_propagates_unwrapped(write_script: WriteScript) -> None:
     with pytest.raises(KeyboardInterrupt):
         import_script(write_script("flow.py", "raise KeyboardInterrupt"))
 
@@ -354,7 +348,7 @@ NEIGHBOURS = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", NEIGHBOURS)
-def test_functions_of_a_script_and_of_its_neighbours_are_shipped_by_value(kind: str, write_script: WriteScript) -> None:
+def test_functions_of_script_and_sibling_modules_are_pickled_by_value(kind: str, write_script: WriteScript) -> None:
     for name, text in NEIGHBOURS[kind].items():
         write_script(name, text)
     head = "import beside.shift\nbeside.shift = beside.shift.shift\n" if "without" in kind else "import beside\n"
@@ -364,7 +358,7 @@ def test_functions_of_a_script_and_of_its_neighbours_are_shipped_by_value(kind: 
     assert done.stdout == b"11\n"
 
 
-def test_a_namespace_that_is_only_in_part_beside_the_script_is_not_its_own(
+def test_namespace_package_partly_outside_script_folder_stays_imported(
     write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_script("one/shared/a.py", "")
@@ -378,7 +372,7 @@ def test_a_namespace_that_is_only_in_part_beside_the_script_is_not_its_own(
             sys.modules.pop(name, None)
 
 
-def test_what_a_script_sets_in_the_environment_is_for_it_alone(
+def test_environment_changes_of_script_do_not_leak_to_importer(
     write_script: WriteScript, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("BEAM", "off")

@@ -45,7 +45,7 @@ def submit(write_script: WriteScript, tmp_path: Path, monkeypatch: pytest.Monkey
     importer.activate(None)
 
 
-def test_a_variable_that_the_script_has_removed(submit: Submit, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_variable_removed_by_script_is_removed_in_task_process(submit: Submit, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PROXY", "far")
     load = submit("import os\ndel os.environ['PROXY']")
     assert "PROXY" in os.environ
@@ -53,7 +53,7 @@ def test_a_variable_that_the_script_has_removed(submit: Submit, monkeypatch: pyt
     assert not {"PROXY", process_environment.REMOVED} & {*os.environ}
 
 
-def test_a_module_reads_at_its_import_what_it_has_read_for_the_script(
+def test_module_import_in_task_sees_variables_it_read_at_submission(
     submit: Submit, write_script: WriteScript, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     made = "types.SimpleNamespace(found=[*map(lambda name: os.getenv(name), ('GAIN', 'HOME', 'DARK'))])"
@@ -66,7 +66,7 @@ def test_a_module_reads_at_its_import_what_it_has_read_for_the_script(
     assert (import_module("rig").config.found, os.environ["GAIN"]) == (["1", "/node", "/node"], "/node")
 
 
-def test_the_settings_of_pydantic_are_those_of_the_submission(
+def test_pydantic_settings_use_environment_of_submission(
     submit: Submit, write_script: WriteScript, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip("pydantic_settings")
@@ -79,7 +79,7 @@ def test_the_settings_of_pydantic_are_those_of_the_submission(
     assert import_module("rig").config.gain == 1
 
 
-def test_dotenv_looks_beside_the_code_that_calls_it(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dotenv_searches_next_to_calling_code(write_script: WriteScript, monkeypatch: pytest.MonkeyPatch) -> None:
     dotenv = pytest.importorskip("dotenv")
     monkeypatch.setitem(sys.modules, "__main__", ModuleType("__main__"))
     monkeypatch.setattr(sys, "gettrace", lambda: None)

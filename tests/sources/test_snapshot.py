@@ -28,7 +28,7 @@ def inside(found: Snapshot) -> list[str]:
     return [path.partition("/")[2] for path in found.digests]
 
 
-def test_modules_and_packages_with_their_data_are_taken_and_loose_data_is_not(tmp_path: Path) -> None:
+def test_snapshot_includes_modules_and_package_data_but_not_loose_files(tmp_path: Path) -> None:
     script = write(tmp_path, "flow.py", "peaks.py", "beam/__init__.py", "beam/table.csv", "beam/raw/mask.npy")
     write(tmp_path, "tools/plot.py", "tools/notes.txt", "frames.tif", "data/frame.tif", "beam/__pycache__/x.pyc")
     write(tmp_path, "env/pyvenv.cfg", "env/lib/x.py", ".git/hook.py", "lib/site-packages/numpy/__init__.py")
@@ -37,18 +37,20 @@ def test_modules_and_packages_with_their_data_are_taken_and_loose_data_is_not(tm
     assert (inside(found), found.packages, found.left_out) == (packages, ("beam",), ())
 
 
-def test_the_name_tells_the_content_wherever_it_lies(tmp_path: Path) -> None:
+def test_snapshot_name_depends_on_content_not_location(tmp_path: Path) -> None:
     names = [take(write(tmp_path / folder, "flow.py", text="x = 1")).name for folder in ("one", "two")]
     changed = take(write(tmp_path / "two", "flow.py", text="x = 2")).name
     assert names[0] == names[1] != changed
 
 
-def test_libraries_come_behind_the_folder_of_the_script(tmp_path: Path) -> None:
+def test_library_folders_are_ordered_after_script_folder(tmp_path: Path) -> None:
     library = write(tmp_path / "lib", "calibration.py").parent
     assert list(take(write(tmp_path / "flows", "flow.py"), library).digests) == ["0/flow.py", "1/calibration.py"]
 
 
-def test_of_a_large_folder_only_what_is_imported_is_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_of_large_folder_includes_only_imported_modules(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(snapshot, "_SMALL_FILES", 3)
     script = write(tmp_path, "flow.py", text="def f():\n    from peaks import find")
     write(tmp_path, "peaks.py", text="import os, widths as w")
@@ -56,7 +58,7 @@ def test_of_a_large_folder_only_what_is_imported_is_taken(tmp_path: Path, monkey
     assert inside(take(script)) == ["flow.py", "peaks.py", "widths.py"]
 
 
-def test_a_module_that_is_named_in_a_text_is_taken_from_a_large_folder_too(
+def test_snapshot_of_large_folder_includes_module_named_in_string(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "_SMALL_FILES", 3)
@@ -66,9 +68,7 @@ def test_a_module_that_is_named_in_a_text_is_taken_from_a_large_folder_too(
     assert (inside(found), found.left_out) == (["flow.py", "shapes/gauss.py"], (f"{tmp_path}/",))
 
 
-def test_frames_among_modules_hide_none_and_are_not_looked_through(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_large_data_folders_are_skipped_without_hiding_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "MAX_FILES", 5)
     monkeypatch.setattr(snapshot, "_MAX_SCANNED", 8)
     frames = [f"{number}.tif" for number in range(10)]
@@ -80,7 +80,7 @@ def test_frames_among_modules_hide_none_and_are_not_looked_through(
     assert f"{tmp_path}/beam/a" in found.left_out
 
 
-def test_a_module_that_python_has_another_of_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_module_shadowed_by_stdlib_is_logged_once(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     script = write(tmp_path, "flow.py", text="import statistics, queue, os")
     write(tmp_path, "statistics.py", "token.py", "os.py")
     write(tmp_path, "queue.py", text="from meshflow import workflow")
@@ -90,7 +90,7 @@ def test_a_module_that_python_has_another_of_is_named(tmp_path: Path, caplog: py
     assert caplog.messages == [told]
 
 
-def test_of_a_large_package_of_a_program_without_a_script_the_modules_are_taken_that_are_imported(
+def test_snapshot_without_script_includes_only_imported_modules_of_large_package(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot, "_FEW_FILES", 3)
@@ -111,7 +111,7 @@ def test_of_a_large_package_of_a_program_without_a_script_the_modules_are_taken_
     ]
 
 
-def test_what_is_too_large_is_left_out_and_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_files_are_omitted_and_listed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(snapshot, "MAX_BYTES", 1000)
     script = write(tmp_path, "flow.py", text="import beam, peaks")
     write(tmp_path, "beam/__init__.py", "beam/small.csv", "peaks.py")
@@ -121,14 +121,14 @@ def test_what_is_too_large_is_left_out_and_named(tmp_path: Path, monkeypatch: py
     assert found.left_out == tuple(map(str, reversed(large)))
 
 
-def test_a_link_that_leads_upwards_and_a_pipe_hold_nobody_up(tmp_path: Path) -> None:
+def test_symlink_loop_and_fifo_do_not_block_snapshot(tmp_path: Path) -> None:
     script = write(tmp_path, "flow.py", "beam/__init__.py")
     (tmp_path / "beam" / "again").symlink_to(tmp_path)
     os.mkfifo(tmp_path / "pipe.py")
     assert inside(take(script)) == ["beam/__init__.py", "flow.py"]
 
 
-def test_files_come_back_as_they_were_and_one_that_changes_meanwhile_is_noticed(tmp_path: Path) -> None:
+def test_files_round_trip_and_concurrent_change_raises(tmp_path: Path) -> None:
     script = write(tmp_path, "flow.py", text="x = 'µ'")
     write(tmp_path, "tools/__init__.py", "tools/run.sh").parent.joinpath("run.sh").chmod(0o755)
     found = take(script)
@@ -145,7 +145,7 @@ def test_files_come_back_as_they_were_and_one_that_changes_meanwhile_is_noticed(
         found.pack()
 
 
-def test_nothing_computed_is_asked_of_installed_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_does_not_trigger_lazy_version_attribute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Such as `click.__version__`, which warns."""
 
     def compute(name: str) -> object:
@@ -159,7 +159,7 @@ def test_nothing_computed_is_asked_of_installed_modules(tmp_path: Path, monkeypa
     assert take(write(tmp_path, "scan.py", text="import instrument")).installed == ()
 
 
-def test_a_folder_that_pip_has_filled_has_installed_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_modules_in_pip_target_folder_count_as_installed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     filled, own = write(tmp_path, "lib/x.py", "lib/x-1.dist-info/RECORD"), write(tmp_path, "own/y.py")
     monkeypatch.setenv("PYTHONPATH", f"{own.parent}:{filled.parent}:/nowhere")
     assert [is_installed(str(each)) for each in (filled, own)] == [True, False]

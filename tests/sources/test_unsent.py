@@ -37,7 +37,7 @@ def warnings_of(text: str, write_script: WriteScript, capsys: pytest.CaptureFixt
         ("import logging\nlogging.getLogger('rig').addHandler(logging.Handler())", "the log handler <Handler"),
     ],
 )
-def test_what_cannot_be_sent_is_named(
+def test_script_setting_that_cannot_be_sent_warns(
     text: str, named: str, write_script: WriteScript, capsys: pytest.CaptureFixture[str]
 ) -> None:
     told = warnings_of(text, write_script, capsys)
@@ -45,7 +45,9 @@ def test_what_cannot_be_sent_is_named(
     assert "do it in the task" in told
 
 
-def test_what_is_sent_is_not(write_script: WriteScript, capsys: pytest.CaptureFixture[str]) -> None:
+def test_script_settings_that_are_sent_do_not_warn(
+    write_script: WriteScript, capsys: pytest.CaptureFixture[str]
+) -> None:
     text = """
 import decimal, logging, os, random, sys, warnings, rig
 os.environ["GAIN"] = "3"
@@ -63,14 +65,14 @@ rig.port = 7
 
 
 @pytest.mark.parametrize("text", ["os.environ['GAIN'] = '3'", "os.environ.setdefault('GAIN', '1')"])
-def test_a_variable_is_sent_even_if_the_shell_has_it(
+def test_variable_set_by_script_is_sent_even_if_shell_has_same_value(
     text: str, write_script: WriteScript, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("GAIN", "3")
     assert Script(write_script("flow.py", f"import os\n{text}")).environment == {"GAIN": "3"}
 
 
-def test_a_script_has_the_same_settings_each_time_and_for_itself_alone(write_script: WriteScript) -> None:
+def test_script_settings_are_repeatable_and_do_not_leak(write_script: WriteScript) -> None:
     def settings_of(text: str) -> dict[str, object]:
         script = Script(write_script("flow.py", text))
         with script.import_context():
@@ -85,7 +87,7 @@ def test_a_script_has_the_same_settings_each_time_and_for_itself_alone(write_scr
     assert (settings_of(text), settings_of("")) == (first, before)
 
 
-def test_packages_that_are_installed_below_the_script_are_not_its_modules(
+def test_packages_installed_under_script_folder_are_not_sibling_modules(
     write_script: WriteScript, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     package = write_script(".venv/site-packages/installed_below.py", "gain = 1")

@@ -12,13 +12,13 @@ NOW = 100 * PERIOD_S
 class CacheContract(ContractPart):
     """What the cache of results needs."""
 
-    def test_kept_results_are_found_whatever_their_size(self, store: Store) -> None:
+    def test_cached_results_of_any_size_are_found(self, store: Store) -> None:
         for key, data in (("a", b"1"), ("b", b"x" * 9_000_000)):
             assert store.perform(save_requests(key, data, NOW))[1] is True
             assert store.perform(lookup_requests(key, NOW)) == [data, None]
             assert store.perform(lookup_requests(key, NOW + PERIOD_S)) == [None, data]
 
-    def test_a_result_may_be_kept_again(self, store: Store) -> None:
+    def test_caching_a_result_twice_is_harmless(self, store: Store) -> None:
         store.perform([*save_requests("a", b"1", NOW), *save_requests("a", b"1", NOW + 5.0)])
         assert store.perform(lookup_requests("a", NOW)) == [b"1", None]
 

@@ -48,17 +48,17 @@ class CopyContract(ContractPart):
         assert ask(store, GetBlob(OTHER, "value/k")) == b"b" * size
         assert ask(store, GetBlob(RUN, "value/k")) is None
 
-    def test_a_blob_that_is_not_there_is_not_copied_and_what_stood_there_stays(self, store: Store) -> None:
+    def test_copy_of_missing_blob_returns_false_and_keeps_target(self, store: Store) -> None:
         store.perform([create(), PutBlob(OTHER, "k", b"mine")])
         assert ask(store, CopyBlob(OTHER, RUN, "k")) is False
         assert ask(store, GetBlob(OTHER, "k")) == b"mine"
 
-    def test_a_copy_onto_itself_tells_whether_a_blob_exists(self, store: Store) -> None:
+    def test_copying_blob_onto_itself_returns_whether_it_exists(self, store: Store) -> None:
         store.perform([create(), PutBlob(RUN, "k", b"mine")])
         assert store.perform([CopyBlob(RUN, RUN, "k"), CopyBlob(RUN, RUN, "absent")]) == [True, False]
         assert ask(store, GetBlob(RUN, "k")) == b"mine"
 
-    def test_a_copy_takes_the_place_of_what_stood_there(self, store: Store) -> None:
+    def test_blob_copy_overwrites_target(self, store: Store) -> None:
         store.perform([PutBlob(RUN, "k", b"new"), PutBlob(OTHER, "k", b"old"), CopyBlob(OTHER, RUN, "k")])
         assert ask(store, GetBlob(OTHER, "k")) == b"new"
 
@@ -68,7 +68,7 @@ class CopyContract(ContractPart):
         assert data_of(store) == data_of(store, RUN)
         assert ask(store, GetField(OTHER, "meta", "")) == (True, {})
 
-    def test_copied_documents_change_and_go_apart_from_each_other(self, store: Store) -> None:
+    def test_copied_document_is_independent_of_source_changes_and_removal(self, store: Store) -> None:
         store.perform([create(data=DATA), ExtendField(RUN, "data", "pushed", (1,), "t"), end()])
         before = data_of(store, RUN)
         changes: list[Request] = [
@@ -89,7 +89,7 @@ class CopyContract(ContractPart):
         store.perform([SetFields(OTHER, "data", {"list": 0, "a": 0}), ExtendField(OTHER, "data", "x", (1,), "t")])
         assert data_of(store, RUN) == before
 
-    def test_a_document_that_is_there_is_kept(self, store: Store) -> None:
+    def test_copy_document_keeps_existing_target(self, store: Store) -> None:
         store.perform([create(data=DATA), create(OTHER, {"own": 1})])
         assert store.perform([CopyDocument(OTHER, RUN)] * 2) == [True, True]
         assert data_of(store) == (True, {"own": 1})
@@ -99,7 +99,7 @@ class CopyContract(ContractPart):
         assert ask(store, create(OTHER, {"own": 1})) is True
         assert data_of(store) == (True, {"own": 1})
 
-    def test_copies_of_a_run_that_was_never_made_belong_to_no_run_and_are_removed_as_such(self, store: Store) -> None:
+    def test_copies_for_never_created_run_are_removed_as_orphans(self, store: Store) -> None:
         store.perform([create(data=DATA), PutBlob(RUN, "k", LARGE)])
         store.perform([CopyBlob(OTHER, RUN, "k"), CopyDocument(OTHER, RUN)])
         look_for_orphans(store, 1.0, 0.0)

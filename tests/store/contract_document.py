@@ -97,7 +97,7 @@ class DocumentContract(ContractPart):
         ],
         ids=repr,
     )
-    def test_every_native_value_comes_back_as_it_was(self, store: Store, value: object) -> None:
+    def test_native_values_round_trip(self, store: Store, value: object) -> None:
         ask(store, create())
         assert put(store, key=value, deep__er=[value]) is True
         assert get(store, "key") == (True, value)
@@ -106,7 +106,7 @@ class DocumentContract(ContractPart):
         assert extend(store, "list", value) is True
         assert get(store, "list") == (True, [value])
 
-    def test_not_a_number_comes_back(self, store: Store) -> None:
+    def test_nan_round_trips(self, store: Store) -> None:
         ask(store, create())
         put(store, key=math.nan)
         assert math.isnan(get(store, "key")[1])  # type: ignore[index]
@@ -128,7 +128,7 @@ class DocumentContract(ContractPart):
     @pytest.mark.parametrize("size", [LARGE_BYTES, LARGE_BYTES + 1, 17 * 1024 * 1024])
     @pytest.mark.parametrize("kind", [Pickled, bytes])
     @pytest.mark.slow
-    def test_large_values_come_back_also_from_within(self, store: Store, kind: type, size: int) -> None:
+    def test_large_values_round_trip_also_when_nested(self, store: Store, kind: type, size: int) -> None:
         ask(store, create())
         value, other = kind(b"1" * size), kind(b"2" * size)
         assert put(store, top=value, deep={"list": [value, 5, other]}) is True
@@ -155,9 +155,7 @@ class DocumentContract(ContractPart):
         ],
         ids=lambda value: type(value).__name__,
     )
-    def test_what_is_not_native_is_refused_and_nothing_is_set(
-        self, store: Store, value: object, complaint: str
-    ) -> None:
+    def test_non_native_value_is_rejected_and_nothing_is_set(self, store: Store, value: object, complaint: str) -> None:
         ask(store, create())
         for answer in (put(store, fine=1, wrong=value), extend(store, "wrong", 1, value)):
             assert isinstance(answer, Refused)
@@ -174,7 +172,7 @@ class DocumentContract(ContractPart):
         assert get(store, key) == (True, [value, [value], [Pickled(b"x")]])
         assert isinstance(get(store, key + ".k"), Refused)
 
-    def test_a_value_is_a_copy_on_its_way_in_and_out(self, store: Store) -> None:
+    def test_values_are_copied_on_write_and_read(self, store: Store) -> None:
         ask(store, create())
         value: dict[str, list[int]] = {"list": [1]}
         put(store, key=value)
@@ -229,7 +227,7 @@ class DocumentContract(ContractPart):
             [{"__meshflow_file__": {"__meshflow_pickle__": b"x"}}],
         ],
     )
-    def test_a_dict_that_looks_like_a_mark_of_the_store_survives(self, store: Store, value: object) -> None:
+    def test_dict_resembling_internal_marker_round_trips(self, store: Store, value: object) -> None:
         ask(store, create())
         assert put(store, key=value) is True
         assert extend(store, "list", value) is True
@@ -252,7 +250,7 @@ class DocumentContract(ContractPart):
         for key in ("missing", "a.b", "a.b.c", "x.y"):
             assert get(store, key) == (False, None)
 
-    def test_the_sections_are_apart(self, store: Store) -> None:
+    def test_data_and_meta_sections_are_separate(self, store: Store) -> None:
         ask(store, create(data={"name": "mine"}))
         assert ask(store, SetFields(RUN, "meta", {"start_time": 1})) is True
         assert get(store, "", "meta") == (True, {"name": "simple", "start_time": 1})
@@ -294,7 +292,7 @@ class DocumentContract(ContractPart):
         assert get(store, "") == (True, {})
         assert put(store, a__b=1, a__bc=2, ab=3) is True
 
-    def test_setting_nothing_tells_whether_there_is_a_document(self, store: Store) -> None:
+    def test_empty_set_fields_returns_whether_document_exists(self, store: Store) -> None:
         assert put(store) is False
         ask(store, create())
         assert put(store) is True
@@ -324,7 +322,7 @@ class DocumentContract(ContractPart):
         assert extend(store, "new.list") is True
         assert get(store, "") == (True, {"list": [1]})
 
-    def test_an_extension_sent_again_changes_nothing(self, store_factory: StoreFactory) -> None:
+    def test_extend_with_same_token_is_idempotent(self, store_factory: StoreFactory) -> None:
         store, another = store_factory(), store_factory()
         ask(store, create())
         request = ExtendField(RUN, "data", "list", (1, b"x" * (LARGE_BYTES + 1)), "token")

@@ -50,11 +50,11 @@ class LogContract(ContractPart):
 
     # --- log ---
 
-    def test_entries_of_every_kind_come_back_as_they_were_written(self, store: Store) -> None:
+    def test_log_entries_of_every_kind_round_trip(self, store: Store) -> None:
         written = Batch(DAG, 0, "token", ALL_ENTRIES, 1700000000.25)
         assert store.perform([Append(written), ReadLog(DAG)]) == [True, (written,)]
 
-    def test_of_two_appends_at_one_place_the_first_one_wins(self, store_factory: StoreFactory) -> None:
+    def test_first_of_two_appends_at_same_sequence_number_wins(self, store_factory: StoreFactory) -> None:
         mine, rival = store_factory(), store_factory()
         assert ask(mine, Append(batch(0, "mine"))) is True
         assert ask(rival, Append(batch(0, "rival"))) is False
@@ -72,7 +72,7 @@ class LogContract(ContractPart):
         assert store.perform(appends) == [True, False, True, True, True, True]
         assert ask(store, ReadLog(RUN)) == tuple(batch(seq, "rival" if seq == 1 else "mine") for seq in range(5))
 
-    def test_a_log_is_read_from_any_place_on_in_order(self, store: Store) -> None:
+    def test_log_is_read_in_order_from_any_sequence_number(self, store: Store) -> None:
         store.perform([Append(batch(seq)) for seq in (10, 2, 300, 0, 1)])
         assert ask(store, ReadLog(RUN, since=2)) == (batch(2), batch(10), batch(300))
         assert ask(store, ReadLog(RUN, since=301)) == ()
@@ -130,7 +130,7 @@ class LogContract(ContractPart):
         answers = store.perform([GetBlob(RUN, "key"), GetBlob(SECOND_DAG, "key"), GetBlob(OTHER, "key")])
         assert answers == [b"1", b"1", None]
 
-    def test_values_go_with_the_document_while_all_else_stays(self, store: Store) -> None:
+    def test_remove_document_removes_value_blobs_only(self, store: Store) -> None:
         chunk = WriteOutput(RUN, "task", 1, "stdout", 0, b"text")
         large = batch(0, data=b"x" * 17 * 1024 * 1024)
         keys = ("value", "value-1", "value/", "value/1", "value/\uffff", "value0", "values/1", "dag/value/1")

@@ -75,7 +75,7 @@ class RemovalContract(ContractPart):
 
     # --- runs ---
 
-    def test_a_run_that_was_taken_out_is_not_shown_and_the_sweeps_leave_nothing_of_it(self, store: Store) -> None:
+    def test_removed_run_is_hidden_and_fully_deleted_by_sweeps(self, store: Store) -> None:
         store.perform([*whole_run(), *whole_run(NEIGHBOUR), create(OTHER), end(), end(NEIGHBOUR)])
         neighbours = what_is_left(store, NEIGHBOUR)
         assert ask(store, RemoveRun(RUN)) is True
@@ -95,7 +95,7 @@ class RemovalContract(ContractPart):
 
     @pytest.mark.parametrize("state", [state for state in State if not state.is_final])
     @pytest.mark.parametrize("output_only", [False, True])
-    def test_an_open_run_is_never_touched(self, store: Store, state: State, output_only: bool) -> None:
+    def test_open_run_cannot_be_removed(self, store: Store, state: State, output_only: bool) -> None:
         store.perform([create(state=state), *whole_run()[1:]])
         before = what_is_left(store)
         assert ask(store, RemoveRun(RUN, output_only)) is False
@@ -103,7 +103,7 @@ class RemovalContract(ContractPart):
         assert load(store).state is state
         assert what_is_left(store) == before
 
-    def test_only_a_whole_workflow_run_that_is_there_can_be_removed(self, store: Store) -> None:
+    def test_only_existing_workflow_run_can_be_removed(self, store: Store) -> None:
         store.perform([create(), create(DAG, state=State.COMPLETED), end(OTHER)])
         assert store.perform([RemoveRun(DAG), RemoveDocument(DAG), RemoveRun(OTHER)]) == [False, False, False]
         assert isinstance(ask(store, LoadRun(DAG)), RunRecord)
@@ -114,7 +114,7 @@ class RemovalContract(ContractPart):
         store.perform([create(), create(DAG), create(SECOND_DAG, state=State.RUNNING), end()])
         assert store.perform([RemoveRun(RUN), ListRuns(is_open=True)]) == [True, ()]
 
-    def test_only_the_output_can_be_removed(self, store: Store) -> None:
+    def test_output_only_removal_keeps_rest_of_run(self, store: Store) -> None:
         store.perform([*whole_run(), end()])
         before = store.perform([ReadLog(RUN), ReadLog(DAG), GetBlob(RUN, "value/1"), GetField(RUN, "data", "")])
         assert ask(store, RemoveRun(RUN, output_only=True)) is True
@@ -125,19 +125,19 @@ class RemovalContract(ContractPart):
         assert ask(store, RemoveRun(RUN, output_only=True)) is False
         assert store.perform([RemoveRun(RUN), LoadRun(RUN)]) == [True, None]
 
-    def test_a_run_is_removed_although_its_output_was_about_to_be(self, store: Store) -> None:
+    def test_full_removal_overrides_pending_output_removal(self, store: Store) -> None:
         store.perform([*whole_run(), end(), RemoveRun(RUN, output_only=True), RemoveRun(RUN)])
         sweep(store)
         assert what_is_left(store) == []
 
-    def test_a_run_that_is_made_anew_before_the_sweep_is_kept(self, store: Store) -> None:
+    def test_run_recreated_before_sweep_is_kept(self, store: Store) -> None:
         store.perform([*whole_run(), end(), RemoveRun(RUN)])
         assert ask(store, create(data={"x": 1})) is True
         sweep(store)
         assert load(store).state is State.QUEUED
         assert ask(store, GetField(RUN, "data", "x")) == (True, 1)
 
-    def test_a_run_that_has_ended_is_kept_too_if_it_is_made_anew_before_the_sweep(self, store: Store) -> None:
+    def test_ended_run_recreated_before_sweep_is_kept(self, store: Store) -> None:
         """As a saved result is, if somebody saves it again."""
         store.perform([create(state=State.COMPLETED, ended_at=1.0), RemoveRun(RUN)])
         assert ask(store, create(state=State.COMPLETED, ended_at=2.0, data={"x": 1})) is True
@@ -145,7 +145,7 @@ class RemovalContract(ContractPart):
         assert load(store).ended_at == 2.0
         assert ask(store, GetField(RUN, "data", "x")) == (True, 1)
 
-    def test_a_run_is_removed_only_if_it_still_is_the_one_that_was_meant(self, store: Store) -> None:
+    def test_conditional_removal_requires_matching_ended_at(self, store: Store) -> None:
         store.perform([create(state=State.COMPLETED, ended_at=1.0), UpdateRun(RUN, 0, ended_at=2.0)])
         assert ask(store, RemoveRun(RUN, ended_at=1.0)) is False
         sweep(store)
@@ -154,9 +154,7 @@ class RemovalContract(ContractPart):
 
     # --- sweeps ---
 
-    def test_a_sweep_is_bounded_and_a_log_goes_from_its_end(
-        self, store: Store, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_sweep_is_bounded_and_deletes_log_from_its_end(self, store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
         for place in ("memory", "sqlite_removals", "mongo_removals"):
             monkeypatch.setattr(f"meshflow.store.{place}.SWEEP_ROWS", 4, raising=False)
         batches = [batch(DAG, seq) for seq in range(10)]
@@ -180,7 +178,7 @@ class RemovalContract(ContractPart):
 
     # --- orphans ---
 
-    def test_what_belongs_to_no_run_is_removed_when_it_was_noted_long_enough_ago(self, store: Store) -> None:
+    def test_orphaned_data_is_removed_after_grace_period(self, store: Store) -> None:
         """Of a submission that died half way, and of a writer that came too late."""
         store.perform([PutBlob(RUN, "dag/main_dag", b"1"), *whole_run(NEIGHBOUR), Append(batch(OTHER))])
         kept = what_is_left(store, NEIGHBOUR)

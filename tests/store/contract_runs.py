@@ -66,14 +66,14 @@ class RunContract(ContractPart):
     def test_an_empty_batch_has_no_answers(self, store: Store) -> None:
         assert store.perform([]) == []
 
-    def test_a_refused_request_does_not_touch_its_neighbours(self, store: Store) -> None:
+    def test_rejected_request_does_not_affect_rest_of_batch(self, store: Store) -> None:
         answers = store.perform([create(), GetField(RUN, "nowhere", "key"), PutBlob(RUN, "key", b"1")])
         assert answers[0] is True
         assert isinstance(answers[1], Refused)
         assert answers[2] is True
         assert ask(store, GetBlob(RUN, "key")) == b"1"
 
-    def test_what_one_handle_wrote_another_reads(self, store_factory: StoreFactory) -> None:
+    def test_write_through_one_handle_is_visible_to_another(self, store_factory: StoreFactory) -> None:
         writer, reader = store_factory(), store_factory()
         assert ask(reader, LoadRun(RUN)) is None
         assert ask(writer, create()) is True
@@ -81,7 +81,7 @@ class RunContract(ContractPart):
 
     # --- creation ---
 
-    def test_a_record_comes_back_as_it_was_created(self, store: Store) -> None:
+    def test_run_record_round_trips(self, store: Store) -> None:
         full = record(
             DAG,
             state=State.RUNNING,
@@ -162,7 +162,7 @@ class RunContract(ContractPart):
             assert isinstance(found, tuple)
             assert {each.start_at for each in found} == {None, 50.0, 200.0, 300.0}
 
-    def test_runs_of_one_instant_are_listed_in_a_fixed_order(self, store: Store) -> None:
+    def test_runs_with_equal_creation_time_are_listed_in_fixed_order(self, store: Store) -> None:
         runs = [RunId(f"{number:024x}") for number in (3, 1, 2)]
         store.perform([create(run, created_at=5.0) for run in runs])
         found = ask(store, ListRuns())
@@ -243,7 +243,7 @@ class RunContract(ContractPart):
 
     # --- nodes ---
 
-    def test_nodes_are_registered_refreshed_and_listed_and_their_names_outlast_them(self, store: Store) -> None:
+    def test_nodes_are_registered_and_listed_and_keep_names_after_leaving(self, store: Store) -> None:
         mine = RegisterNode(NODE, "tcp://192.0.2.1:2", 15.5, "ann")
         rival = RegisterNode(RIVAL, "tcp://192.0.2.2:1", 20.0)
         assert ask(store, RegisterNode(NODE, "tcp://192.0.2.1:1", 10.0, "bob")) is True

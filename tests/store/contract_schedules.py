@@ -25,25 +25,25 @@ def make(run: RunId, at: int) -> CreateScheduled:
 class ScheduleContract(ContractPart):
     """Schedules."""
 
-    def test_a_schedule_comes_back_and_is_neither_open_nor_a_workflow_run(self, store: Store) -> None:
+    def test_schedule_round_trips_and_is_not_listed_as_open_or_workflow_run(self, store: Store) -> None:
         add_schedule(store)
         assert load(store).schedule == DAILY
         assert ask(store, ListRuns(parent=SCHEDULES)) == (load(store),)
         assert ask(store, ListRuns(is_open=True)) == ()
         assert ask(store, ListRuns(workflows_only=True)) == ()
 
-    def test_a_time_gets_one_run_and_is_noted(self, store: Store) -> None:
+    def test_scheduled_time_gets_one_run_and_is_recorded(self, store: Store) -> None:
         add_schedule(store)
         assert store.perform([make(OTHER, 200), make(OTHER, 200), make(THIRD, 200)]) == [True, False, False]
         assert (load(store).epoch, load(store).ended_at) == (200, 200.0)
         assert (load(store, OTHER).scheduled_by, load(store, OTHER).start_at) == (RUN, 200.0)
         assert ask(store, LoadRun(THIRD)) is None
 
-    def test_a_time_before_the_last_one_gets_none(self, store: Store) -> None:
+    def test_time_not_after_last_handled_time_gets_no_run(self, store: Store) -> None:
         add_schedule(store)
         assert store.perform([make(OTHER, 100), make(OTHER, 99), LoadRun(OTHER)]) == [False, False, None]
 
-    def test_a_run_does_not_come_back_when_it_was_removed(self, store: Store) -> None:
+    def test_removed_scheduled_run_is_not_recreated(self, store: Store) -> None:
         add_schedule(store)
         assert store.perform([make(OTHER, 200), end(OTHER), RemoveRun(OTHER)]) == [True, True, True]
         sweep(store)
@@ -53,7 +53,7 @@ class ScheduleContract(ContractPart):
         add_schedule(store)
         assert store.perform([RemoveRun(RUN), make(OTHER, 200), LoadRun(OTHER)]) == [True, False, None]
 
-    def test_a_pause_keeps_the_time_up_to_which_it_is_dealt_with(self, store: Store) -> None:
+    def test_paused_schedule_keeps_its_last_handled_time(self, store: Store) -> None:
         add_schedule(store)
         assert ask(store, UpdateRun(RUN, 150, State.STOPPED)) is True
         assert ask(store, UpdateRun(RUN, 149, State.COMPLETED)) is False

@@ -4,7 +4,7 @@ from meshflow.config.config import store_url
 from meshflow.config.settings import StoreSettings
 
 
-def test_users_in_the_form_of_lightflow_are_those_of_admin() -> None:
+def test_lightflow_style_credentials_default_to_auth_source_admin() -> None:
     """As with Lightflow. MongoDB itself would look in the database of the workflows."""
     url = store_url(StoreSettings(host="lab", database="lightflow", username="me", password="secret"))
     assert url == "mongodb://me:secret@lab:27017/lightflow?authSource=admin"

@@ -69,7 +69,7 @@ def test_a_document_may_begin_empty(store: DataStore) -> None:
     assert store.add() != store.add()
 
 
-def test_it_opens_what_the_configuration_says(place: tuple[str, int, str], mongo_url: str) -> None:
+def test_datastore_connects_with_settings_from_config(place: tuple[str, int, str], mongo_url: str) -> None:
     host, port, database = place
     sections = ({"host": host, "port": port, "database": database, "username": None}, {"url": mongo_url})
     config = Config()
@@ -82,18 +82,18 @@ def test_it_opens_what_the_configuration_says(place: tuple[str, int, str], mongo
     assert (defaulted._url, defaulted.database) == ("mongodb://lab:27017", "lightflow")
 
 
-def test_its_password_may_stand_in_a_file_as_windows_saves_it(tmp_path: Path) -> None:
+def test_password_file_may_be_utf16_with_crlf(tmp_path: Path) -> None:
     (tmp_path / "secret").write_text("geheim\r\n", encoding="utf-16")
     store = DataStore("lab", 1, "d", username="u", password_file=str(tmp_path / "secret"))
     assert store._options["password"] == "geheim"
 
 
-def test_an_embedded_store_is_no_mongodb() -> None:
+def test_datastore_raises_when_config_names_embedded_store() -> None:
     with pytest.raises(UsageError, match=r"names 'none'; runs in an embedded store have their document at"):
         DataStore(**Config().data_store).connect()
 
 
-def test_ids_that_are_none(store: DataStore) -> None:
+def test_missing_and_malformed_ids_are_handled(store: DataStore) -> None:
     assert store.exists(None) is False
     assert store.exists("5f" * 12) is False
     with pytest.raises(InvalidId):
@@ -101,7 +101,7 @@ def test_ids_that_are_none(store: DataStore) -> None:
     assert store.remove("nonsense") is False
 
 
-def test_what_mongodb_cannot_hold_is_no_payload(store: DataStore) -> None:
+def test_non_native_payload_raises(store: DataStore) -> None:
     with pytest.raises(UsageError, match="set is not a native type"):
         store.add({"x": {1}})
 
@@ -116,7 +116,7 @@ def connections(store: DataStore) -> list[bool]:
     return [*found, store.is_connected]
 
 
-def test_it_is_connected_between_connect_and_disconnect(place: tuple[str, int, str]) -> None:
+def test_is_connected_is_true_between_connect_and_disconnect(place: tuple[str, int, str]) -> None:
     store = DataStore(*place)
     assert (store.host, store.port, store.database) == place
     assert connections(store) == [False, True, False]
@@ -136,9 +136,7 @@ def test_it_is_connected_between_connect_and_disconnect(place: tuple[str, int, s
         lambda store: store.get("5f" * 12).get("x"),
     ],
 )
-def test_nothing_can_be_done_before_it_is_connected(
-    place: tuple[str, int, str], use: Callable[[DataStore], Any]
-) -> None:
+def test_use_before_connect_raises(place: tuple[str, int, str], use: Callable[[DataStore], Any]) -> None:
     with pytest.raises(DataStoreNotConnected, match=r"call its connect\(\)"):
         use(DataStore(*place, handle_reconnect=False))
 
@@ -149,7 +147,7 @@ def test_a_host_may_be_a_whole_url(place: tuple[str, int, str]) -> None:
         assert same.exists(store.add())
 
 
-def test_without_a_server_it_says_so_at_once_if_told_not_to_be_patient() -> None:
+def test_unreachable_server_raises_immediately_without_handle_reconnect() -> None:
     with DataStore("127.0.0.1", closed_port(), "db", connect_timeout=30, handle_reconnect=False) as store:
         assert store.is_connected is False
         refused: list[str] = []
@@ -159,7 +157,7 @@ def test_without_a_server_it_says_so_at_once_if_told_not_to_be_patient() -> None
             refused.append(str(raised.value))
 
 
-def test_without_a_server_it_tries_for_five_minutes(caplog: pytest.LogCaptureFixture) -> None:
+def test_unreachable_server_is_retried_for_five_minutes(caplog: pytest.LogCaptureFixture) -> None:
     with Hurried("127.0.0.1", closed_port(), "db", connect_timeout=1) as store:
         assert store.is_connected is False  # asks, and does not wait
         assert store.slept == []
@@ -170,7 +168,7 @@ def test_without_a_server_it_tries_for_five_minutes(caplog: pytest.LogCaptureFix
     assert caplog.messages[2] == "reconnecting to MongoDB, attempt 3 (3 seconds elapsed)"
 
 
-def test_it_goes_on_when_the_server_is_back(place: tuple[str, int, str], mongod: MongodStandIn) -> None:
+def test_operation_succeeds_after_reconnect(place: tuple[str, int, str], mongod: MongodStandIn) -> None:
     with Hurried(*place) as store:
         document = store.get(store.add())
         mongod.fail("reply lost", times=6)
@@ -179,7 +177,7 @@ def test_it_goes_on_when_the_server_is_back(place: tuple[str, int, str], mongod:
         assert document.get("list") == [1]
 
 
-def test_a_login_is_tried_with_the_given_name(place: tuple[str, int, str]) -> None:
+def test_rejected_login_raises_without_leaking_password(place: tuple[str, int, str]) -> None:
     """The stand-in lets nobody in; without a name there is no login."""
     secret = "hunter2"
     with DataStore(*place, username="me", password=secret, auth_mechanism="PLAIN", connect_timeout=100_000) as store:

@@ -84,7 +84,7 @@ _next_run = iter(range(10**9))
 
 @settings(max_examples=120, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(data=st.data(), one_by_one=st.booleans())
-def test_all_stores_answer_alike(stores: dict[str, Store], data: st.DataObject, one_by_one: bool) -> None:
+def test_all_stores_give_same_answers(stores: dict[str, Store], data: st.DataObject, one_by_one: bool) -> None:
     run = RunId(f"{next(_next_run):024x}")
     batch = [create(run, data={"a": {"b": [1]}}), *data.draw(requests_on(run)), GetField(run, "data", "")]
     answers: dict[str, list[object]] = {}
@@ -106,7 +106,7 @@ def test_any_name_survives_escaping_and_can_be_a_field_of_mongodb(name: str) -> 
 
 
 @given(one=st.text(st.sampled_from("%$.2E450_F\0")), other=st.text(st.sampled_from("%$.2E450_F\0")))
-def test_no_two_names_become_one_field(one: str, other: str) -> None:
+def test_distinct_names_escape_to_distinct_fields(one: str, other: str) -> None:
     assert (escape_field(one) == escape_field(other)) is (one == other)
 
 
@@ -116,7 +116,7 @@ def test_no_two_names_become_one_field(one: str, other: str) -> None:
         lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(), inner, max_size=3),
     )
 )
-def test_any_tree_comes_back_from_its_form(tree: object) -> None:
+def test_any_tree_round_trips_through_stored_form(tree: object) -> None:
     assert decode_tree(encode_tree(tree, lambda data: "file"), lambda value: False) == tree
 
 

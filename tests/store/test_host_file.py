@@ -38,7 +38,7 @@ def test_each_host_has_an_embedded_store_of_its_own_in_a_shared_home(tmp_path: P
         assert store_name("", path).endswith(f"/{file}")
 
 
-def test_a_host_is_told_once_that_it_begins_an_empty_store_beside_others(tmp_path: Path, on_host, caplog) -> None:
+def test_new_host_in_shared_home_logs_once_that_its_store_is_empty(tmp_path: Path, on_host, caplog) -> None:
     """A laptop that got another name would else seem to have lost its runs."""
     path = tmp_path / "store.sqlite"
     for host in ("a", "b", "b"):
@@ -57,7 +57,7 @@ def test_each_host_that_shares_a_home_has_a_vote_of_its_own(tmp_path: Path, on_h
     assert voters[0] == voters[2] != voters[1]
 
 
-def test_another_host_is_refused_the_file_of_the_first_until_it_is_given_up(tmp_path: Path, on_host) -> None:
+def test_store_file_on_nfs_is_refused_to_other_host_until_marker_is_removed(tmp_path: Path, on_host) -> None:
     path = tmp_path / "store.sqlite"
     on_host("a")
     SqliteStore(path).close()
@@ -69,19 +69,19 @@ def test_another_host_is_refused_the_file_of_the_first_until_it_is_given_up(tmp_
     SqliteStore(path).close()
 
 
-def test_disks_of_this_host_are_known_and_nothing_is_noted_there(tmp_path: Path) -> None:
+def test_no_host_marker_is_written_on_local_disk(tmp_path: Path) -> None:
     assert host_file.network_file_system(tmp_path / "not" / "there") == ""
     SqliteStore(tmp_path / "store.sqlite").close()
     assert not list(tmp_path.glob("*.host"))
 
 
-def test_a_sqlite_that_is_too_old_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_old_sqlite_raises_with_required_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 23, 1))
     with pytest.raises(StoreError, match=r"needs 3\.24 or later"):
         SqliteStore(tmp_path / "store.sqlite")
 
 
 @pytest.mark.parametrize("module", [sqlite_store, sqlite_document, sqlite_removals])
-def test_statements_say_on_which_conflict_they_update(module) -> None:
+def test_upserts_name_their_conflict_target(module) -> None:
     """SQLite before 3.35, as many systems have it, takes no `ON CONFLICT DO UPDATE`."""
     assert not re.search(r"ON CONFLICT\W+DO UPDATE", Path(module.__file__).read_text("utf-8"))

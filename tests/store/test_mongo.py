@@ -80,7 +80,7 @@ def file_count(database: Database[dict[str, Any]]) -> int:
 # --- what others read ---
 
 
-def test_a_document_lies_as_lightflow_laid_it_out_with_values_as_themselves(
+def test_document_uses_lightflow_layout_with_native_values(
     store: MongoStore, database: Database[dict[str, Any]]
 ) -> None:
     when = datetime(2024, 2, 29, 12, 0, 0, 1000)
@@ -99,7 +99,7 @@ def test_a_document_lies_as_lightflow_laid_it_out_with_values_as_themselves(
     assert found == {"_id": ObjectId(RUN), "meta": {"name": "simple"}, "data": {"sample": {**values, "more": [True]}}}
 
 
-def test_what_is_not_native_is_marked_and_if_large_lies_in_gridfs_under_the_run(
+def test_pickles_are_marked_and_large_values_go_to_gridfs(
     store: MongoStore, database: Database[dict[str, Any]]
 ) -> None:
     store.perform(
@@ -115,7 +115,7 @@ def test_what_is_not_native_is_marked_and_if_large_lies_in_gridfs_under_the_run(
         assert file.workflow_id == RUN
 
 
-def test_names_that_mongodb_cannot_hold_are_spelled_out(store: MongoStore, database: Database[dict[str, Any]]) -> None:
+def test_field_names_invalid_in_mongodb_are_escaped(store: MongoStore, database: Database[dict[str, Any]]) -> None:
     names = {"a.b": 1, "$c": 2, "d\0": 3, "100%": 4, "%2E": 5, "__meshflow_pickle__": 6}
     store.perform([create(), SetFields(RUN, "data", {"x": names})])
     assert document(database)["data"]["x"] == {
@@ -124,7 +124,7 @@ def test_names_that_mongodb_cannot_hold_are_spelled_out(store: MongoStore, datab
     }
 
 
-def test_a_run_can_be_found_and_understood_with_any_client(
+def test_run_record_is_readable_with_plain_mongodb_client(
     store: MongoStore, database: Database[dict[str, Any]]
 ) -> None:
     store.perform([create(created_at=5.0), UpdateRun(RUN, 2, State.FAILED, "why")])
@@ -154,7 +154,7 @@ def test_a_document_that_lightflow_wrote_can_be_read_and_removed(
 # --- files come and go with what refers to them ---
 
 
-def test_files_go_when_their_value_is_overwritten_or_removed(
+def test_gridfs_files_are_deleted_when_value_is_overwritten_or_removed(
     store: MongoStore, database: Database[dict[str, Any]]
 ) -> None:
     store.perform([create(data={"a": {"b": LARGE, "c": [LARGE]}, "d": LARGE}), PutBlob(RUN, "key", HUGE)])
@@ -171,7 +171,7 @@ def test_files_go_when_their_value_is_overwritten_or_removed(
     assert file_count(database) == 0
 
 
-def test_files_of_changes_that_come_to_nothing_go_again(store: MongoStore, database: Database[dict[str, Any]]) -> None:
+def test_gridfs_files_of_rejected_writes_are_deleted(store: MongoStore, database: Database[dict[str, Any]]) -> None:
     assert ask(store, SetFields(RUN, "data", {"x": LARGE})) is False
     assert ask(store, ExtendField(RUN, "data", "x", (LARGE,), "token")) is False
     ask(store, create(data={"x": 5}))
@@ -228,7 +228,7 @@ def test_a_value_whose_file_another_program_removed_is_refused(
 
 
 @pytest.mark.parametrize("key", ["\udcff", "x" * 10 + "\ud800"])
-def test_a_name_that_fits_no_store_is_an_error_of_the_store(store: MongoStore, key: str) -> None:
+def test_unencodable_key_or_number_raises_store_error(store: MongoStore, key: str) -> None:
     with pytest.raises(StoreError, match="cannot save these data"):
         store.perform([PutBlob(RUN, key, b"1")])
     with pytest.raises(StoreError, match="cannot save these data"):
@@ -239,9 +239,7 @@ def test_a_name_that_fits_no_store_is_an_error_of_the_store(store: MongoStore, k
 # --- how it asks ---
 
 
-def test_every_write_is_acknowledged_by_a_majority_with_journal_and_reads_see_only_such(
-    store: MongoStore, mongod: MongodStandIn
-) -> None:
+def test_writes_and_reads_use_majority_concern_with_journal(store: MongoStore, mongod: MongodStandIn) -> None:
     ask(store, create())
     mongod.commands.clear()
     batch: list[Request] = [
@@ -268,14 +266,14 @@ def test_every_write_is_acknowledged_by_a_majority_with_journal_and_reads_see_on
         assert command["readConcern"]["level"] == "majority"
 
 
-def test_appends_that_follow_each_other_travel_together(store: MongoStore, mongod: MongodStandIn) -> None:
+def test_consecutive_appends_are_sent_as_one_insert(store: MongoStore, mongod: MongodStandIn) -> None:
     ask(store, LoadRun(RUN))
     mongod.commands.clear()
     store.perform([Append(Batch(RUN, seq, "token", ())) for seq in range(64)])
     assert [next(iter(command)) for command in mongod.commands] == ["insert"]
 
 
-def test_options_in_the_url_go_before_the_defaults(mongo_url: str) -> None:
+def test_url_options_override_defaults(mongo_url: str) -> None:
     store = MongoStore(f"{mongo_url}?serverselectiontimeoutms=123&appName=mine")
     options = store._client.options
     assert options.server_selection_timeout == 0.123
@@ -287,7 +285,7 @@ def test_options_in_the_url_go_before_the_defaults(mongo_url: str) -> None:
 # --- conditional writes ---
 
 
-def test_a_taken_epoch_fences_also_the_first_start(store: MongoStore) -> None:
+def test_stale_epoch_cannot_set_started_at(store: MongoStore) -> None:
     """`started_at` takes a conditional write of its own, which must be fenced too."""
     store.perform([create(), UpdateRun(RUN, 5)])
     assert ask(store, UpdateRun(RUN, 4, started_at=1.0)) is False
@@ -304,7 +302,7 @@ def test_creating_a_run_whose_document_is_there_keeps_the_document(store: MongoS
 # --- others in between ---
 
 
-def test_of_two_that_create_a_run_at_once_one_wins(
+def test_only_one_of_two_concurrent_creates_wins(
     store: MongoStore, mongo_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The rival comes after the look whether the run exists."""
@@ -339,7 +337,7 @@ def test_a_large_value_that_is_overwritten_while_it_is_read_is_read_again(
     rival.close()
 
 
-def test_a_path_that_becomes_passable_while_it_is_looked_at_is_tried_again(
+def test_write_is_retried_when_blocking_path_changes_concurrently(
     store: MongoStore, mongo_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     rival = MongoStore(mongo_url)

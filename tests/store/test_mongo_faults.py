@@ -180,7 +180,7 @@ def test_a_write_that_fails_at_any_point_can_be_sent_again(
 
 
 @pytest.mark.parametrize("name", [name for name in WRITES if "remove" not in name and name != "put blobs"])
-def test_a_reply_that_is_lost_once_is_not_even_noticed(mongod: MongodStandIn, mongo_url: str, name: str) -> None:
+def test_single_lost_reply_is_retried_transparently(mongod: MongodStandIn, mongo_url: str, name: str) -> None:
     """pymongo sends the write again under the same number, and the server does not do it twice."""
     batch = [request for request in WRITES[name] if not isinstance(request, RemoveRun | ForgetNode)]
     outcomes: list[tuple[list[Answer], list[Answer]]] = []

@@ -80,7 +80,7 @@ def test_a_removal_that_was_cut_short_is_finished_by_the_next_one(
     assert database["workflow-data"].find_one({"_id": ObjectId(RUN)}) is None
 
 
-def test_what_is_left_of_files_half_written_goes_with_the_orphans_if_it_is_old(
+def test_old_chunks_of_unfinished_files_are_removed_as_orphans(
     store: MongoStore, database: Database[dict[str, Any]]
 ) -> None:
     """Also of a run that is kept; files of other programs are left alone."""
@@ -111,9 +111,7 @@ def test_documents_of_lightflow_are_no_orphans(store: MongoStore, database: Data
     assert gridfs.GridFS(database).get(file).read() == b"pickle"
 
 
-def test_a_search_for_orphans_goes_on_where_the_last_one_ended(
-    store: MongoStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_orphan_scan_resumes_from_its_cursor(store: MongoStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mongo_removals, "_SCAN_BATCH", 3)
     runs = [RunId(f"{number:024x}") for number in range(7)]
     store.perform([PutBlob(run, "key", b"1") for run in runs])

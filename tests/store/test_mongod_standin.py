@@ -41,7 +41,7 @@ def things(mongo_url: str) -> Iterator[Things]:
         lambda things: things.update_one({}, {"$set": {"_id": 5}}),
     ],
 )
-def test_what_it_does_not_know_or_mongodb_refuses_is_an_error(things: Things, use: Any) -> None:
+def test_unsupported_or_invalid_operation_raises(things: Things, use: Any) -> None:
     things.insert_one({"_id": 1, "n": 5, "list": [1]})
     with pytest.raises(OperationFailure):
         use(things)
@@ -90,7 +90,7 @@ def test_documents_are_compared_field_by_field(things: Things) -> None:
         ({"$nor": [{"x": 5}], "$or": [{"x": None}, {"x.y": 1}]}, [1, 2, 5, 6]),
     ],
 )
-def test_queries_find_what_the_manual_says(things: Things, query: dict[str, Any], found: list[int]) -> None:
+def test_queries_match_documented_mongodb_semantics(things: Things, query: dict[str, Any], found: list[int]) -> None:
     values: list[dict[str, Any]] = [{}, {"x": None}, {"x": 5}, {"x": [5]}, {"x": [{"y": 1}]}, {"x": {"y": 1}}]
     things.insert_many([{"_id": number, **value} for number, value in enumerate(values, start=1)])
     assert [each["_id"] for each in things.find(query).sort("_id", 1)] == found

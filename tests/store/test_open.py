@@ -18,7 +18,7 @@ HERE = socket.gethostname()
 
 @pytest.mark.slow
 @pytest.mark.parametrize("url", ["", "embedded", "sqlite://{path}", "{path}", "store.sqlite", "./store.sqlite"])
-def test_these_mean_a_sqlite_file(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_urls_and_embedded_open_sqlite_store(url: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     path = tmp_path / "store.sqlite"
     store = open_store(url.format(path=path), embedded=path)
@@ -29,18 +29,18 @@ def test_these_mean_a_sqlite_file(url: str, tmp_path: Path, monkeypatch: pytest.
     assert store_name(url.format(path=path), embedded=path) == f"sqlite://{HERE}{path}"
 
 
-def test_a_path_may_begin_in_the_home_of_its_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tilde_in_store_path_is_expanded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     open_store("~/store").close()
     assert (tmp_path / "store").exists()
 
 
-def test_the_embedded_store_is_where_the_caller_says_and_nowhere_else() -> None:
+def test_embedded_store_without_path_raises() -> None:
     with pytest.raises(UsageError, match="is unknown"):
         open_store("embedded")
 
 
-def test_memory_means_a_store_that_keeps_nothing() -> None:
+def test_memory_url_opens_memory_store() -> None:
     assert isinstance(open_store("memory:"), MemoryStore)
     assert store_name("memory:") == "memory:"
 
@@ -59,7 +59,7 @@ def test_memory_means_a_store_that_keeps_nothing() -> None:
         "me:secret@host/lab",
     ],
 )
-def test_anything_else_is_refused_with_what_is_possible_and_no_secret(url: str) -> None:
+def test_unsupported_url_raises_with_valid_forms_and_no_secret(url: str) -> None:
     for call in (open_store, store_name):
         with pytest.raises(UsageError, match=r"expected 'embedded', 'sqlite:///absolute/path'.*mongodb://") as raised:
             call(url)
@@ -93,7 +93,7 @@ def test_the_name_of_a_mongodb_has_its_hosts_and_database_and_no_secret(url: str
     assert store_name(url) == name
 
 
-def test_mongodb_is_opened_without_being_there_and_its_driver_loaded_only_then(tmp_path: Path) -> None:
+def test_mongodb_opens_without_server_and_imports_pymongo_lazily(tmp_path: Path) -> None:
     """pymongo takes a third of a second to import; without MongoDB nobody should wait for it."""
     script = (
         "import sys; from meshflow.store.open import open_store; "

@@ -32,7 +32,7 @@ def written(store: Store, value: bytes) -> Head:
 
 
 @pytest.mark.parametrize("size_bytes", [PART_BYTES, PART_BYTES + 1])
-def test_a_value_comes_back_as_it_was(store: Store, size_bytes: int) -> None:
+def test_value_stored_in_parts_round_trips(store: Store, size_bytes: int) -> None:
     value, found = random.Random(1).randbytes(size_bytes), list[bytes]()
     head = written(store, value)
     assert parts.parse_head(store.perform([GetBlob(RUN, KEY)])[0]) == head
@@ -46,7 +46,7 @@ def test_a_value_that_lacks_a_part_does_not_exist(store: Store) -> None:
     assert not perform_steps(store, parts.read(RUN, head, len))
 
 
-def test_a_whole_value_is_no_head() -> None:
+def test_ordinary_blob_is_not_mistaken_for_head_of_parts() -> None:
     assert [parts.parse_head(each) for each in (None, b"", b"\x80\x05.", b"\x00\x00", Refused("no"))] == [None] * 5
 
 

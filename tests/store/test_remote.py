@@ -71,14 +71,14 @@ def test_requests_are_answered_in_order_and_numbers_are_not_used_twice() -> None
     assert len(set(nodes.numbers)) == len(nodes.numbers) == 2
 
 
-def test_nothing_is_asked_for_nothing() -> None:
+def test_empty_batch_sends_no_request() -> None:
     nodes = Nodes(a=echo)
     assert nodes.store("a").perform([]) == []
     assert nodes.asked == []
 
 
 @pytest.mark.parametrize("other", [failing, short, None], ids=["store away", "wrong answers", "silent"])
-def test_another_holder_is_asked_when_one_has_no_answer_and_it_is_kept(other: Node | None) -> None:
+def test_remote_store_fails_over_to_next_holder_and_stays_with_it(other: Node | None) -> None:
     nodes = Nodes(b=echo, **({} if other is None else {"a": other}))
     store = nodes.store("a", "b", "c")
     assert store.perform(loads(1)) == loads(1)
@@ -86,7 +86,7 @@ def test_another_holder_is_asked_when_one_has_no_answer_and_it_is_kept(other: No
     assert nodes.asked == ["a", "b", "b"]
 
 
-def test_the_holders_are_those_of_the_moment() -> None:
+def test_remote_store_uses_current_list_of_holders() -> None:
     nodes, holders = Nodes(a=echo, b=echo), ["a"]
     store = RemoteStore(nodes, lambda: holders)
     store.perform(loads(1))
@@ -122,13 +122,13 @@ def test_when_no_holder_answers_each_is_named_with_its_reason() -> None:
         nodes.store().perform(loads(1))
 
 
-def test_closing_lets_go_of_connections() -> None:
+def test_close_releases_connections() -> None:
     nodes = Nodes()
     nodes.store().close()
     assert nodes.is_closed
 
 
-def test_what_no_store_could_keep_is_refused_without_asking_and_the_rest_is_performed() -> None:
+def test_invalid_request_is_rejected_locally_and_rest_is_performed() -> None:
     nodes = Nodes(a=echo)
     wrong = SetFields(_RUN, "data", {"key": 2**64})
     first, second, third = nodes.store("a").perform([*loads(1), wrong, *loads(2)])
@@ -155,12 +155,12 @@ def limited(max_count: int) -> Node:
 
 @pytest.mark.parametrize("max_count", [1, 2, 3, 7])
 @pytest.mark.parametrize("count", [1, 2, 5, 16])
-def test_a_batch_that_does_not_fit_goes_in_parts_that_do(max_count: int, count: int) -> None:
+def test_oversized_batch_is_split(max_count: int, count: int) -> None:
     requests = loads(*range(count))
     assert Nodes(a=limited(max_count)).store("a").perform(requests) == requests
 
 
-def test_answers_that_do_not_fit_are_asked_for_in_parts() -> None:
+def test_batch_with_oversized_answers_is_split() -> None:
     def node(ask: StoreAsk) -> StoreAnswers:
         return echo(ask) if len(ask.requests) <= 2 else StoreAnswers(ask.number, (), ANSWERS_TOO_LARGE)
 
@@ -168,21 +168,21 @@ def test_answers_that_do_not_fit_are_asked_for_in_parts() -> None:
     assert Nodes(a=node).store("a").perform(requests) == requests
 
 
-def test_a_single_request_that_does_not_fit_is_an_error_that_says_what_to_do() -> None:
+def test_single_oversized_request_raises_naming_max_message_bytes() -> None:
     with pytest.raises(TooLargeForMesh, match=r"cannot perform PutBlob .* of 1000 bytes .* at most 0 fit") as caught:
         Nodes(a=limited(0)).store("a").perform([PutBlob(_RUN, "key", b"x")])
     assert "max_message_bytes" in str(caught.value)
     assert caught.value.request == PutBlob(_RUN, "key", b"x")
 
 
-def test_a_single_answer_that_does_not_fit_is_an_error() -> None:
+def test_single_oversized_answer_raises() -> None:
     nodes = Nodes(a=lambda ask: StoreAnswers(ask.number, (), ANSWERS_TOO_LARGE), b=echo)
     with pytest.raises(TooLargeForMesh, match=f"cannot perform GetBlob .*{ANSWERS_TOO_LARGE}"):
         nodes.store("a", "b").perform([GetBlob(_RUN, "key")])
     assert nodes.asked == ["a"]  # it would not fit from another node either
 
 
-def test_what_stands_before_a_request_that_does_not_fit_is_performed() -> None:
+def test_requests_before_oversized_one_are_performed() -> None:
     done: list[Request] = []
 
     def node(ask: StoreAsk) -> StoreAnswers:

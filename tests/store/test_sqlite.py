@@ -34,7 +34,7 @@ LARGE = b"x" * (rules.LARGE_BYTES + 1)
 # --- batches ---
 
 
-def test_a_batch_that_fails_leaves_nothing(store: SqliteStore) -> None:
+def test_failed_batch_is_rolled_back(store: SqliteStore) -> None:
     fine: list[Request] = [create(), PutBlob(RUN, "key", b"1"), SetFields(RUN, "data", {"x": 1})]
     wrong = create(OTHER, total="many")
     with pytest.raises(UsageError):
@@ -43,7 +43,7 @@ def test_a_batch_that_fails_leaves_nothing(store: SqliteStore) -> None:
     assert store.perform([*fine, GetField(RUN, "data", "x")]) == [True, True, True, (True, 1)]
 
 
-def test_a_full_disk_is_said_and_nothing_is_lost(
+def test_full_disk_raises_store_unavailable_and_loses_nothing(
     store: SqliteStore, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit of pages stands in for the end of the disk; SQLite answers with the same error."""
@@ -57,7 +57,7 @@ def test_a_full_disk_is_said_and_nothing_is_lost(
 
 
 @pytest.mark.parametrize("request_", [PutBlob(RUN, "key", LARGE), SetFields(RUN, "data", {"key": LARGE})])
-def test_what_is_too_large_for_any_row_is_refused(
+def test_value_over_row_limit_is_rejected(
     store: SqliteStore, request_: Request, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ask(store, create())
@@ -69,7 +69,7 @@ def test_what_is_too_large_for_any_row_is_refused(
 
 
 @pytest.mark.parametrize("key", ["\udcff", "x" * 10 + "\ud800"])
-def test_a_name_that_fits_no_store_is_an_error_of_the_store(store: SqliteStore, key: str) -> None:
+def test_unencodable_key_or_number_raises_store_error(store: SqliteStore, key: str) -> None:
     with pytest.raises(StoreError, match="cannot save these data"):
         store.perform([PutBlob(RUN, key, b"1")])
     with pytest.raises(StoreError, match="cannot save these data"):
@@ -106,7 +106,7 @@ def test_only_the_latest_tokens_are_remembered(store: SqliteStore, path: Path) -
     assert rows(path, f"SELECT token FROM tokens WHERE run = '{OTHER}'") == [("token",)]
 
 
-def test_large_values_lie_apart_and_go_when_they_are_overwritten_or_removed(store: SqliteStore, path: Path) -> None:
+def test_large_values_are_stored_separately_and_deleted_when_unreferenced(store: SqliteStore, path: Path) -> None:
     def large_count() -> int:
         ((count,),) = rows(path, "SELECT count(*) FROM large_values")
         assert isinstance(count, int)
@@ -171,9 +171,7 @@ def steps_of_a_look(store: SqliteStore) -> int:
 
 
 @pytest.mark.parametrize("is_upgraded", [False, True])
-def test_runs_that_start_later_cost_the_looks_of_nodes_nothing(
-    store: SqliteStore, path: Path, is_upgraded: bool
-) -> None:
+def test_delayed_runs_do_not_slow_down_scan_for_due_runs(store: SqliteStore, path: Path, is_upgraded: bool) -> None:
     ask(store, create())
     alone = steps_of_a_look(store)
     store.perform([create(RunId(f"{number:024x}"), start_at=100.0) for number in range(200)])

@@ -31,7 +31,7 @@ THIRD = RunId("61" * 12)
 # --- the file ---
 
 
-def test_files_are_for_their_owner_alone_and_so_are_folders_made_for_them(tmp_path: Path) -> None:
+def test_store_files_and_new_folders_are_private_to_owner(tmp_path: Path) -> None:
     (tmp_path / "there").mkdir(mode=0o755)
     path = tmp_path / "there" / "new" / "deep" / "store.sqlite"
     mask = os.umask(0o000)
@@ -60,7 +60,7 @@ def test_every_commit_is_synced_to_disk(path: Path) -> None:
     connection.close()
 
 
-def test_a_store_is_there_again_after_closing(path: Path) -> None:
+def test_data_survives_close_and_reopen(path: Path) -> None:
     for request, answer in ((PutBlob(RUN, "key", b"1"), True), (GetBlob(RUN, "key"), b"1")):
         store = SqliteStore(path)
         assert ask(store, request) == answer
@@ -76,7 +76,7 @@ def test_a_closed_store_opens_again_when_it_is_needed(store: SqliteStore) -> Non
 
 
 @pytest.mark.parametrize("what", ["folder", "below a file"])
-def test_a_path_that_cannot_be_a_file_is_said_to_be_unusable(tmp_path: Path, what: str) -> None:
+def test_unusable_store_path_raises_store_unavailable(tmp_path: Path, what: str) -> None:
     path = tmp_path / "place"
     if what == "folder":
         path.mkdir()
@@ -88,7 +88,7 @@ def test_a_path_that_cannot_be_a_file_is_said_to_be_unusable(tmp_path: Path, wha
 
 
 @pytest.mark.parametrize("content", [b"this is no database, whatever its name says" * 100, b"SQLite format 3\0" * 300])
-def test_a_damaged_file_is_refused_as_it_is_and_the_error_says_what_to_do(path: Path, content: bytes) -> None:
+def test_corrupt_file_is_rejected_unchanged_with_recovery_advice(path: Path, content: bytes) -> None:
     path.write_bytes(content)
     with pytest.raises(StoreError, match="backup") as raised:
         SqliteStore(path)
@@ -97,7 +97,7 @@ def test_a_damaged_file_is_refused_as_it_is_and_the_error_says_what_to_do(path: 
     assert path.read_bytes() == content
 
 
-def test_a_store_that_gets_damaged_says_so(store: SqliteStore, path: Path) -> None:
+def test_corruption_found_after_opening_raises_store_error(store: SqliteStore, path: Path) -> None:
     store.perform([create(), *[PutBlob(RUN, str(number), b"x" * 5000) for number in range(50)]])
     store.close()
     content = bytearray(path.read_bytes())
@@ -114,7 +114,7 @@ def test_an_entry_that_cannot_be_decoded_is_an_error_not_a_wrong_answer(store: S
         ask(store, ReadLog(RUN))
 
 
-def test_the_database_of_another_program_is_refused_as_it_is(path: Path) -> None:
+def test_database_of_another_program_is_rejected_unchanged(path: Path) -> None:
     change(path, "CREATE TABLE theirs (x)")
     before = path.read_bytes()
     with pytest.raises(StoreError, match="another program"):
@@ -125,7 +125,7 @@ def test_the_database_of_another_program_is_refused_as_it_is(path: Path) -> None
 # --- the schema ---
 
 
-def test_a_store_of_a_later_version_is_refused_as_it_is(store: SqliteStore, path: Path) -> None:
+def test_store_with_newer_schema_is_rejected_unchanged(store: SqliteStore, path: Path) -> None:
     ask(store, create())
     store.close()
     later = len(sqlite_file.MIGRATIONS) + 1
@@ -161,7 +161,7 @@ def test_a_migration_that_fails_leaves_the_store_as_it_was(store: SqliteStore, p
 # --- a file that goes away ---
 
 
-def test_nothing_is_written_to_a_file_that_was_removed(store: SqliteStore, path: Path) -> None:
+def test_removed_store_file_raises_store_unavailable_until_restored(store: SqliteStore, path: Path) -> None:
     """SQLite would go on writing to it, and say that all is well."""
     ask(store, create())
     path.rename(path.with_name("moved"))
@@ -174,9 +174,7 @@ def test_nothing_is_written_to_a_file_that_was_removed(store: SqliteStore, path:
 
 
 @pytest.mark.parametrize("is_open", [True, False])
-def test_nothing_is_written_to_another_file_in_the_place_of_the_store(
-    store: SqliteStore, path: Path, is_open: bool
-) -> None:
+def test_replaced_store_file_is_reported_and_not_written(store: SqliteStore, path: Path, is_open: bool) -> None:
     """SQLite would replay the log of the file that was there before in it."""
     other = path.with_name("other")
     SqliteStore(other).close()
@@ -194,7 +192,7 @@ def test_nothing_is_written_to_another_file_in_the_place_of_the_store(
 # --- locks ---
 
 
-def test_a_lock_of_another_program_is_waited_for_but_not_for_ever(store: SqliteStore, path: Path) -> None:
+def test_write_times_out_on_sqlite_lock_of_another_program(store: SqliteStore, path: Path) -> None:
     ask(store, create())
     with closing(sqlite3.connect(path, isolation_level=None)) as other:
         other.execute("BEGIN IMMEDIATE")
@@ -205,7 +203,7 @@ def test_a_lock_of_another_program_is_waited_for_but_not_for_ever(store: SqliteS
     assert ask(store, create(OTHER)) is True
 
 
-def test_a_turn_of_another_process_is_waited_for_but_not_for_ever(store: SqliteStore, path: Path) -> None:
+def test_write_times_out_on_lock_file_held_by_another_process(store: SqliteStore, path: Path) -> None:
     ask(store, create())
     turn = os.open(path.with_name(path.name + ".lock"), os.O_RDWR)
     fcntl.flock(turn, fcntl.LOCK_EX)
@@ -216,7 +214,7 @@ def test_a_turn_of_another_process_is_waited_for_but_not_for_ever(store: SqliteS
     assert ask(store, create(OTHER)) is True
 
 
-def test_a_turn_that_comes_in_time_is_taken(path: Path) -> None:
+def test_write_proceeds_when_lock_file_is_released_in_time(path: Path) -> None:
     store = SqliteStore(path)
     turn = os.open(path.with_name(path.name + ".lock"), os.O_RDWR | os.O_CREAT)
     fcntl.flock(turn, fcntl.LOCK_EX)
@@ -230,7 +228,7 @@ def test_a_turn_that_comes_in_time_is_taken(path: Path) -> None:
     store.close()
 
 
-def test_one_that_gave_up_waiting_does_not_keep_the_turn(store: SqliteStore, path: Path) -> None:
+def test_timed_out_writer_does_not_keep_lock_file(store: SqliteStore, path: Path) -> None:
     turn = os.open(path.with_name(path.name + ".lock"), os.O_RDWR | os.O_CREAT)
     fcntl.flock(turn, fcntl.LOCK_EX)
     for _ in range(3):
@@ -245,7 +243,7 @@ def test_one_that_gave_up_waiting_does_not_keep_the_turn(store: SqliteStore, pat
     os.close(turn)
 
 
-def test_a_file_that_another_process_is_making_just_now_is_not_taken_for_that_of_another_program(
+def test_concurrent_creation_of_store_file_raises_no_error(
     tmp_path: Path,
 ) -> None:
     troubles: list[Exception] = []
@@ -269,7 +267,7 @@ def test_a_file_that_another_process_is_making_just_now_is_not_taken_for_that_of
     assert troubles == []
 
 
-def test_an_emptied_file_is_told_and_takes_nothing_in(store: SqliteStore, path: Path) -> None:
+def test_emptied_store_file_is_reported_and_rejects_writes(store: SqliteStore, path: Path) -> None:
     """SQLite would go on with what it has in memory, and leave a damaged file."""
     ask(store, create())
     path.write_bytes(b"")
@@ -277,7 +275,7 @@ def test_an_emptied_file_is_told_and_takes_nothing_in(store: SqliteStore, path: 
         ask(store, create(OTHER))
 
 
-def test_what_was_committed_is_kept_though_somebody_removes_the_log_beside_the_file(path: Path) -> None:
+def test_commits_survive_deletion_of_wal_file(path: Path) -> None:
     """As those do who tidy up. SQLite would go on with the removed log, and others begin another one."""
     first, second = SqliteStore(path), SqliteStore(path)
     ask(first, create())

@@ -31,7 +31,7 @@ def outcome(process: "subprocess.Popen[str]") -> list[str]:
     return printed.split()
 
 
-def test_of_many_processes_that_append_at_one_place_exactly_one_wins(tmp_path: Path) -> None:
+def test_exactly_one_process_wins_each_concurrent_append(tmp_path: Path) -> None:
     """All of them make the file and race for each place of one log."""
     path, count = tmp_path / "new" / "store.sqlite", 100
     processes = [hammer(path, name, "append", count) for name in PROCESSES]
@@ -46,7 +46,7 @@ def test_of_many_processes_that_append_at_one_place_exactly_one_wins(tmp_path: P
     ]
 
 
-def test_pushes_of_many_processes_are_all_there_and_each_once(tmp_path: Path) -> None:
+def test_concurrent_pushes_from_many_processes_are_each_stored_once(tmp_path: Path) -> None:
     path, count = tmp_path / "store.sqlite", 50
     store = SqliteStore(path)
     ask(store, create())
@@ -58,7 +58,7 @@ def test_pushes_of_many_processes_are_all_there_and_each_once(tmp_path: Path) ->
     assert sorted(answer[1]) == sorted(f"{name}-{number}" for name in PROCESSES for number in range(count))
 
 
-def test_what_was_answered_before_kill_9_is_there_and_the_others_go_on(tmp_path: Path) -> None:
+def test_acknowledged_writes_survive_kill_9_and_other_writers_continue(tmp_path: Path) -> None:
     path = tmp_path / "store.sqlite"
     victims = {name: hammer(path, name, "forever") for name in PROCESSES[:2]}
     answered: dict[str, int] = {}

@@ -50,7 +50,7 @@ def test_the_space_of_a_removed_run_is_given_back(store: SqliteStore, path: Path
     assert path.stat().st_size < 200_000
 
 
-def test_a_file_that_was_made_without_this_keeps_its_size_and_uses_the_space_again(tmp_path: Path) -> None:
+def test_file_without_auto_vacuum_keeps_its_size_and_reuses_space(tmp_path: Path) -> None:
     path = tmp_path / "old.sqlite"
     SqliteStore(path).close()
     with closing(sqlite3.connect(path)) as connection:
@@ -71,7 +71,7 @@ def test_a_file_that_was_made_without_this_keeps_its_size_and_uses_the_space_aga
 
 
 @pytest.mark.slow
-def test_no_sweep_keeps_others_waiting_for_long_however_large_the_run(store: SqliteStore) -> None:
+def test_each_sweep_of_large_run_is_short_and_bounded(store: SqliteStore) -> None:
     fill(store, tasks=20_000, blobs=400)
     ask(store, RemoveRun(RUN))
     longest_s = 0.0
@@ -86,7 +86,7 @@ def test_no_sweep_keeps_others_waiting_for_long_however_large_the_run(store: Sql
     assert longest_s < promised(0.1)
 
 
-def test_parts_of_runs_are_found_by_an_index(store: SqliteStore, path: Path) -> None:
+def test_removal_queries_use_indexes(store: SqliteStore, path: Path) -> None:
     fill(store, tasks=100, blobs=1)
     assert store._session is not None
     statements: list[str] = []
@@ -102,9 +102,7 @@ def test_parts_of_runs_are_found_by_an_index(store: SqliteStore, path: Path) -> 
     assert [plan for plan in plans if plan.startswith("SCAN") or "TEMP B-TREE" in plan] == []
 
 
-def test_a_search_for_orphans_goes_on_where_the_last_one_ended(
-    store: SqliteStore, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_orphan_scan_resumes_from_its_cursor(store: SqliteStore, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sqlite_removals, "_SCAN_BATCH", 3)
     runs = [RunId(f"{number:024x}") for number in range(8)]
     store.perform([PutBlob(run, "key", b"1") for run in runs])
@@ -134,7 +132,7 @@ while True:
 
 
 @pytest.mark.system
-def test_what_a_killed_cleaner_leaves_is_not_seen_and_goes_with_the_next_sweeps(store: SqliteStore, path: Path) -> None:
+def test_rows_left_by_killed_cleaner_are_hidden_and_removed_by_next_sweeps(store: SqliteStore, path: Path) -> None:
     fill(store)
     ask(store, create(OTHER))
     cleaner = subprocess.Popen(

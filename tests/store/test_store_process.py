@@ -69,7 +69,7 @@ def suspend_in_a_write(group: int, path: Path) -> int:
 
 
 @pytest.mark.parametrize("with_children", [False, True])
-def test_a_suspended_writer_blocks_nobody_and_loses_nothing(path: Path, with_children: bool) -> None:
+def test_suspended_writer_blocks_no_other_writer_and_loses_nothing(path: Path, with_children: bool) -> None:
     with closing(SqliteStore(path, busy_s=5.0)) as store, program(WRITER, path, RUN) as writer, ExitStack() as stopped:
         holder = suspend_in_a_write(writer.pid, path)
         if with_children:
@@ -90,14 +90,14 @@ def test_a_suspended_writer_blocks_nobody_and_loses_nothing(path: Path, with_chi
 
 
 @pytest.mark.parametrize("lock", ["turn", "sqlite"])
-def test_another_program_that_blocks_the_store_is_named_and_left_alone(path: Path, lock: str) -> None:
+def test_error_names_process_that_locks_the_store(path: Path, lock: str) -> None:
     with closing(StoreProcess(path, busy_s=0.3)) as store, program(STRANGER, path, lock) as stranger:
         stranger.send_signal(signal.SIGSTOP)
         with pytest.raises(StoreUnavailable, match=rf"process {stranger.pid} \(python.* is suspended; continue it"):
             ask(store, create())
 
 
-def test_a_program_does_not_have_the_file_open_and_its_process_is_replaced(path: Path) -> None:
+def test_only_store_process_opens_file_and_is_restarted_after_death(path: Path) -> None:
     with closing(StoreProcess(path)) as store:
         ask(store, create())
         assert not [link for link in Path("/proc/self/fd").iterdir() if str(path) in os.path.realpath(link)]
@@ -111,14 +111,14 @@ def test_a_program_does_not_have_the_file_open_and_its_process_is_replaced(path:
     assert not Path(f"{path}-wal").exists(), "the file was closed in order"
 
 
-def test_a_file_that_is_no_store_is_refused_as_without_a_process(path: Path) -> None:
+def test_invalid_store_file_raises_store_error_through_store_process(path: Path) -> None:
     path.write_text("a letter " * 100)
     with pytest.raises(StoreError, match="not a usable store") as caught:
         StoreProcess(path)
     assert type(caught.value) is StoreError
 
 
-def test_the_loop_gets_answers_in_order_whatever_their_size_and_after_a_death(path: Path) -> None:
+def test_async_answers_arrive_in_order_for_any_size_and_after_process_death(path: Path) -> None:
     large, store = bytes(2**20), StoreProcess(path)
 
     async def play() -> None:

@@ -115,7 +115,7 @@ def always(problem: Exception, *, of: str) -> Callable[[list[str]], None]:
     return trouble
 
 
-def test_what_gathers_goes_together_and_in_order() -> None:
+def test_queued_requests_are_batched_in_order() -> None:
     async def play() -> Asked:
         asked = Asked(lambda names: None)
         await asked.occupy("first")
@@ -130,7 +130,7 @@ def test_what_gathers_goes_together_and_in_order() -> None:
 
 
 @pytest.mark.parametrize("problem", [StoreUnavailable("away"), RuntimeError("can't start new thread"), OSError(24, "")])
-def test_whatever_goes_wrong_is_told_and_tried_again(problem: Exception) -> None:
+def test_any_store_error_is_reported_and_retried(problem: Exception) -> None:
     """A thread that ended with an error would leave the node waiting for ever, without a word."""
 
     async def play() -> Asked:
@@ -146,7 +146,7 @@ def test_whatever_goes_wrong_is_told_and_tried_again(problem: Exception) -> None
     assert asked.states[0]
 
 
-def test_a_store_that_cannot_be_opened_is_opened_again() -> None:
+def test_failed_store_open_is_retried() -> None:
     async def play() -> list[Answer]:
         store, problems = ScriptedStore(lambda names: None), [StoreUnavailable("no file"), OSError(24, "no descriptor")]
         store.is_open.set()
@@ -166,7 +166,7 @@ def test_a_store_that_cannot_be_opened_is_opened_again() -> None:
     assert asyncio.run(play()) == ["a"]
 
 
-def test_who_waits_for_an_answer_is_told_that_there_is_none() -> None:
+def test_store_outage_fails_client_requests_and_retries_internal_ones() -> None:
     async def play() -> Asked:
         asked = Asked(once(StoreUnavailable("away")))
         await asked.occupy("first")
@@ -191,7 +191,7 @@ def test_who_waits_for_an_answer_is_told_that_there_is_none() -> None:
     ],
     ids=type,
 )
-def test_what_can_never_be_performed_is_refused_and_holds_nobody_up(problem: Exception) -> None:
+def test_permanently_failing_request_is_rejected_without_blocking_others(problem: Exception) -> None:
     async def play() -> Asked:
         asked = Asked(always(problem, of="bad"))
         await asked.occupy("first")
@@ -204,7 +204,7 @@ def test_what_can_never_be_performed_is_refused_and_holds_nobody_up(problem: Exc
     assert asked.answers == [("first", ["first"]), ("a", ["a"]), ("bad", [Refused(str(problem))]), ("b", ["b"])]
 
 
-def test_an_answer_is_given_once_though_a_later_ask_of_its_group_has_to_wait() -> None:
+def test_answered_request_is_not_repeated_when_rest_of_batch_is_retried() -> None:
     """Of a group that is performed one by one, only what was not answered is asked again."""
 
     async def play() -> Asked:
@@ -226,7 +226,7 @@ def test_an_answer_is_given_once_though_a_later_ask_of_its_group_has_to_wait() -
     assert [batch for batch in asked.store.batches if "a" in batch] == [["a", "bad", "b"], ["a"]]
 
 
-def test_put_blob_is_a_request_like_any_other() -> None:
+def test_put_blob_is_retried_like_other_requests() -> None:
     """What the shell itself asks for (large results, tasks' documents) is repeated like what the core asks."""
 
     async def play() -> Asked:
@@ -239,7 +239,7 @@ def test_put_blob_is_a_request_like_any_other() -> None:
     assert (asked.answers, asked.store.batches) == ([("put", ["r"])], [["r"], ["r"]])
 
 
-def test_only_what_somebody_relies_on_keeps_a_node_that_would_leave() -> None:
+def test_only_essential_pending_writes_delay_node_exit() -> None:
     run, me = RunId("run"), NodeId("me")
     look_around = [
         LoadRun(run),

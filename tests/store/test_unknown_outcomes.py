@@ -211,7 +211,7 @@ def assert_same_whatever_is_lost(make: Callable[[], Store], step: int) -> None:
     reference.store.close()
 
 
-def test_every_kind_of_write_of_a_node_is_in_the_play() -> None:
+def test_scenario_covers_every_kind_of_node_write() -> None:
     kinds = undisturbed(MemoryStore()).store.kinds
     assert set(kinds) == {
         "Append",
@@ -228,16 +228,16 @@ def test_every_kind_of_write_of_a_node_is_in_the_play() -> None:
 
 
 @pytest.mark.slow
-def test_a_lost_reply_changes_nothing_whichever_it_was() -> None:
+def test_any_lost_reply_leaves_outcome_unchanged_with_memory_store() -> None:
     assert_same_whatever_is_lost(MemoryStore, 1)
 
 
-def test_nor_with_the_embedded_store(tmp_path: Path) -> None:
+def test_any_lost_reply_leaves_outcome_unchanged_with_sqlite(tmp_path: Path) -> None:
     numbers = count()
     assert_same_whatever_is_lost(lambda: SqliteStore(tmp_path / f"{next(numbers)}.sqlite"), 1 if IS_LONG else 10)
 
 
-def test_nor_with_mongodb(mongo_url: str) -> None:
+def test_any_lost_reply_leaves_outcome_unchanged_with_mongodb(mongo_url: str) -> None:
     numbers, name = count(), mongo_url.rpartition("/")[2]
     assert_same_whatever_is_lost(
         lambda: MongoStore(mongo_url, database=f"{name}-{next(numbers)}"), 1 if IS_LONG else 10

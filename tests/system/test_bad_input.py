@@ -114,14 +114,14 @@ def test_a_workflow_that_cannot_run_is_refused_and_not_stored(
         ("unpicklable_store", ["keeper", "lock"]),
     ],
 )
-def test_what_only_shows_in_a_task_fails_the_run_with_the_reason(mesh: RealMesh, name: str, told: list[str]) -> None:
+def test_error_detected_only_in_task_fails_run_with_reason(mesh: RealMesh, name: str, told: list[str]) -> None:
     """The task and what it did wrong are named."""
     result = mesh.cli("submit", name, "--wait")
     assert result.returncode == 3
     assert [word for word in told if word not in result.stderr] == [], result.stderr
 
 
-def test_a_queue_that_nobody_serves_is_accepted_and_shown(mesh: RealMesh) -> None:
+def test_run_on_unserved_queue_is_accepted_and_shown_in_status(mesh: RealMesh) -> None:
     """The run waits, status says for what, and a node that serves it lets the run go on."""
     submitted = mesh.cli("submit", "unknown_queue")
     assert submitted.returncode == 0
@@ -139,7 +139,7 @@ def _warnings(mesh: RealMesh, word: str) -> str:
     return " ".join(f"{each['text']} {each['fix']}" for each in document["warnings"] if word in each["text"])
 
 
-def test_no_mesh_gives_5_and_says_how_to_start_one(tmp_path: Path) -> None:
+def test_no_mesh_exits_5_with_hint_to_start_node(tmp_path: Path) -> None:
     """For every command that needs one."""
     empty = RealMesh(tmp_path / "empty")
     for command in (["submit", "simple"], ["status"], ["nodes"], ["stop", "simple"], ["logs"]):
@@ -148,7 +148,7 @@ def test_no_mesh_gives_5_and_says_how_to_start_one(tmp_path: Path) -> None:
         assert "meshflow node" in result.stderr
 
 
-def test_a_store_that_cannot_be_reached_ends_a_node_with_its_address(tmp_path: Path) -> None:
+def test_node_exits_with_address_of_unreachable_store(tmp_path: Path) -> None:
     """Before it has told anyone that it is there."""
     other = RealMesh(tmp_path / "other")
     with socket.create_server(("127.0.0.1", 0)) as taken:
@@ -159,7 +159,7 @@ def test_a_store_that_cannot_be_reached_ends_a_node_with_its_address(tmp_path: P
     sentence(other.cli("status"), 5)
 
 
-def test_a_store_file_that_is_none_ends_a_node_with_its_path(tmp_path: Path) -> None:
+def test_node_exits_with_path_of_invalid_store_file(tmp_path: Path) -> None:
     """And leaves the file as it is."""
     other = RealMesh(tmp_path / "other")
     path = other.write("store.sqlite", "this is not a database, but somebody's letter " * 100)
@@ -168,7 +168,7 @@ def test_a_store_file_that_is_none_ends_a_node_with_its_path(tmp_path: Path) -> 
     assert path.read_bytes() == before
 
 
-def test_a_wrong_key_is_told_by_client_and_node(mesh: RealMesh, tmp_path: Path) -> None:
+def test_wrong_key_is_reported_by_client_and_node(mesh: RealMesh, tmp_path: Path) -> None:
     """9 for the client; a node that joins says it too, and the mesh does not count it in."""
     stranger = RealMesh(tmp_path / "stranger")
     address = mesh.client().nodes()[0].member.address.removeprefix("tcp://")
@@ -183,21 +183,21 @@ def test_a_wrong_key_is_told_by_client_and_node(mesh: RealMesh, tmp_path: Path) 
     assert "stranger" not in [report.member.name for report in mesh.client().nodes()]
 
 
-def test_a_port_in_use_is_named(mesh: RealMesh) -> None:
+def test_port_in_use_is_reported(mesh: RealMesh) -> None:
     """The node ends at once."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         assert str(port) in sentence(mesh.cli("node", "--bind", f"127.0.0.1:{port}"), 2)
 
 
-def test_listening_for_other_hosts_needs_a_key_to_share(mesh: RealMesh) -> None:
+def test_binding_to_public_address_requires_shared_key(mesh: RealMesh) -> None:
     """It says how to get one."""
     result = mesh.cli("node", "--bind", "0.0.0.0")
     assert "key" in sentence(result, 2)
     assert "meshflow key make" in result.stderr
 
 
-def test_a_wrong_setting_is_named_with_its_line(mesh: RealMesh) -> None:
+def test_invalid_setting_is_reported_with_line_number(mesh: RealMesh) -> None:
     """Of the file, with the key that was meant."""
     path = mesh.write("wrong.yml", "libraries: []\nmesh:\n  nam: lab\n")
     said = sentence(mesh.cli("status", "-c", str(path)), 2)
@@ -205,7 +205,7 @@ def test_a_wrong_setting_is_named_with_its_line(mesh: RealMesh) -> None:
     assert "name" in said
 
 
-def test_a_node_of_another_protocol_version_is_told_apart(mesh: RealMesh, tmp_path: Path) -> None:
+def test_node_with_other_protocol_version_is_reported_and_not_admitted(mesh: RealMesh, tmp_path: Path) -> None:
     """A client names the versions; a node that would join says them too, is not counted in, and does no harm."""
     boot = tmp_path / "boot.py"
     boot.write_text(OTHER_VERSION)

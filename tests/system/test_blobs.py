@@ -37,7 +37,7 @@ def flow(mesh: RealMesh, count: int, size: int) -> str:
     return str(mesh.write("flow.py", FLOW.format(count=count, size=size, ran=str(mesh.work / "ran"))))
 
 
-def test_a_node_of_the_same_host_maps_what_another_has_made(mesh: RealMesh) -> None:
+def test_node_on_same_host_memory_maps_large_value_of_another(mesh: RealMesh) -> None:
     pytest.importorskip("numpy")
     mesh.start("maker", ("workflow", "dag", "here"))
     mesh.start("reader", ("there",))
@@ -47,7 +47,7 @@ def test_a_node_of_the_same_host_maps_what_another_has_made(mesh: RealMesh) -> N
     assert printed(run, "read") == ["0 1 2", "mapped"]
 
 
-def test_more_than_a_node_may_have_in_memory(mesh: RealMesh) -> None:
+def test_values_beyond_shelf_memory_limit_stay_readable(mesh: RealMesh) -> None:
     """Most is on disk in between, in files without a name."""
     pytest.importorskip("numpy")
     mesh.environment["MESHFLOW_LIMITS__MAX_SHELF_BYTES"] = "3000000"
@@ -59,9 +59,7 @@ def test_more_than_a_node_may_have_in_memory(mesh: RealMesh) -> None:
 
 
 @pytest.mark.parametrize(("is_killed", "times"), [(True, 2), (False, 1)], ids=["killed", "drained"])
-def test_what_dies_with_its_node_is_made_again_and_who_drains_leaves_it_to_the_store(
-    mesh: RealMesh, is_killed: bool, times: int
-) -> None:
+def test_value_is_recomputed_after_node_kill_but_not_after_drain(mesh: RealMesh, is_killed: bool, times: int) -> None:
     pytest.importorskip("numpy")
     mesh.start("owner", ("workflow", "dag"))
     mesh.start("maker", ("here",))

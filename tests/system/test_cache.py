@@ -78,7 +78,7 @@ def survey():
 """
 
 
-def test_a_second_run_takes_results_large_ones_and_actions_from_the_first(mesh: RealMesh) -> None:
+def test_second_run_reuses_cached_results_large_values_and_actions(mesh: RealMesh) -> None:
     pytest.importorskip("numpy")
     path = str(mesh.write("survey.py", FLOW.replace("OFFSET", "0")))
     first, second = submit(mesh, path), submit(mesh, path)
@@ -95,7 +95,7 @@ def test_a_second_run_takes_results_large_ones_and_actions_from_the_first(mesh: 
     ]
 
 
-def test_other_code_is_other_work_and_what_follows_is_done_again_only_if_its_input_is_new(mesh: RealMesh) -> None:
+def test_changed_code_misses_cache_and_downstream_reruns_only_on_new_input(mesh: RealMesh) -> None:
     pytest.importorskip("numpy")
     submit(mesh, str(mesh.write("changed.py", "\n\n" + FLOW.replace("OFFSET", "10"))))
     run = submit(mesh, str(mesh.write("changed.py", FLOW.replace("OFFSET", "20 - 10"))))
@@ -104,7 +104,7 @@ def test_other_code_is_other_work_and_what_follows_is_done_again_only_if_its_inp
     assert cached(run) == ["field", "field_2", "field_3"]
 
 
-def test_mapped_tasks_are_found_row_by_row(mesh: RealMesh, tmp_path: Path) -> None:
+def test_mapped_tasks_are_cached_per_row(mesh: RealMesh, tmp_path: Path) -> None:
     @task(cache=True)
     def double(number: int, folder: str) -> int:
         note(folder, number)
@@ -151,7 +151,7 @@ d.define({working: echoing, echoing: asking, asking: failing})
 """
 
 
-def test_plain_tasks_failures_and_those_that_read_the_data_store(mesh: RealMesh) -> None:
+def test_plain_and_store_reading_tasks_are_cached_but_failures_are_not(mesh: RealMesh) -> None:
     path = mesh.write("plain.py", PLAIN)
     for folder in ("here", "there"):  # In turn, because the cache keeps the result that is saved last.
         last = mesh.submit(path, {"folder": folder}, keep_data=True)
@@ -163,7 +163,7 @@ def test_plain_tasks_failures_and_those_that_read_the_data_store(mesh: RealMesh)
     assert last.result("ask")["folder"] == "there"
 
 
-def test_calls_are_found_by_the_next_client(mesh: RealMesh, tmp_path: Path) -> None:
+def test_cached_calls_are_reused_by_next_client(mesh: RealMesh, tmp_path: Path) -> None:
     def add(left: int, right: int = 0) -> int:
         note(str(tmp_path), left)
         return left + right
@@ -177,7 +177,9 @@ def test_calls_are_found_by_the_next_client(mesh: RealMesh, tmp_path: Path) -> N
     assert sorted(noted(tmp_path)) == ["1", "2", "3", "4"]
 
 
-def test_a_call_is_made_again_if_its_file_or_folder_is_another(mesh: RealMesh, tmp_path: Path, monkeypatch) -> None:
+def test_cached_call_reruns_if_its_file_or_working_directory_differs(
+    mesh: RealMesh, tmp_path: Path, monkeypatch
+) -> None:
     def read(name: str) -> str:
         return Path(name).read_text()
 
@@ -195,7 +197,7 @@ def test_a_call_is_made_again_if_its_file_or_folder_is_another(mesh: RealMesh, t
     ]
 
 
-def test_all_interfaces_find_the_same(mesh: RealMesh, tmp_path: Path) -> None:
+def test_client_async_client_and_executor_share_cache(mesh: RealMesh, tmp_path: Path) -> None:
     def add(left: int, right: int) -> int:
         note(str(tmp_path), left)
         return left + right
@@ -215,7 +217,7 @@ def test_all_interfaces_find_the_same(mesh: RealMesh, tmp_path: Path) -> None:
     assert sorted(noted(tmp_path)) == ["1", "2", "3", "4"]
 
 
-def test_what_an_initializer_has_set_counts_and_whose_it_is_does_not(mesh: RealMesh, tmp_path: Path) -> None:
+def test_cache_key_depends_on_initializer_not_executor_instance(mesh: RealMesh, tmp_path: Path) -> None:
     def limit(number: int) -> int:
         note(str(tmp_path), number)
         return number * sys.getrecursionlimit()
@@ -228,7 +230,7 @@ def test_what_an_initializer_has_set_counts_and_whose_it_is_does_not(mesh: RealM
     assert noted(tmp_path) == ["5", "5"]
 
 
-def test_gc_clears_the_cache_and_no_list_shows_it(mesh: RealMesh) -> None:
+def test_cache_is_hidden_from_status_and_cleared_by_gc(mesh: RealMesh) -> None:
     pytest.importorskip("numpy")
     path = str(mesh.write("survey.py", FLOW.replace("OFFSET", "7")))
     submit(mesh, path)

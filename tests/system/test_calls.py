@@ -56,7 +56,7 @@ def done_count(mesh: RealMesh, name: str) -> int:
 # --- nodes ---
 
 
-def test_a_node_is_killed_another_drained_and_a_third_joins_while_thousands_of_calls_run(mesh: RealMesh) -> None:
+def test_calls_complete_while_nodes_are_killed_drained_and_added(mesh: RealMesh) -> None:
     for name in ("a", "b", "c"):
         mesh.start(name)
     mesh.await_ready()
@@ -82,7 +82,7 @@ def exits_at_seven(number: int) -> int:
     return number
 
 
-def test_of_a_thousand_calls_only_that_fails_which_ends_its_process(client: Client) -> None:
+def test_only_call_that_exits_its_process_fails_among_many(client: Client) -> None:
     assert client.gather(client.map(abs, range(1000))) == list(range(1000))
     outcomes: list[Any] = client.gather(
         client.map(exits_at_seven, [*range(100, 600), 7, *range(600, 1000)]), return_exceptions=True
@@ -102,7 +102,7 @@ def written(path: Path) -> str:
     return path.read_text() if path.exists() else ""
 
 
-def test_a_call_whose_process_is_killed_fails_and_others_go_on(client: Client, tmp_path: Path) -> None:
+def test_call_whose_process_is_killed_fails_and_later_calls_succeed(client: Client, tmp_path: Path) -> None:
     victim = client.submit(say_and_sleep, str(tmp_path / "pid"))
     os.kill(int(eventually(lambda: written(tmp_path / "pid"), "the call runs")), signal.SIGKILL)
     with pytest.raises(CallFailed, match="say_and_sleep"):
@@ -110,7 +110,7 @@ def test_a_call_whose_process_is_killed_fails_and_others_go_on(client: Client, t
     assert client.submit(operator.add, 1, 2).result(PATIENCE_S) == 3
 
 
-def test_a_call_that_runs_is_cancelled_with_its_process(client: Client, calm: RealMesh, tmp_path: Path) -> None:
+def test_cancelling_running_call_kills_its_process(client: Client, calm: RealMesh, tmp_path: Path) -> None:
     future = client.submit(say_and_sleep, str(tmp_path / "pid"))
     pid = int(eventually(lambda: written(tmp_path / "pid"), "the call runs"))
     client.cancel(future)
@@ -137,7 +137,7 @@ def test_a_call_that_forks_has_one_result(client: Client) -> None:
 # --- sizes ---
 
 
-def test_an_argument_too_large_for_a_message_fails_alone_and_such_a_result_arrives(client: Client) -> None:
+def test_argument_over_message_limit_fails_its_call_but_such_result_is_returned(client: Client) -> None:
     sizes = [10, 66 * 1024 * 1024, 20]
     through_the_mesh = client.options(timeout_s=60.0)
     small, large, other = through_the_mesh.map(bytes, sizes)
@@ -148,7 +148,7 @@ def test_an_argument_too_large_for_a_message_fails_alone_and_such_a_result_arriv
         argument.result(PATIENCE_S)
 
 
-def test_results_that_are_too_large_together_arrive(client: Client) -> None:
+def test_results_exceeding_message_limit_in_total_are_returned(client: Client) -> None:
     client.gather(client.map(bytes, [1] * 1000))
     results = client.gather(client.map(bytes, [200_000] * 500))
     assert sum(map(len, results)) == 100_000_000
@@ -158,7 +158,7 @@ def test_results_that_are_too_large_together_arrive(client: Client) -> None:
 
 
 @pytest.mark.parametrize("is_killed", [True, False], ids=["kill -9", "exit"])
-def test_the_calls_of_a_program_end_with_it(calm: RealMesh, is_killed: bool) -> None:
+def test_calls_are_cancelled_when_their_program_exits(calm: RealMesh, is_killed: bool) -> None:
     more = "time.sleep(100)" if is_killed else "# no close()"
     program = subprocess.Popen(
         [sys.executable, "-c", PROGRAM + more], env=calm.environment, stdout=subprocess.PIPE, cwd=calm.work
@@ -174,7 +174,7 @@ def test_the_calls_of_a_program_end_with_it(calm: RealMesh, is_killed: bool) -> 
     eventually(lambda: calm.running_count() == 0, "the node ends them", promised(4.0 if is_killed else 1.9))
 
 
-def test_the_calls_of_a_program_that_is_suspended_go_on_while_others_come_and_go(calm: RealMesh) -> None:
+def test_calls_of_suspended_program_keep_running_while_other_clients_connect(calm: RealMesh) -> None:
     program = subprocess.Popen(
         [sys.executable, "-c", PROGRAM + "time.sleep(100)"], env=calm.environment, stdout=subprocess.PIPE, cwd=calm.work
     )
@@ -204,7 +204,7 @@ def cut_connections() -> int:
     return count
 
 
-def test_a_connection_that_breaks_costs_no_call(client: Client) -> None:
+def test_broken_connection_loses_no_call(client: Client) -> None:
     """Those that may be made once would fail if the node took the client for gone."""
     futures = client.options(at_most_once=True).map(time.sleep, [4.0, 4.0])
     eventually(lambda: all(future.running() for future in futures), "they run")
@@ -213,7 +213,7 @@ def test_a_connection_that_breaks_costs_no_call(client: Client) -> None:
     assert client.gather(futures) == [None, None]
 
 
-def test_a_client_that_is_closed_ends_its_calls_and_makes_no_more(calm: RealMesh) -> None:
+def test_closed_client_cancels_its_calls_and_rejects_new_ones(calm: RealMesh) -> None:
     client = calm.connect()
     calls = [client.submit(time.sleep, 100) for _ in range(5)]
     at_once = client.submit(operator.add, 1, 1)
@@ -226,7 +226,7 @@ def test_a_client_that_is_closed_ends_its_calls_and_makes_no_more(calm: RealMesh
     eventually(lambda: calm.running_count() == 0, "the node ends them", promised(1.9))
 
 
-def test_a_call_that_is_made_while_the_client_is_closed_is_settled(calm: RealMesh) -> None:
+def test_call_submitted_during_close_is_resolved(calm: RealMesh) -> None:
     client = calm.connect()
     client.submit(abs, -1).result(PATIENCE_S)
     made: list[Any] = []
@@ -258,7 +258,7 @@ def test_threads_share_a_client(client: Client) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # a fork of threads, from 3.12 on
-def test_a_fork_of_a_client_is_told_to_make_its_own(client: Client) -> None:
+def test_client_used_in_forked_child_raises(client: Client) -> None:
     assert client.submit(abs, -1).result(PATIENCE_S) == 1
     reading, writing = os.pipe()
     child = os.fork()
@@ -276,7 +276,7 @@ def test_a_fork_of_a_client_is_told_to_make_its_own(client: Client) -> None:
     assert client.submit(abs, -2).result(PATIENCE_S) == 2
 
 
-def test_what_calls_print_is_printed_here(client: Client, capfd: pytest.CaptureFixture[str]) -> None:
+def test_call_output_is_printed_by_client(client: Client, capfd: pytest.CaptureFixture[str]) -> None:
     client.submit(print, "so käse", flush=True).result(PATIENCE_S)
     said: list[str] = []
 
@@ -288,7 +288,7 @@ def test_what_calls_print_is_printed_here(client: Client, capfd: pytest.CaptureF
     eventually(look, "it is printed")
 
 
-def test_a_queue_that_no_node_serves_is_told_of_and_calls_go_on_when_one_does(
+def test_unserved_queue_warns_and_calls_run_once_node_serves_it(
     calm: RealMesh, client: Client, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loop, "_WARN_AFTER", 2)
@@ -311,7 +311,7 @@ def test_an_idle_client_loses_no_call_right_after_a_change_of_the_key(mesh: Real
         assert idle.options(at_most_once=True).submit(abs, -2).result(PATIENCE_S) == 2
 
 
-def test_the_key_of_the_mesh_is_changed_while_calls_run(mesh: RealMesh) -> None:
+def test_calls_survive_key_rotation(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()
     with mesh.connect() as client, mesh.connect() as idle:
@@ -333,7 +333,7 @@ def test_the_key_of_the_mesh_is_changed_while_calls_run(mesh: RealMesh) -> None:
         assert idle.options(at_most_once=True).submit(abs, -3).result(PATIENCE_S) == 3
 
 
-def test_calls_wait_for_a_mesh_that_is_started_anew(
+def test_calls_wait_for_mesh_restart(
     mesh: RealMesh, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loop, "_WARN_AFTER", 1)
@@ -359,7 +359,7 @@ def use_managed(number: int, shared: Any, lock: Any) -> int:
     return number
 
 
-def test_calls_share_the_objects_of_a_manager(client: Client) -> None:
+def test_calls_share_multiprocessing_manager_objects(client: Client) -> None:
     with multiprocessing.get_context("spawn").Manager() as manager:
         shared, seen, later = manager.dict(), manager.list(), manager.Queue()
         shared["seen"] = seen
@@ -393,7 +393,7 @@ d.define({small: None, large: None, bad: None})
 """
 
 
-def test_a_program_gets_what_the_tasks_of_a_run_handed_on(calm: RealMesh) -> None:
+def test_client_reads_task_results_of_run(calm: RealMesh) -> None:
     """What is large goes with a run that has completed; others keep it for a retry."""
     completing = WORKFLOW.replace('raise ValueError("no such luck")', "pass")
     kept, dropped = calm.submit(calm.write("failing.py", WORKFLOW)), calm.submit(calm.write("giving.py", completing))

@@ -53,7 +53,7 @@ def need_sandbox() -> None:
         pytest.skip(needs("namespaces", reason))
 
 
-def test_hosts_that_are_killed_cut_off_full_or_without_their_store_lose_nothing(shell: RealMesh) -> None:
+def test_kill_partition_full_disk_and_store_outage_lose_nothing(shell: RealMesh) -> None:
     """A short matrix: four faults, three victims."""
     need_sandbox()
     faults = ("disk-full", "store-outage", "kill", "one-way")
@@ -69,19 +69,19 @@ def test_hosts_that_are_killed_cut_off_full_or_without_their_store_lose_nothing(
 
 @LONG
 @pytest.mark.parametrize("fault", CELLS)
-def test_every_fault_can_have_every_victim_and_nothing_is_lost(shell: RealMesh, fault: Fault) -> None:
+def test_every_fault_on_every_victim_loses_nothing(shell: RealMesh, fault: Fault) -> None:
     """The long matrix."""
     need_sandbox()
     played = play(shell, 1, f"--fault={fault.value}")
     assert sorted(played) == sorted((fault.value, victim.value) for victim in CELLS[fault])
 
 
-def test_processes_of_one_host_lose_nothing_either(shell: RealMesh) -> None:
+def test_chaos_on_one_host_without_namespaces_loses_nothing(shell: RealMesh) -> None:
     """Without namespaces: the faults of the network are left out, the others are not."""
     assert play(shell, 0, "--here", "--fault", "kill-all", "--fault", "loss") == [("kill-all", "all")]
 
 
-def test_a_game_that_cannot_go_on_says_why_and_judges_what_it_has_seen(shell: RealMesh, tmp_path: Path) -> None:
+def test_aborted_chaos_run_reports_reason_and_checks_partial_history(shell: RealMesh, tmp_path: Path) -> None:
     """Its exit code is not that of a broken promise, and runs that it did not wait for are not taken for lost."""
     folder = tmp_path / "kept"
     with subprocess.Popen(
@@ -105,7 +105,7 @@ def test_a_game_that_cannot_go_on_says_why_and_judges_what_it_has_seen(shell: Re
     assert said["broken_off"] in told
 
 
-def test_a_host_that_is_far_away_can_be_reached_and_is_near_again_when_the_fault_has_gone(tmp_path: Path) -> None:
+def test_latency_fault_delays_traffic_until_healed(tmp_path: Path) -> None:
     """Both ways, by others as by the experiment, and frames that the kernel has yet to cut up pass, too."""
     need_sandbox()
 
@@ -154,7 +154,7 @@ def _send(here: Host, there: Host) -> float:
         return float(run(*here.prefix, sys.executable, "-c", _SEND, there.address.partition(":")[0]))
 
 
-def test_an_interrupted_game_leaves_nothing_behind(shell: RealMesh, tmp_path: Path) -> None:
+def test_interrupted_chaos_run_leaves_no_processes(shell: RealMesh, tmp_path: Path) -> None:
     """Neither processes nor networks; what was found so far is kept."""
     folder = tmp_path / "kept"
     experiment = subprocess.Popen(

@@ -21,7 +21,7 @@ def in_a_terminal() -> Iterator[None]:
     signal.signal(signal.SIGHUP, before)
 
 
-def test_a_closed_terminal_drains_and_hurries_nobody(mesh: RealMesh) -> None:
+def test_closed_terminal_drains_node_and_lets_task_finish(mesh: RealMesh) -> None:
     mesh.start("only", slots=1)
     mesh.await_ready()
     run = mesh.submit(mesh.write("gated.py", GATED))
@@ -37,7 +37,7 @@ def test_a_closed_terminal_drains_and_hurries_nobody(mesh: RealMesh) -> None:
     assert (mesh.work / "pids").read_text().count("\n") == 1, "the task ran once"
 
 
-def test_ctrl_c_ends_a_node_that_waits_for_its_store_to_begin_with(mesh: RealMesh) -> None:
+def test_ctrl_c_ends_node_waiting_for_store_at_startup(mesh: RealMesh) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = (
             f"mongodb://127.0.0.1:{silent.getsockname()[1]}/lab?serverSelectionTimeoutMS=600000&connectTimeoutMS=600000"

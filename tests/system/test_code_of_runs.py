@@ -96,7 +96,7 @@ def ended(run: RunHandle) -> RunHandle:
     return run
 
 
-def test_code_beside_a_script_works_as_in_a_program_of_its_own(calm_pair: RealMesh, tmp_path: Path) -> None:
+def test_sibling_modules_of_script_work_as_in_standalone_program(calm_pair: RealMesh, tmp_path: Path) -> None:
     run = ended(calm_pair.submit(str(write(tmp_path)), {}, keep_data=True))
     found, peak = run.result("check")
     assert found.pop("settings")[:2] == (12, {"mode": "fast"})
@@ -211,7 +211,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_program_brings_what_lies_beside_it(calm_pair: RealMesh, tmp_path: Path) -> None:
+def test_sibling_modules_of_program_are_sent_to_nodes(calm_pair: RealMesh, tmp_path: Path) -> None:
     write(tmp_path)
     (tmp_path / "library.py").write_text("def count():\n    return 1\n")
     program = tmp_path / "program.py"

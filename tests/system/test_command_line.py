@@ -93,13 +93,13 @@ def test_submit_works_from_any_folder(mesh: RealMesh, tmp_path: Path) -> None:
     assert mesh.cli("submit", "failing", cwd=tmp_path).returncode == 4
 
 
-def test_waiting_for_a_success_gives_0(mesh: RealMesh) -> None:
+def test_wait_for_completed_run_exits_0(mesh: RealMesh) -> None:
     """And says so on stderr."""
     result = mesh.cli("submit", "simple", "--wait")
     assert (result.returncode, result.stderr.splitlines()[-1]) == (0, "simple completed")
 
 
-def test_waiting_for_a_failure_gives_3_and_the_reason(mesh: RealMesh) -> None:
+def test_wait_for_failed_run_exits_3_with_reason(mesh: RealMesh) -> None:
     """The failed task is named, with what it raised."""
     result = mesh.cli("submit", "failing", "--wait")
     assert result.returncode == 3
@@ -111,7 +111,7 @@ def test_waiting_for_a_failure_gives_3_and_the_reason(mesh: RealMesh) -> None:
     assert row.endswith("ValueError: the detector is off"), "a table has one line for each task"
 
 
-def test_waiting_too_long_gives_6_and_the_run_goes_on(mesh: RealMesh) -> None:
+def test_wait_timeout_exits_6_and_run_continues(mesh: RealMesh) -> None:
     """`cancel` ends it then."""
     result = mesh.cli("submit", "endless", "--wait", "--timeout", "0.5")
     assert result.returncode == 6, result.stderr
@@ -141,7 +141,7 @@ def test_cancel_kills_the_process_tree(mesh: RealMesh) -> None:
     assert [task["state"] for task in run["dags"][0]["tasks"]] == ["cancelled", "cancelled"]
 
 
-def test_stop_lets_the_running_task_end(mesh: RealMesh) -> None:
+def test_stop_lets_running_task_finish(mesh: RealMesh) -> None:
     """It can see that it should; what comes after does not start."""
     run = mesh.submit(mesh.work / "patient.py")
     eventually((mesh.work / "patient.started").exists, "the task runs")
@@ -151,7 +151,7 @@ def test_stop_lets_the_running_task_end(mesh: RealMesh) -> None:
     assert [task.state for task in run.view().tasks] == [State.COMPLETED, State.STOPPED]
 
 
-def test_what_has_ended_cannot_be_stopped(mesh: RealMesh) -> None:
+def test_stop_without_matching_open_run_exits_4(mesh: RealMesh) -> None:
     """Which is said, and 4 is the exit code of not finding an open run."""
     run = mesh.submit("simple")
     finish(run)
@@ -161,7 +161,7 @@ def test_what_has_ended_cannot_be_stopped(mesh: RealMesh) -> None:
     assert "no-such-run" in result.stderr
 
 
-def test_events_tell_what_happened(mesh: RealMesh) -> None:
+def test_events_list_run_history_from_start_to_end(mesh: RealMesh) -> None:
     """From the beginning to the end of the run: as a list, or as lines if it is to be followed."""
     run = mesh.submit("simple")
     finish(run)
@@ -217,7 +217,7 @@ def test_run_gives_the_exit_code_of_the_run(mesh: RealMesh) -> None:
     assert result.stderr.splitlines()[-1].endswith("task 't' failed: ValueError: the detector is off")
 
 
-def test_run_that_takes_too_long_is_ended_and_says_so(mesh: RealMesh) -> None:
+def test_run_timeout_ends_run_and_exits_6(mesh: RealMesh) -> None:
     """6, and no word of a run that goes on: its mesh is gone."""
     result = mesh.cli("run", "endless", "--timeout", "0.5")
     assert result.returncode == 6
@@ -238,7 +238,7 @@ def processes_with(setting: str) -> list[int]:
     return found
 
 
-def test_joins_on_a_mesh_of_one_slot_come_to_an_end(make_mesh: Any) -> None:
+def test_nested_joins_do_not_deadlock_on_one_slot(make_mesh: Any) -> None:
     """A task that waits lends its slot out: nine tasks wait for each other, one slot is enough."""
     small: RealMesh = make_mesh("small")
     small.start("only", slots=1)

@@ -52,7 +52,7 @@ def tab(mesh: RealMesh) -> Iterator[Callable[[str], str]]:
             os.close(terminal)
 
 
-def test_bash_completes_what_the_mesh_has(mesh: RealMesh, tab: Callable[[str], str]) -> None:
+def test_bash_completes_run_task_and_node_names(mesh: RealMesh, tab: Callable[[str], str]) -> None:
     @meshflow.task(name="fit peak:$(a)")
     def fit(scan: int) -> None:
         pass

@@ -57,7 +57,7 @@ def test_delayed_calls_are_made_in_other_processes(on_mesh: Get) -> None:
     assert os.getpid() not in processes
 
 
-def test_bags_come_out_as_without_a_mesh(on_mesh: Get) -> None:
+def test_bag_results_match_local_computation(on_mesh: Get) -> None:
     bags = pytest.importorskip("dask.bag")
     bag = bags.from_sequence("abca" * 50, npartitions=5)
     assert sorted(bag.frequencies().compute(scheduler=on_mesh)) == [("a", 100), ("b", 50), ("c", 50)]
@@ -65,7 +65,7 @@ def test_bags_come_out_as_without_a_mesh(on_mesh: Get) -> None:
     assert sorted((key, len(values)) for key, values in groups) == [("A", 100), ("B", 50), ("C", 50)]
 
 
-def test_arrays_and_what_is_kept_of_them_come_out_as_without_a_mesh(on_mesh: Get) -> None:
+def test_array_and_persisted_results_match_local_computation(on_mesh: Get) -> None:
     pytest.importorskip("numpy")
     array = pytest.importorskip("dask.array")
     numbers = array.arange(10_000, chunks=2000).reshape(100, 100)
@@ -74,7 +74,7 @@ def test_arrays_and_what_is_kept_of_them_come_out_as_without_a_mesh(on_mesh: Get
         assert numbers[:, 3].persist().compute().tolist() == list(range(3, 10_000, 100))
 
 
-def test_what_is_stored_is_in_the_array_of_the_program(on_mesh: Get) -> None:
+def test_array_store_writes_into_client_array(on_mesh: Get) -> None:
     numpy = pytest.importorskip("numpy")
     array = pytest.importorskip("dask.array")
     numbers, target = array.arange(100, chunks=10), numpy.zeros(100)
@@ -82,7 +82,7 @@ def test_what_is_stored_is_in_the_array_of_the_program(on_mesh: Get) -> None:
     assert target.tolist() == list(range(1, 101))
 
 
-def test_xarray_comes_out_as_without_a_mesh(on_mesh: Get) -> None:
+def test_xarray_results_match_local_computation(on_mesh: Get) -> None:
     xarray = pytest.importorskip("xarray")
     pytest.importorskip("dask.array")
     values = xarray.DataArray([[1.0, 2.0], [3.0, 4.0]], dims=("x", "y"))
@@ -90,7 +90,7 @@ def test_xarray_comes_out_as_without_a_mesh(on_mesh: Get) -> None:
         assert values.chunk({"x": 1}).mean("x").values.tolist() == [2.0, 3.0]
 
 
-def test_an_error_has_the_traceback_from_there_and_ends_the_other_tasks(on_mesh: Get) -> None:
+def test_error_has_remote_traceback_and_cancels_other_tasks(on_mesh: Get) -> None:
     begun_at = time.monotonic()
     for _ in range(2):  # What was left running would have taken both slots.
         with pytest.raises(ValueError, match=r"^three$") as caught:
@@ -101,12 +101,12 @@ def test_an_error_has_the_traceback_from_there_and_ends_the_other_tasks(on_mesh:
     assert time.monotonic() - begun_at < LONG_S / 2
 
 
-def test_tasks_that_compute_themselves_do_not_wait_for_their_own_slots(on_mesh: Get) -> None:
+def test_nested_compute_does_not_deadlock(on_mesh: Get) -> None:
     tasks = [dask.delayed(compute_inside)(4) for _ in range(6)]
     assert dask.delayed(sum)(tasks).compute(scheduler=on_mesh) == 36
 
 
-def test_what_cannot_be_pickled_is_computed_here(on_mesh: Get) -> None:
+def test_unpicklable_task_is_computed_in_client(on_mesh: Get) -> None:
     """As xarray needs it, which writes to a file under a lock of the program."""
 
     def write(value: int, lock: Any) -> int:
@@ -120,7 +120,7 @@ def test_what_cannot_be_pickled_is_computed_here(on_mesh: Get) -> None:
     assert sorted(written) == [(value, os.getpid()) for value in (1, 2, 3)]
 
 
-def test_what_no_message_holds_comes_from_processes_of_this_host(on_mesh: Get) -> None:
+def test_result_over_message_limit_is_returned_on_same_host(on_mesh: Get) -> None:
     assert dask.delayed(bytes)(TOO_LARGE_BYTES).compute(scheduler=on_mesh) == bytes(TOO_LARGE_BYTES)
 
 
@@ -142,7 +142,7 @@ class Watching(Callback):  # type: ignore[misc]
         self.places.add(outcome[-1])
 
 
-def test_tasks_that_only_wait_for_one_another_are_one_call(on_mesh: Get) -> None:
+def test_linear_chain_is_fused_into_one_call(on_mesh: Get) -> None:
     task = dask.delayed(abs)(-4)
     for _ in range(5):
         task = dask.delayed(abs)(task)
@@ -151,7 +151,7 @@ def test_tasks_that_only_wait_for_one_another_are_one_call(on_mesh: Get) -> None
     assert watching.count == 1
 
 
-def test_a_graph_with_nodes_under_other_names_than_their_own_is_computed(on_mesh: Get) -> None:
+def test_graph_with_keys_differing_from_task_names_is_computed(on_mesh: Get) -> None:
     """As `dask.dataframe.from_delayed` makes them, whose tasks can't be fused."""
     task_spec = pytest.importorskip("dask._task_spec")
     alias, task = task_spec.Alias, task_spec.Task
@@ -161,14 +161,14 @@ def test_a_graph_with_nodes_under_other_names_than_their_own_is_computed(on_mesh
     assert on_mesh(graph, ["last"]) == (4,)
 
 
-def test_as_many_tasks_are_out_as_were_asked_for(on_mesh: Get) -> None:
+def test_num_workers_limits_tasks_in_flight(on_mesh: Get) -> None:
     tasks = [dask.delayed(time.sleep)(number / 1000) for number in range(30)]
     with Watching() as watching:
         dask.compute(tasks, scheduler=on_mesh, num_workers=3)
     assert watching.most == 3
 
 
-def test_dask_is_told_where_tasks_ran(on_mesh: Get) -> None:
+def test_dask_callbacks_receive_worker_of_each_task(on_mesh: Get) -> None:
     with Watching() as watching:
         process = dask.delayed(os.getpid)().compute(scheduler=on_mesh)
     assert [place.rpartition("/")[2] for place in watching.places] == [str(process)]

@@ -89,7 +89,7 @@ def size(value: list[int] | None) -> int:
     return -1 if value is None else len(value)
 
 
-def test_values_go_from_task_to_task_also_large_ones(mesh: RealMesh) -> None:
+def test_small_and_large_values_pass_between_tasks(mesh: RealMesh) -> None:
     @workflow
     def measuring(count: int) -> None:
         large = give(list(range(count)))
@@ -114,7 +114,7 @@ def test_the_result_of_a_run_is_that_of_the_task_that_its_function_returned(mesh
     assert run.result() == list(range(100_000))
 
 
-def test_without_such_it_is_that_of_the_last_task(mesh: RealMesh) -> None:
+def test_run_result_defaults_to_last_task_without_return(mesh: RealMesh) -> None:
     @workflow
     def going_on() -> None:
         size(give([1, 2]))
@@ -158,13 +158,13 @@ def test_a_file_is_submitted_and_run_by_name(mesh: RealMesh) -> None:
     assert ["adding_flow", "Adds", "numbers."] in [line.split() for line in mesh.cli("workflows").stdout.splitlines()]
 
 
-def test_a_notebook_needs_no_file(mesh: RealMesh) -> None:
+def test_workflow_defined_without_file_runs(mesh: RealMesh) -> None:
     command = [sys.executable, "-W", "error", "-c", NOTEBOOK]
     done = subprocess.run(command, env=mesh.environment, stdout=subprocess.PIPE, text=True, check=True)
     assert done.stdout == "completed 14\n"
 
 
-def test_what_the_documents_show_works(mesh: RealMesh) -> None:
+def test_documented_examples_run(mesh: RealMesh) -> None:
     flow, program, mapped, _ = BLOCKS
     mesh.write("flow.py", flow)
     told = mesh.cli("run", "flow", "scans=5")
@@ -181,7 +181,7 @@ def test_what_the_documents_show_works(mesh: RealMesh) -> None:
     assert "count | 3 words on local" in told.stdout + told.stderr
 
 
-def test_a_task_that_fails_is_tried_again(mesh: RealMesh, tmp_path: Path) -> None:
+def test_failed_task_is_retried(mesh: RealMesh, tmp_path: Path) -> None:
     @task(retries=2)
     def third_time(path: str, value: int) -> int:
         with open(path, "a+") as file:
@@ -201,7 +201,7 @@ def test_a_task_that_fails_is_tried_again(mesh: RealMesh, tmp_path: Path) -> Non
     assert run.result("give_2") == 2
 
 
-def test_an_action_chooses_and_the_way_not_taken_is_none(mesh: RealMesh) -> None:
+def test_action_selects_branch_and_skipped_branch_yields_none(mesh: RealMesh) -> None:
     @task
     def choose(value: int) -> Action:
         return Action.of(value, limit=["high" if value > 10 else "low"])
@@ -222,7 +222,7 @@ def test_an_action_chooses_and_the_way_not_taken_is_none(mesh: RealMesh) -> None
         assert [words(run, name) for name in ("low", "high")].count(["skipped"]) == 1
 
 
-def test_a_task_that_fails_fails_the_run_and_says_why(mesh: RealMesh) -> None:
+def test_abort_workflow_in_task_aborts_run_with_reason(mesh: RealMesh) -> None:
     @task
     def check(value: int, *, context: TaskContext) -> None:
         raise AbortWorkflow(f"{context.task_name} says {value}")
@@ -236,7 +236,7 @@ def test_a_task_that_fails_fails_the_run_and_says_why(mesh: RealMesh) -> None:
     assert "check says 0" in run.reason
 
 
-def test_what_is_wrong_is_found_before_anything_is_stored(mesh: RealMesh) -> None:
+def test_missing_argument_raises_before_anything_is_stored(mesh: RealMesh) -> None:
     @workflow
     def needing(path: str) -> None:
         give(path)

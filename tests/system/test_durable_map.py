@@ -30,7 +30,7 @@ def die(number: int) -> int:
     os._exit(number)
 
 
-def test_many_calls_are_made_in_few_tasks_and_come_back_in_order(client: Client) -> None:
+def test_calls_are_grouped_into_tasks_and_results_keep_order(client: Client) -> None:
     run = client.map_durable(doubled, range(3000), calls_per_task=100)
     assert run.results(60.0) == list(range(0, 6000, 2))
     assert (run.name, run.record.total) == ("doubled", 30)
@@ -40,7 +40,7 @@ def test_large_results_are_kept(client: Client) -> None:
     assert client.map_durable(bytes, [1_000_000, 3]).results(60.0) == [bytes(1_000_000), bytes(3)]
 
 
-def test_calls_whose_process_dies_are_made_again(client: Client, tmp_path: Path) -> None:
+def test_calls_are_retried_when_their_process_dies(client: Client, tmp_path: Path) -> None:
     run = client.map_durable(die_once, range(10), [str(tmp_path / "died")] * 10, calls_per_task=10)
     assert run.results(60.0) == list(range(10))
 
@@ -51,7 +51,7 @@ def test_a_call_that_always_kills_its_process_fails_the_run(client: Client) -> N
         run.results(60.0)
 
 
-def test_calls_are_made_when_their_client_has_died(calm: RealMesh, client: Client) -> None:
+def test_calls_complete_after_client_dies(calm: RealMesh, client: Client) -> None:
     program = (
         "import os; from meshflow.client.client import Client\n"
         "print(Client().map_durable(lambda x: x + 1, range(500)).id, flush=True); os._exit(1)"

@@ -122,7 +122,7 @@ def test_data_store(mesh: RealMesh) -> None:
     assert others == [["nested_a", "nested_b"], "file_c", "file_d"]
 
 
-def test_parameters_without_the_one_that_has_no_default_is_refused(mesh: RealMesh) -> None:
+def test_parameters_example_rejects_missing_required_argument(mesh: RealMesh) -> None:
     """The error names it."""
     with pytest.raises(WorkflowArgumentError, match="filepath"):
         mesh.submit("parameters")
@@ -325,7 +325,7 @@ def test_notebook(mesh: RealMesh) -> None:
     assert printed(run(mesh, "notebook"))[-1] == "It grows by 2 a day"
 
 
-def test_every_example_is_tried() -> None:
+def test_every_example_has_a_test() -> None:
     """A new example needs a test of its own above."""
     folder = Path(__file__).parents[2] / "meshflow" / "examples"
     tests = {name.removeprefix("test_") for name in globals() if name.startswith("test_")}

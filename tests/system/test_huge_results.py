@@ -94,7 +94,7 @@ def test_a_task_result_that_is_larger_than_a_message_is_cached(calm: RealMesh) -
     assert made_count(calm) == 1
 
 
-def test_a_call_result_in_parts_is_cached(client: Client) -> None:
+def test_multipart_call_result_is_cached(client: Client) -> None:
     calling, make = client.options(cache=True), maker()
     calling.submit(make, 20_000_000).result()[:] = 0
     second = calling.submit(make, 20_000_000)
@@ -102,13 +102,13 @@ def test_a_call_result_in_parts_is_cached(client: Client) -> None:
     assert second.is_cached
 
 
-def test_a_call_without_a_lease_returns_more_than_a_message(client: Client) -> None:
+def test_call_without_lease_returns_result_over_message_limit(client: Client) -> None:
     sizes = [8, BEYOND_MESSAGE, 16]
     futures = client.options(timeout_s=600).map(maker(), sizes)
     assert [zlib.crc32(each) for each in client.gather(futures)] == [checksum(each) for each in sizes]
 
 
-def test_a_result_beyond_a_blob_reaches_the_next_task_without_the_store(mesh: RealMesh) -> None:
+def test_result_over_blob_limit_reaches_next_task_without_store(mesh: RealMesh) -> None:
     run = started(mesh).submit(flow(mesh, BEYOND_BLOB))
     assert run.result() == checksum(BEYOND_BLOB)
     assert sum(path.stat().st_size for path in (mesh.folder / "state").rglob("store.*")) < BEYOND_MESSAGE
@@ -121,7 +121,7 @@ def test_a_huge_array_is_in_memory_once(way: str) -> None:
 
 
 @LONG
-def test_results_in_parts_travel_between_hosts(pair: tuple[RealMesh, RealMesh]) -> None:
+def test_multipart_results_transfer_between_hosts(pair: tuple[RealMesh, RealMesh]) -> None:
     first, second = pair
     program = first.write("program.py", PROGRAM.format(size=BEYOND_BLOB))
     command = [*first.command[: first.command.index(sys.executable) + 1], str(program)]
@@ -137,7 +137,7 @@ def test_results_in_parts_travel_between_hosts(pair: tuple[RealMesh, RealMesh]) 
 
 
 @LONG
-def test_a_result_in_parts_outlives_its_node(mesh: RealMesh) -> None:
+def test_multipart_result_survives_node_kill(mesh: RealMesh) -> None:
     run = started(mesh).submit(flow(mesh, BEYOND_BLOB, result="make()"))
     assert finish(run) is State.COMPLETED
     mesh.kill("a")
@@ -146,7 +146,7 @@ def test_a_result_in_parts_outlives_its_node(mesh: RealMesh) -> None:
 
 
 @LONG
-def test_a_retry_keeps_a_result_in_parts(mesh: RealMesh) -> None:
+def test_retry_reuses_multipart_result(mesh: RealMesh) -> None:
     broken = mesh.write("broken", "")
     run = started(mesh).submit(flow(mesh, BEYOND_BLOB))
     assert finish(run) is State.FAILED
@@ -157,13 +157,13 @@ def test_a_retry_keeps_a_result_in_parts(mesh: RealMesh) -> None:
 
 @LONG
 @pytest.mark.parametrize("calls_per_task", [1, 2])
-def test_durable_calls_return_results_in_parts(client: Client, calls_per_task: int) -> None:
+def test_durable_calls_return_multipart_results(client: Client, calls_per_task: int) -> None:
     sizes = [BEYOND_BLOB, 800]
     results = client.map_durable(maker(), sizes, calls_per_task=calls_per_task).results()
     assert [zlib.crc32(each) for each in results] == [checksum(each) for each in sizes]
 
 
 @LONG
-def test_bytes_beyond_four_gibibytes_reach_a_program(client: Client) -> None:
+def test_result_over_4_gib_reaches_client(client: Client) -> None:
     result = client.submit(lambda: b"abcdefgh" * (2**29 + 1)).result()
     assert (type(result), result.count(b"abcdefgh")) == (bytes, 2**29 + 1)

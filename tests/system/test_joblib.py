@@ -75,7 +75,7 @@ def roots_on_the_mesh(count: int) -> list[float]:
         return roots(count)
 
 
-def test_results_come_in_order() -> None:
+def test_results_keep_input_order() -> None:
     assert Parallel()(delayed(math.sqrt)(number) for number in range(2000)) == list(map(math.sqrt, range(2000)))
 
 
@@ -84,7 +84,7 @@ def test_calls_are_made_in_other_processes_unless_one_job_is_asked_for() -> None
     assert Parallel(n_jobs=1)([delayed(os.getpid)()]) == [os.getpid()]
 
 
-def test_an_error_has_the_traceback_from_there_and_ends_the_other_calls() -> None:
+def test_error_has_remote_traceback_and_cancels_other_calls() -> None:
     begun_at = time.monotonic()
     with pytest.raises(ValueError, match=r"^three$") as caught:
         Parallel()(delayed(fail_at_three)(number) for number in range(20))
@@ -94,14 +94,14 @@ def test_an_error_has_the_traceback_from_there_and_ends_the_other_calls() -> Non
     assert time.monotonic() - begun_at < LONG_S / 2
 
 
-def test_batches_that_were_not_submitted_before_an_error_are_no_part_of_the_next_work() -> None:
+def test_batches_unsubmitted_at_error_do_not_leak_into_next_call() -> None:
     with Parallel(2, batch_size=1, pre_dispatch=1) as parallel:  # After the first batch, joblib makes two at once.
         with pytest.raises(TypeError):
             parallel(delayed(abs)(value) for value in (-1, "a", -3))
         assert parallel(delayed(abs)(number) for number in (-4, -5)) == [4, 5]
 
 
-def test_a_parallel_is_of_use_again_after_an_error() -> None:
+def test_parallel_is_reusable_after_error() -> None:
     with Parallel() as parallel:
         for _ in range(20):  # What is heard late of the first work must not pass for a part of the second.
             with pytest.raises(TypeError):
@@ -110,7 +110,7 @@ def test_a_parallel_is_of_use_again_after_an_error() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 60])
-def test_what_cannot_be_pickled_is_an_error_however_late_it_comes(count: int) -> None:
+def test_unpicklable_argument_raises_at_any_position(count: int) -> None:
     with pytest.raises(PickleFailed, match="lock"):
         Parallel()(delayed(str)(value) for value in [*range(count), threading.Lock()])
 
@@ -121,11 +121,11 @@ def test_an_error_of_the_generator_of_calls_is_raised() -> None:
 
 
 @pytest.mark.parametrize("inner", [roots, roots_on_the_mesh])
-def test_calls_that_run_in_parallel_themselves_do_not_wait_for_their_own_slots(inner: Any) -> None:
+def test_nested_parallel_does_not_deadlock(inner: Any) -> None:
     assert Parallel()(delayed(inner)(5) for _ in range(8)) == [[math.sqrt(number) for number in range(5)]] * 8
 
 
-def test_results_can_be_had_as_they_come(tmp_path: Path) -> None:
+def test_generator_return_modes_stream_results(tmp_path: Path) -> None:
     gate = tmp_path / "gate"
     as_they_end = Parallel(return_as="generator_unordered")(delayed(wait_if_first)(n, str(gate)) for n in range(3))
     assert sorted((next(as_they_end), next(as_they_end))) == [1, 2]
@@ -136,12 +136,12 @@ def test_results_can_be_had_as_they_come(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("pre_dispatch", ["all", "2 * n_jobs"])
-def test_a_parallel_can_draw_from_another(pre_dispatch: str) -> None:
+def test_parallel_can_consume_generator_of_another(pre_dispatch: str) -> None:
     negated = Parallel(return_as="generator")(delayed(int.__neg__)(number) for number in range(30))
     assert Parallel(pre_dispatch=pre_dispatch)(delayed(abs)(number) for number in negated) == list(range(30))
 
 
-def test_calls_that_take_longer_than_the_timeout_are_ended() -> None:
+def test_calls_exceeding_timeout_are_cancelled() -> None:
     begun_at = time.monotonic()
     with pytest.raises(multiprocessing.TimeoutError):
         Parallel(timeout=0.2)(delayed(time.sleep)(LONG_S) for _ in range(3))
@@ -175,14 +175,14 @@ def threads_of(_: object) -> str | None:
     return os.environ.get("OMP_NUM_THREADS")
 
 
-def test_a_call_can_have_a_pool_that_calls_functions_of_the_program(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_can_use_process_pool_with_functions_from_main(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "__main__", ModuleType("__main__"))  # That of pytest is an installed program.
     program = vars(sys.modules["__main__"])
     exec(PROGRAM_WITH_POOL, program)
     assert Parallel()(delayed(program["in_pool"])(count) for count in range(4)) == [0, 0, 2, 6]
 
 
-def test_options_that_loky_has_do_the_same(client: Client) -> None:
+def test_initializer_and_inner_max_num_threads_work_as_in_loky(client: Client) -> None:
     with parallel_config("meshflow", client=client, initializer=get_ready, initargs=("ready",)):
         assert Parallel(batch_size=1)(delayed(state_of_test)() for _ in range(12)) == ["ready"] * 12
     with parallel_config("meshflow", client=client, inner_max_num_threads=7):
@@ -195,7 +195,7 @@ def test_an_unknown_option_is_refused() -> None:
         parallel_config("meshflow", colour="red")
 
 
-def test_scikit_learn_finds_on_the_mesh_what_it_finds_without() -> None:
+def test_scikit_learn_results_match_local_computation() -> None:
     pytest.importorskip("sklearn")
     from sklearn.datasets import load_iris
     from sklearn.ensemble import RandomForestClassifier

@@ -122,7 +122,7 @@ def ring(mesh: RealMesh) -> KeyRing:
     return KeyRing(runtime_folder("default", mesh.environment), state_path("default", mesh.environment))
 
 
-def test_the_key_is_changed_twice_under_load_and_the_old_one_is_out(mesh: RealMesh) -> None:
+def test_key_rotates_twice_under_load_and_old_key_is_rejected(mesh: RealMesh) -> None:
     """Once from the command line, and once with an old connection held open to each node."""
     for name in NODES:
         mesh.start(name)

@@ -24,7 +24,7 @@ d.define({PythonTask(name=f"make{number}", callback=make): end for number in ran
 """Each result is small enough to travel with a job; together they are 72 MB, and a message may have 64 MiB."""
 
 
-def test_a_task_gathers_more_than_a_message_carries(mesh: RealMesh) -> None:
+def test_task_gathers_inputs_over_message_limit(mesh: RealMesh) -> None:
     mesh.start("only")
     mesh.await_ready()
     run = mesh.submit(mesh.write("flow.py", GATHER))

@@ -12,7 +12,7 @@ from meshflow.protocol.records import State
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
 from tests.system.test_spool import spool_files
-from tests.system.test_store_away import executions, locked, recorded
+from tests.system.test_store_outage import executions, locked, recorded
 
 pytestmark = pytest.mark.system
 
@@ -67,7 +67,7 @@ def spooled_bytes(mesh: RealMesh) -> int:
     return sum(status.st_size for status in spool_files(mesh))
 
 
-def test_large_results_that_the_store_cannot_take_wait_on_disk_and_are_recorded_once(make_mesh: MakeMesh) -> None:
+def test_large_results_spool_to_disk_during_store_outage_and_are_recorded_once(make_mesh: MakeMesh) -> None:
     mesh = make_mesh(environment=HONEST)
     mesh.start("driver", ("workflow", "dag"), 1)
     mesh.start("worker", ("task",), COUNT)

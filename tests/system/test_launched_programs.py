@@ -74,7 +74,7 @@ def output_of(mesh: RealMesh, *command: object) -> str:
     return ran.stdout
 
 
-def test_what_an_installed_launcher_starts_brings_its_modules(calm: RealMesh, tmp_path: Path) -> None:
+def test_program_started_by_installed_launcher_sends_its_modules(calm: RealMesh, tmp_path: Path) -> None:
     """Also for functions that are installed, if they are given objects of these."""
     files = {"__init__.py": "", "cli.py": CLI, "fit.py": FIT, "table.py": "FACTOR = 10\n"}
     (tmp_path / "project/beam").mkdir(parents=True)
@@ -86,9 +86,7 @@ def test_what_an_installed_launcher_starts_brings_its_modules(calm: RealMesh, tm
     assert output_of(calm, launcher, tmp_path / "project") == "1 2 30 4\n"
 
 
-def test_processes_that_a_call_spawns_find_a_program_of_one_file_and_its_circumstances(
-    calm: RealMesh, tmp_path: Path
-) -> None:
+def test_processes_spawned_by_call_find_single_file_program_and_its_context(calm: RealMesh, tmp_path: Path) -> None:
     program = tmp_path / "alone.py"
     program.write_text(ALONE)
     assert output_of(calm, program, "a") == "[9]\n"

@@ -76,7 +76,7 @@ def pids(path: Path) -> list[int]:
 # --- task processes and nodes that are killed ---
 
 
-def test_calls_of_the_own_host_go_by_lease_and_those_with_a_timeout_do_not(client: Client) -> None:
+def test_local_calls_use_lease_unless_they_have_timeout(client: Client) -> None:
     assert client.gather(client.map(squared, range(500))) == [number * number for number in range(500)]
     fed = fed_count(client)
     assert fed > 0
@@ -103,9 +103,7 @@ def dies_once(path: str, number: int) -> int:
     return number
 
 
-def test_of_calls_that_were_fed_together_only_that_fails_which_kills_its_process(
-    client: Client, tmp_path: Path
-) -> None:
+def test_only_call_that_kills_its_process_can_fail_in_batch(client: Client, tmp_path: Path) -> None:
     client.gather(client.map(abs, range(2000)))
     path = str(tmp_path / "pids")
     outcomes: list[Any] = client.gather(client.map(dies_once, [path] * 100, range(100)), return_exceptions=True)
@@ -115,7 +113,7 @@ def test_of_calls_that_were_fed_together_only_that_fails_which_kills_its_process
     )
 
 
-def test_a_process_that_a_call_forked_answers_nothing_and_takes_nothing(client: Client) -> None:
+def test_process_forked_by_call_neither_replies_nor_takes_calls(client: Client) -> None:
     def forks(number: int) -> int:
         return -1 if number % 50 == 7 and os.fork() == 0 else number
 
@@ -123,7 +121,7 @@ def test_a_process_that_a_call_forked_answers_nothing_and_takes_nothing(client: 
         assert client.gather(client.map(forks, range(200))) == list(range(200))
 
 
-def test_calls_go_on_when_one_of_two_nodes_is_killed_and_wait_when_the_other_is_too(mesh: RealMesh) -> None:
+def test_calls_survive_kill_of_one_node_and_wait_when_all_are_killed(mesh: RealMesh) -> None:
     for name in ("a", "b"):
         mesh.start(name)
     mesh.await_ready()
@@ -153,7 +151,7 @@ def note(number: int, path: str) -> bool:
 
 
 @pytest.mark.parametrize("is_local", [True, False])
-def test_a_long_call_among_short_ones_holds_up_none_that_was_fed_with_it(
+def test_long_call_does_not_block_short_calls_of_its_batch(
     client: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_local: bool
 ) -> None:
     """Also those of its own packet, or of its batch on another host, and each is made once."""
@@ -182,7 +180,7 @@ def test_results_do_not_wait_for_a_long_call_before_or_behind_them(client: Clien
     assert futures[200].result(PATIENCE_S) == 200
 
 
-def test_two_clients_share_a_node_by_turns(calm: RealMesh, client: Client) -> None:
+def test_two_clients_share_node_fairly(calm: RealMesh, client: Client) -> None:
     with calm.connect() as other:
         mine = client.map(time.sleep, [0.05] * 4000)
         mine[10].result(PATIENCE_S)
@@ -191,7 +189,7 @@ def test_two_clients_share_a_node_by_turns(calm: RealMesh, client: Client) -> No
         client.cancel(mine)
 
 
-def test_a_workflow_is_not_held_up_by_a_client_that_always_has_calls(calm: RealMesh, client: Client) -> None:
+def test_busy_client_does_not_starve_workflow(calm: RealMesh, client: Client) -> None:
     path = calm.write("quick.py", WORKFLOW)
     calls = client.map(time.sleep, [0.05] * 4000)
     calls[10].result(PATIENCE_S)
@@ -203,7 +201,7 @@ def test_a_workflow_is_not_held_up_by_a_client_that_always_has_calls(calm: RealM
 # --- who ends ---
 
 
-def test_a_call_that_runs_is_cancelled_with_its_process_and_others_are_made(client: Client, tmp_path: Path) -> None:
+def test_cancelling_running_call_kills_its_process_and_others_continue(client: Client, tmp_path: Path) -> None:
     victims = [client.submit(say_and_sleep, str(tmp_path / name)) for name in ("one", "two")]
     waiting = client.map(squared, range(50))
     one, two = (eventually(lambda: pids(tmp_path / name), "it runs")[0] for name in ("one", "two"))  # noqa: B023
@@ -218,7 +216,7 @@ def test_a_call_that_runs_is_cancelled_with_its_process_and_others_are_made(clie
     eventually(lambda: not is_running(two), "its process ends")
 
 
-def test_what_came_back_from_behind_long_calls_can_be_cancelled(client: Client, tmp_path: Path) -> None:
+def test_calls_requeued_from_behind_long_calls_can_be_cancelled(client: Client, tmp_path: Path) -> None:
     futures = client.map(say_and_sleep, [str(tmp_path / "pids")] * 6)  # All wait when the first lease begins.
     # Before both leases have begun, two calls also count as running: one of a lease, and the one behind it.
     eventually(lambda: len(pids(tmp_path / "pids")) == 2, "both leases make a call")
@@ -244,12 +242,12 @@ def test_a_client_that_is_killed_leaves_no_process_busy(calm: RealMesh) -> None:
 # --- large values ---
 
 
-def test_a_large_array_goes_there_and_back(client: Client) -> None:
+def test_large_array_round_trips(client: Client) -> None:
     array = numpy.arange(6_250_000, dtype="f8")
     assert (client.submit(lambda each: each + 1, array).result(PATIENCE_S) == array + 1).all()
 
 
-def test_arguments_too_large_for_a_message_are_no_problem_on_the_own_host(client: Client) -> None:
+def test_arguments_over_message_limit_work_on_same_host(client: Client) -> None:
     assert client.submit(len, bytes(70 * 1024 * 1024)).result(PATIENCE_S) == 70 * 1024 * 1024
 
 
@@ -273,7 +271,7 @@ def change_and_die_once(array: Any, path: str) -> float:
     return float(array.sum())
 
 
-def test_a_call_that_is_made_again_sees_its_arguments_as_they_were(mesh: RealMesh, tmp_path: Path) -> None:
+def test_retried_call_gets_unmodified_arguments(mesh: RealMesh, tmp_path: Path) -> None:
     mesh.start("a", slots=1)
     mesh.await_ready()
     with mesh.connect() as client:
@@ -289,7 +287,7 @@ def test_a_call_that_is_made_again_sees_its_arguments_as_they_were(mesh: RealMes
 # --- where there is no way ---
 
 
-def test_where_sockets_of_the_host_do_not_reach_calls_go_through_the_mesh(client: Client) -> None:
+def test_calls_fall_back_to_mesh_if_local_socket_is_unreachable(client: Client) -> None:
     """As from another network namespace: names of sockets are not seen there."""
     caller = caller_of(client)
     caller.lease_supply.address = "\0meshflow-somewhere-else"

@@ -19,7 +19,7 @@ PROGRAMS = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs" / "libraries.md")
     [(PROGRAMS[0], ["joblib", "sklearn"], r"best: \{'C': "), (PROGRAMS[1], ["dask", "numpy"], r"mean: (1\.0|0\.99)")],
     ids=["joblib", "dask"],
 )
-def test_a_program_of_the_documents_works(mesh: RealMesh, program: str, needed: list[str], says: str) -> None:
+def test_documented_program_runs(mesh: RealMesh, program: str, needed: list[str], says: str) -> None:
     for library in needed:
         pytest.importorskip(library, reason=f"{library} is not installed")
     command = [sys.executable, "-W", "error", "-c", program]
@@ -27,5 +27,5 @@ def test_a_program_of_the_documents_works(mesh: RealMesh, program: str, needed: 
     assert re.match(says, done.stdout)
 
 
-def test_all_programs_are_run() -> None:
+def test_all_documented_programs_are_collected() -> None:
     assert len(PROGRAMS) == 2

@@ -28,7 +28,7 @@ print(start_workflow("names", Config()))
 """
 
 
-def test_a_workflow_that_is_started_without_a_node_waits_for_the_next(tmp_path: Path) -> None:
+def test_workflow_started_without_node_runs_when_one_starts(tmp_path: Path) -> None:
     """And its tasks know where they run."""
     mesh = RealMesh(tmp_path / "mesh")
     mesh.write("names.py", NAMES)

@@ -67,7 +67,7 @@ def greedy(mesh: RealMesh, name: str) -> Path:
     return mesh.write(f"{name}.py", GREEDY.replace("NAME", name))
 
 
-def test_a_value_or_an_output_that_is_too_large_harms_its_task_only(limited: RealMesh) -> None:
+def test_oversized_value_or_output_affects_only_its_task(limited: RealMesh) -> None:
     for name, sentence in (
         ("large", "its result has 15"),
         ("starts", "the data has 150"),
@@ -114,7 +114,7 @@ def is_broken(line: ClientConnection) -> bool:
     return False
 
 
-def test_a_queue_that_is_full_is_told_of_and_the_rest_goes_on(make_mesh: MakeMesh) -> None:
+def test_send_queue_overflow_is_logged_once_and_other_clients_are_served(make_mesh: MakeMesh) -> None:
     """A client that asks and never reads: its answers are dropped, those of others are not."""
     mesh = make_mesh(environment={"MESHFLOW_LIMITS__MAX_QUEUED_MESSAGES": "1000"})
     mesh.start("one")

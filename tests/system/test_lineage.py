@@ -6,7 +6,7 @@ import pytest
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
-from tests.system.test_store_away import executions
+from tests.system.test_store_outage import executions
 
 pytestmark = pytest.mark.system
 
@@ -72,13 +72,13 @@ def check(run: RunHandle) -> None:
     assert run.result("use") == b"x" * 1_000_000
 
 
-def test_a_value_that_is_with_a_node_can_be_read_while_the_run_goes_on(mesh: RealMesh, waiting: RunHandle) -> None:
+def test_value_held_by_node_is_readable_during_run(mesh: RealMesh, waiting: RunHandle) -> None:
     assert waiting.result("make") == b"x" * 3_000_000
     go_on(mesh)
     check(waiting)
 
 
-def test_a_value_that_died_with_its_node_is_made_again(mesh: RealMesh, waiting: RunHandle) -> None:
+def test_value_lost_with_its_node_is_recomputed(mesh: RealMesh, waiting: RunHandle) -> None:
     mesh.kill("maker")
     mesh.start("other", ("make",), 1)
     mesh.await_ready("other")
@@ -87,14 +87,14 @@ def test_a_value_that_died_with_its_node_is_made_again(mesh: RealMesh, waiting: 
     assert executions(mesh) == ["make", "make"]
 
 
-def test_a_node_that_leaves_leaves_its_values_to_the_store(mesh: RealMesh, waiting: RunHandle) -> None:
+def test_draining_node_saves_its_values_to_store(mesh: RealMesh, waiting: RunHandle) -> None:
     mesh.stop("maker")
     go_on(mesh)
     check(waiting)
     assert executions(mesh) == ["make"]
 
 
-def test_a_retry_has_the_values_of_a_node_that_died_after_the_run(mesh: RealMesh, waiting: RunHandle) -> None:
+def test_retry_reuses_values_of_node_that_died_after_run(mesh: RealMesh, waiting: RunHandle) -> None:
     (mesh.work / "broken").touch()
     go_on(mesh)
     assert finish(waiting) is State.FAILED

@@ -39,7 +39,7 @@ def total(values: list[int]) -> int:
     return sum(values)
 
 
-def test_results_arrive_in_order_and_go_from_map_to_map(mesh: RealMesh) -> None:
+def test_results_keep_order_across_chained_maps(mesh: RealMesh) -> None:
     @workflow
     def chained(count: int) -> None:
         listed = numbers(count)
@@ -60,7 +60,7 @@ def test_results_arrive_in_order_and_go_from_map_to_map(mesh: RealMesh) -> None:
     assert run.record.total == run.record.done == 45
 
 
-def test_thousands_of_instances(mesh: RealMesh) -> None:
+def test_map_of_thousands_of_instances_completes(mesh: RealMesh) -> None:
     @workflow
     def wide(count: int) -> None:
         total(double.map(numbers(count)))
@@ -80,7 +80,7 @@ def test_large_rows_and_large_results_go_through_the_store(mesh: RealMesh) -> No
     assert [(value[0], len(value)) for value in run.result("give_2")] == [(number, 300_000) for number in range(20)]
 
 
-def test_what_is_no_list_fails_with_a_reason(mesh: RealMesh) -> None:
+def test_mapping_over_non_list_fails_with_reason(mesh: RealMesh) -> None:
     @workflow
     def wrong() -> None:
         double.map(give(5))
@@ -91,7 +91,7 @@ def test_what_is_no_list_fails_with_a_reason(mesh: RealMesh) -> None:
     assert words(run, "double") == ["failed"], "to try it again would change nothing"
 
 
-def test_instances_fail_stop_and_choose_like_all_tasks(mesh: RealMesh, tmp_path: Path) -> None:
+def test_instances_retry_stop_and_branch_like_other_tasks(mesh: RealMesh, tmp_path: Path) -> None:
     @task(retries=1)
     def tried(number: int, path: str, *, context: TaskContext) -> object:
         print(context.task_name)

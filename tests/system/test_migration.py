@@ -30,7 +30,7 @@ def make()->lightflow.models.Dag: ...
 """
 
 
-def test_the_command_for_old_workflows_changes_imports_and_no_text(tmp_path: Path) -> None:
+def test_migration_command_rewrites_code_but_not_prose(tmp_path: Path) -> None:
     (tmp_path / "old.py").write_text(OLD)
     command = next(line for line in MANUAL.splitlines() if line.startswith("    sed -i "))
     subprocess.run(["sh", "-c", command.replace("my_workflow.py", "old.py")], cwd=tmp_path, check=True)
@@ -41,7 +41,7 @@ def test_the_command_for_old_workflows_changes_imports_and_no_text(tmp_path: Pat
 
 
 @pytest.mark.parametrize(("program", "said"), [*zip(PROGRAMS, SAID.values(), strict=True)], ids=SAID)
-def test_a_program_says_what_the_old_one_did(program: str, said: str, tmp_path: Path) -> None:
+def test_migrated_program_prints_expected_output(program: str, said: str, tmp_path: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
     command = [sys.executable, "-W", "error", "-c", program]
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=PATIENCE_S)

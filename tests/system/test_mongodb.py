@@ -65,7 +65,7 @@ def test_examples_run_and_their_data_can_be_read(mongo_mesh: RealMesh, server: M
     assert server.commands
 
 
-def test_a_run_goes_on_when_its_owner_is_killed(mongo_mesh: RealMesh) -> None:
+def test_run_completes_after_owner_is_killed(mongo_mesh: RealMesh) -> None:
     """As with the embedded store: claimed by another node, its task adopted."""
     run = mongo_mesh.submit(mongo_mesh.write("gated.py", GATED), keep_data=True)
     eventually(lambda: run.store.get("began"), "the task runs")
@@ -80,7 +80,7 @@ def test_a_run_goes_on_when_its_owner_is_killed(mongo_mesh: RealMesh) -> None:
     assert sorted(ends) == ["tell_task", "wait_task"]
 
 
-def test_work_goes_on_when_the_server_hangs_up_in_the_middle(mongo_mesh: RealMesh, server: MongodStandIn) -> None:
+def test_runs_complete_despite_dropped_connections(mongo_mesh: RealMesh, server: MongodStandIn) -> None:
     """Connections break and answers get lost while runs are under way."""
     runs = [mongo_mesh.submit("sequence") for _ in range(5)]
     server.fail("reply lost", skip=2, times=2)
@@ -106,7 +106,7 @@ d.define(dict(zip(tasks, tasks[1:])))
 """
 
 
-def test_what_tasks_write_is_written_once_though_replies_are_lost(mongo_mesh: RealMesh, server: MongodStandIn) -> None:
+def test_task_writes_apply_once_despite_lost_replies(mongo_mesh: RealMesh, server: MongodStandIn) -> None:
     """Pushes, large results, output and the log: three times the server applies a write and hangs up, and does so again
     when the write is repeated."""
     run = mongo_mesh.submit(mongo_mesh.write("pushing.py", PUSHING), keep_data=True)

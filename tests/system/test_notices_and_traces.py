@@ -79,9 +79,7 @@ def receiver() -> Iterator[Receiver]:
         server.shutdown()
 
 
-def test_a_trace_leads_from_the_callers_span_to_that_of_a_task_and_a_stopping_node_loses_nothing(
-    make_mesh: MakeMesh, receiver: Receiver
-) -> None:
+def test_trace_links_caller_to_task_span_and_is_flushed_on_node_stop(make_mesh: MakeMesh, receiver: Receiver) -> None:
     told = {"MESHFLOW_NOTIFY__WHEN": "ended", "MESHFLOW_NOTIFY__WEBHOOK": receiver.address}
     mesh = make_mesh(environment={"OTEL_EXPORTER_OTLP_ENDPOINT": receiver.address, **told})
     mesh.start("a")
@@ -124,7 +122,7 @@ async def _submit_in_a_span(mesh: RealMesh) -> list[Notice]:
     return heard
 
 
-def test_a_node_tells_of_a_run_whose_queue_no_node_serves(make_mesh: MakeMesh, receiver: Receiver) -> None:
+def test_node_sends_notice_for_run_on_unserved_queue(make_mesh: MakeMesh, receiver: Receiver) -> None:
     told = {"WHEN": "waiting,cancelled", "LONGER_THAN": "0.1s", "WEBHOOK": receiver.address}
     mesh = make_mesh(environment={f"MESHFLOW_NOTIFY__{key}": text for key, text in told.items()})
     mesh.start("a", ("task",), 1)
@@ -148,13 +146,13 @@ def test_each_line_of_a_json_log_is_json(mesh: RealMesh) -> None:
     assert [json.loads(line)["message"].split()[0] for line in lines] == ["ready:", "draining:"]
 
 
-def test_meshflow_run_tells_of_its_end_before_it_exits(make_mesh: MakeMesh, receiver: Receiver) -> None:
+def test_meshflow_run_sends_end_notice_before_exit(make_mesh: MakeMesh, receiver: Receiver) -> None:
     mesh = make_mesh(environment={"MESHFLOW_NOTIFY__WHEN": "ended", "MESHFLOW_NOTIFY__WEBHOOK": receiver.address})
     assert mesh.cli("run", "simple").returncode == 0
     assert [notice["text"] for notice in receiver.notices] == ["simple completed"]
 
 
-def test_the_notice_of_a_node_names_the_sample(make_mesh: MakeMesh, receiver: Receiver) -> None:
+def test_notice_includes_run_and_instance_arguments(make_mesh: MakeMesh, receiver: Receiver) -> None:
     mesh = make_mesh(environment={"MESHFLOW_NOTIFY__WEBHOOK": receiver.address, "no_proxy": "127.0.0.1"})
     (script := mesh.work / "scan.py").write_text(
         "from meshflow import task, workflow\n@task\ndef fit(peak): 1 / peak\n"

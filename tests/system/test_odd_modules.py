@@ -120,7 +120,7 @@ def flow(scan: Scan, factor: int, frame: DataFrame = None) -> DataFrame:
 """
 
 
-def test_odd_objects_among_the_modules_are_neither_touched_nor_copied(mesh: RealMesh, tmp_path: Path) -> None:
+def test_non_module_objects_in_sys_modules_are_neither_accessed_nor_copied(mesh: RealMesh, tmp_path: Path) -> None:
     (installed := tmp_path / "site-packages").mkdir()
     (installed / "odd.py").write_text(LIBRARY)
     (installed / "odd_lazy.py").write_text("raise SystemExit('the lazy module was loaded')")

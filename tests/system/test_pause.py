@@ -29,7 +29,7 @@ def gated():
 """
 
 
-def test_a_pause_outlives_all_nodes_and_every_view_tells_of_it(mesh: RealMesh) -> None:
+def test_pause_survives_restart_of_all_nodes_and_shows_in_every_view(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()
     run = mesh.submit(mesh.write("gated.py", GATED))

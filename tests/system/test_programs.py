@@ -143,12 +143,12 @@ def test_with_mesh(environment: dict[str, str], tmp_path: Path) -> None:
     assert lines[-1].startswith("2 passed")
 
 
-def test_every_program_is_tried() -> None:
+def test_every_program_has_a_test() -> None:
     tests = [name.removeprefix("test_") for name in globals() if name.startswith("test_")]
     assert {path.stem.removeprefix("test_") for path in PROGRAMS.glob("*.py")} <= {*tests}
 
 
-def test_a_program_of_a_user_is_checked_by_types(tmp_path: Path) -> None:
+def test_mypy_finds_exactly_the_type_errors_in_user_program(tmp_path: Path) -> None:
     """mypy finds all as asserted, and the two mistakes."""
     pytest.importorskip("mypy")
     (tmp_path / "program.py").write_text(TYPED)

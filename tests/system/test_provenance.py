@@ -36,7 +36,7 @@ def scan():
 """
 
 
-def test_a_run_has_only_the_code_that_it_has_used_and_the_versions_on_the_node(client: Client, tmp_path: Path) -> None:
+def test_provenance_has_only_used_code_and_node_package_versions(client: Client, tmp_path: Path) -> None:
     (tmp_path / "lab").mkdir()
     files = dict.fromkeys(("logins.py", ".env", "lab/unused.py", "lab/login.yaml"), "A = 'SECRET-2'")
     for name, text in {**files, "scan.py": SCRIPT, "late.py": "", "lab/__init__.py": "", "lab/early.py": ""}.items():
@@ -50,7 +50,7 @@ def test_a_run_has_only_the_code_that_it_has_used_and_the_versions_on_the_node(c
     assert "SECRET" not in report(client, run)
 
 
-def test_of_an_earlier_run_the_modules_count_that_its_script_imports_in_any_case() -> None:
+def test_provenance_of_old_run_uses_top_level_imports_of_script() -> None:
     files = {"0/scan.py": b"import lab.fit\ndef f():\n    import logins\n", "0/lab/fit.py": b"from . import io"}
     files |= dict.fromkeys(("0/logins.py", "0/lab/__init__.py", "0/lab/io.py", "0/lab/other.py"), b"")
     assert imported_at_start(files, "0/scan.py") == ["0/scan.py", "0/lab/__init__.py", "0/lab/fit.py", "0/lab/io.py"]

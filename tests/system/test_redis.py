@@ -73,7 +73,7 @@ def test_any_node_answers_for_any_key(mesh: RealMesh) -> None:
     assert clients[0].get("seen") == "2"
 
 
-def test_tasks_need_no_port(mesh: RealMesh) -> None:
+def test_tasks_use_keyspace_without_redis_port(mesh: RealMesh) -> None:
     """The node has the keys kept for them as soon as the first one asks."""
     mesh.start("a")
     mesh.await_ready()
@@ -123,7 +123,7 @@ def request_stop(port: int, run: str, monkeypatch: pytest.MonkeyPatch) -> uuid.U
     return request.uid
 
 
-def test_keys_outlive_a_node_that_dies_and_a_stop_of_all(mesh: RealMesh) -> None:
+def test_keys_survive_node_kill_and_full_restart(mesh: RealMesh) -> None:
     first, second = started(mesh, "a", "b")
     client = connected(first)
     client.mset({f"key{number}": number for number in range(20)})
@@ -144,7 +144,7 @@ def _tried(call: Any, *arguments: Any) -> Any:
         return str(error) if not isinstance(error, redis.ConnectionError | redis.TimeoutError) else None
 
 
-def test_keys_that_an_earlier_build_spread_and_saved_are_there(mesh: RealMesh) -> None:
+def test_keys_saved_by_older_version_are_readable(mesh: RealMesh) -> None:
     """The archive has what two nodes of commit 0cdfa20 left, each with half of the keys, when they were killed."""
     state = mesh.folder / "state" / "default"
     state.mkdir(mode=0o700)
@@ -161,7 +161,7 @@ def test_keys_that_an_earlier_build_spread_and_saved_are_there(mesh: RealMesh) -
     assert connected(port, db=3).get("other") == "db"
 
 
-def test_a_password_is_asked_for(make_mesh: MakeMesh) -> None:
+def test_configured_password_is_required(make_mesh: MakeMesh) -> None:
     mesh = make_mesh(environment={"MESHFLOW_REDIS__PASSWORD": "pw"})
     first, second = started(mesh, "a", "b")
     with pytest.raises(redis.AuthenticationError):
@@ -172,7 +172,7 @@ def test_a_password_is_asked_for(make_mesh: MakeMesh) -> None:
     assert refused.returncode
 
 
-def test_without_a_password_no_other_host_is_let_in(make_mesh: MakeMesh) -> None:
+def test_public_bind_without_password_is_rejected(make_mesh: MakeMesh) -> None:
     mesh = make_mesh(environment={"MESHFLOW_REDIS__BIND": "0.0.0.0"})
     refused = mesh.cli("node", "--redis-port", str(free_port()))
     assert refused.returncode

@@ -27,7 +27,9 @@ def ask(host: str, *words: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S).stdout.strip()
 
 
-def test_the_side_without_the_majority_refuses(three_hosts: dict[str, str], make_mesh: MakeMesh) -> None:
+def test_minority_partition_rejects_writes_and_catches_up_after_heal(
+    three_hosts: dict[str, str], make_mesh: MakeMesh
+) -> None:
     """And has what the other side wrote once the network is back."""
     meshes = [make_mesh(name[-1], prefix=["ip", "netns", "exec", name]) for name in three_hosts]
     seed = f"{next(iter(three_hosts.values()))}:7411"

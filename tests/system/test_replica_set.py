@@ -43,7 +43,7 @@ def servers(tmp_path: Path) -> Iterator[dict[int, subprocess.Popen[bytes]]]:
         yield started
 
 
-def test_runs_go_on_and_write_everything_once_when_the_primary_is_killed(mesh: RealMesh, servers) -> None:
+def test_runs_complete_and_write_once_when_primary_is_killed(mesh: RealMesh, servers) -> None:
     """The option with `@` does not change the database."""
     url = f"mongodb://{','.join(f'127.0.0.1:{port}' for port in servers)}/scans?replicaSet=lab&appName=me@lab"
     with pymongo.MongoClient(url) as own:

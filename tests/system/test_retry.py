@@ -216,7 +216,7 @@ def expected(size: int) -> str:
 
 
 @pytest.mark.parametrize("size", [10, 100_000, 5_000_000])
-def test_only_what_failed_and_what_hangs_on_it_runs_again(mesh: RealMesh, size: int) -> None:
+def test_retry_reruns_only_unfinished_tasks_and_their_dependents(mesh: RealMesh, size: int) -> None:
     run = failed_fan(mesh, size)
     completed = {task.name for task in run.view().tasks if task.state is State.COMPLETED}
     retry = run.retry()
@@ -229,7 +229,7 @@ def test_only_what_failed_and_what_hangs_on_it_runs_again(mesh: RealMesh, size: 
     assert retry.record.total == retry.record.done == 7
 
 
-def test_the_old_run_may_be_removed_while_its_retry_goes_on(mesh: RealMesh) -> None:
+def test_old_run_can_be_removed_while_retry_runs(mesh: RealMesh) -> None:
     run = failed_fan(mesh, 100_000, keep_data=True)
     retry = run.retry()
     assert mesh.client().ask(RemoveRun(run.id)) is True
@@ -241,7 +241,7 @@ def test_the_old_run_may_be_removed_while_its_retry_goes_on(mesh: RealMesh) -> N
     assert sorted(retry.store.get("pushed")) == ["begin", *(f"part{index}" for index in range(5))]
 
 
-def test_the_command_line_retries_and_tells_of_which_run_it_is_one(mesh: RealMesh) -> None:
+def test_retry_command_reports_original_run_and_reused_tasks(mesh: RealMesh) -> None:
     run = failed_fan(mesh)
     done = mesh.cli("retry", run.id[:12], "--wait", "-o", "json")
     assert done.returncode == 0, done.stderr
@@ -258,7 +258,7 @@ def test_the_command_line_retries_and_tells_of_which_run_it_is_one(mesh: RealMes
     assert "nothing to retry" in again.stderr
 
 
-def test_what_was_taken_over_is_no_event_of_the_new_run(mesh: RealMesh) -> None:
+def test_reused_tasks_emit_no_events_in_retry(mesh: RealMesh) -> None:
     retry = failed_fan(mesh).retry()
     assert finish(retry) is State.COMPLETED
     told = events(retry)
@@ -267,7 +267,7 @@ def test_what_was_taken_over_is_no_event_of_the_new_run(mesh: RealMesh) -> None:
     assert [event.word for event in told if event.name == "fan:1"] == ["queued", "started", "succeeded"]
 
 
-def test_an_event_loop_can_retry(mesh: RealMesh) -> None:
+def test_async_client_can_retry(mesh: RealMesh) -> None:
     run = failed_fan(mesh)
 
     async def retry() -> tuple[State, str | None]:
@@ -282,7 +282,7 @@ def test_an_event_loop_can_retry(mesh: RealMesh) -> None:
     assert ran(mesh)["part3"] == 1
 
 
-def test_a_sub_dag_that_failed_is_retried_and_those_that_completed_are_found_again(mesh: RealMesh) -> None:
+def test_retry_reruns_failed_sub_dag_and_reuses_completed_ones(mesh: RealMesh) -> None:
     run = mesh.submit(mesh.write("nested.py", NESTED))
     eventually(
         lambda: sum(dag.state is State.COMPLETED for name, dag in run.view().dags.items() if name != "main:1") == 2,
@@ -304,7 +304,7 @@ def test_a_sub_dag_that_failed_is_retried_and_those_that_completed_are_found_aga
     assert {record.state for record in records} == {State.COMPLETED}
 
 
-def test_of_a_mapped_task_only_the_instances_run_again_that_did_not_complete(mesh: RealMesh) -> None:
+def test_retry_reruns_only_incomplete_instances_of_mapped_task(mesh: RealMesh) -> None:
     run = mesh.submit(mesh.write("mapped.py", MAPPED), keep_data=True)
     assert finish(run) is State.FAILED
     ran(mesh)
@@ -319,7 +319,7 @@ def test_of_a_mapped_task_only_the_instances_run_again_that_did_not_complete(mes
     assert retry.result("double") == [2 * number for number in range(10)]
 
 
-def test_a_retry_of_a_retry_begins_where_that_has_left_off(mesh: RealMesh) -> None:
+def test_retry_of_retry_resumes_from_previous_retry(mesh: RealMesh) -> None:
     run = mesh.submit(mesh.write("slow.py", SLOW))
     assert finish(run) is State.FAILED
     assert ran(mesh)["slow"] == 1
@@ -380,7 +380,7 @@ def mended(sample: int = 1, wavelength: float = 1.5):
 """
 
 
-def test_a_mended_script_runs_on_with_what_still_holds(mesh: RealMesh) -> None:
+def test_retry_with_fixed_script_reuses_still_valid_results(mesh: RealMesh) -> None:
     run = mesh.submit(path := mesh.write("mended.py", MENDED), {"sample": 2})
     assert finish(run) is State.FAILED
     assert ran(mesh) == Counter(("measure", "correct"))
@@ -398,7 +398,7 @@ def test_a_mended_script_runs_on_with_what_still_holds(mesh: RealMesh) -> None:
     assert (changed.record.arguments, changed.record.reused) == ({"sample": 2, "wavelength": 2.0}, 1)
 
 
-def test_a_task_of_a_completed_run_can_be_asked_for_although_the_cache_has_it(mesh: RealMesh) -> None:
+def test_again_option_reruns_cached_task_of_completed_run(mesh: RealMesh) -> None:
     text = MENDED.replace('["count"]', '["counts"]').replace("@task", "@task(cache=True)")
     run = mesh.submit(mesh.write("forced.py", text))
     assert finish(run) is State.COMPLETED
@@ -430,7 +430,7 @@ def kinds():
 """
 
 
-def test_a_kept_result_is_of_the_class_that_the_current_script_has(mesh: RealMesh) -> None:
+def test_reused_result_is_instance_of_current_script_class(mesh: RealMesh) -> None:
     first = mesh.submit(path := mesh.write("kinds.py", KINDS))
     assert first.result() is True
     assert first.retry(again="judge").result() is True
@@ -459,7 +459,7 @@ def weights():
 """
 
 
-def test_a_retry_has_the_folder_of_the_run_and_no_outdated_cache_of_a_warm_process(
+def test_retry_uses_original_working_directory_and_no_stale_warm_cache(
     mesh: RealMesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mesh.write("weights", "1"), mesh.write("offset", "a"), (tmp_path / "offset").write_text("b")
@@ -500,7 +500,7 @@ def listed():
 """
 
 
-def test_maps_keep_the_elements_that_are_unchanged_when_their_list_is_made_again(mesh: RealMesh) -> None:
+def test_retry_reuses_unchanged_map_elements_when_list_is_recomputed(mesh: RealMesh) -> None:
     (mesh.work / "scans").mkdir()
     for name, text in (("b", "1"), ("c", "2"), ("d", "3")):
         mesh.write(f"scans/{name}", text)
@@ -514,7 +514,7 @@ def test_maps_keep_the_elements_that_are_unchanged_when_their_list_is_made_again
     assert (plan.start().result(), ran(mesh)) == ([14, 2, 16, 6], Counter("ac78"))
 
 
-def test_a_function_that_a_program_has_submitted_is_taken_from_its_file_with_new_defaults(mesh: RealMesh) -> None:
+def test_retry_reloads_submitted_function_from_file_with_new_defaults(mesh: RealMesh) -> None:
     path = mesh.write("program.py", MENDED)
     run = mesh.client().submit(Workflow.from_function(imported(path)))
     assert finish(run) is State.FAILED
@@ -535,7 +535,7 @@ def imported(path: Path) -> WorkflowFunction[...]:
     return found
 
 
-def test_the_code_of_the_run_goes_on_where_that_is_asked_for_or_nothing_else_is_there(mesh: RealMesh) -> None:
+def test_retry_uses_original_code_on_request_or_if_script_is_gone(mesh: RealMesh) -> None:
     run = mesh.submit(path := mesh.write("mended.py", MENDED))
     assert finish(run) is State.FAILED
     path.write_text("nonsense(")
@@ -551,7 +551,7 @@ def test_the_code_of_the_run_goes_on_where_that_is_asked_for_or_nothing_else_is_
     assert ran(mesh) == Counter({"measure": 1, "correct": 3})
 
 
-def test_owners_may_be_killed_during_a_retry(tmp_path: Path) -> None:
+def test_retry_completes_after_owner_is_killed(tmp_path: Path) -> None:
     mesh = RealMesh(tmp_path / "mesh")
     try:
         mesh.start("owner", ("workflow", "dag"))
@@ -603,7 +603,7 @@ def unstored():
 """
 
 
-def test_a_plan_tells_of_kept_results_whose_input_is_made_again(mesh: RealMesh) -> None:
+def test_retry_plan_warns_about_reused_results_whose_input_is_recomputed(mesh: RealMesh) -> None:
     run = mesh.submit(path := mesh.write("unstored.py", UNSTORED))
     assert run.result() is True
     path.write_text(path.read_text().replace("4 + 4", "len('12345678')"))
@@ -615,7 +615,7 @@ def test_a_plan_tells_of_kept_results_whose_input_is_made_again(mesh: RealMesh) 
     assert run.retry(again="measure").result() is True
 
 
-def test_a_workflow_that_returns_another_task_has_changed(mesh: RealMesh) -> None:
+def test_retry_picks_up_changed_result_task(mesh: RealMesh) -> None:
     script = "from meshflow import task, workflow\n@task\ndef half(n): return n / 2\n@workflow\ndef halves():\n"
     run = mesh.submit(path := mesh.write("halves.py", script + "    both = half(2), half(4)\n    return both[0]"))
     assert run.result() == 1

@@ -112,12 +112,12 @@ def test_diff_names_each_kind_of_difference_and_hides_passwords(calm, runs, fold
     assert [each.partition(":")[0] for each in found["not_compared"]] == ["argument ids", "result of frame"]
 
 
-def test_the_command_lists_matches_and_names_a_mistyped_argument(calm, runs):
+def test_runs_command_lists_matches_and_suggests_for_mistyped_argument(calm, runs):
     listed = json.loads(calm.cli("runs", "peaks", "sample=S41", "--since", "1d", "-l", "1", "-o", "json").stdout)
     assert ([item["id"] for item in listed["items"]], listed["has_more"]) == ([runs[1].run], True)
     assert "did you mean 'sample'" in calm.cli("runs", "smaple=S41").stderr
 
 
-def test_a_result_that_is_gone_does_not_hide_the_others(calm, runs):
+def test_missing_result_does_not_hide_other_results(calm, runs):
     view = calm.client().run(runs[0].run).view()
     assert list(available_results(calm.client().ask, view, "peaks:1", {"frame", "merge"})) == ["merge"]

@@ -81,7 +81,7 @@ def next_run(client: Client, plan: Plan) -> RunHandle:
     return run
 
 
-def test_each_time_sees_its_own_clock_and_files_and_the_stored_code(client: Client, script: Path) -> None:
+def test_each_scheduled_run_uses_stored_code_with_current_clock_and_files(client: Client, script: Path) -> None:
     plan = client.schedules.add("* * * * * *", script, {"folder": "raw"}, overlaps=False)
     try:
         client.schedules.pause(plan.id)
@@ -106,7 +106,7 @@ def test_each_time_sees_its_own_clock_and_files_and_the_stored_code(client: Clie
         client.schedules.remove(plan.id)
 
 
-def test_a_retry_keeps_the_tasks_that_were_made_for_its_time(
+def test_retry_of_scheduled_run_reuses_its_completed_tasks(
     client: Client, script: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for file in (script, script.with_name("beamline.py")):
@@ -132,7 +132,7 @@ def test_loading_a_script_does_not_search_the_folders_of_the_module_path(client:
     assert dependencies.decode(end.dependencies).dependencies == ()
 
 
-def test_a_function_of_a_program_is_called_each_time(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_scheduled_workflow_function_is_called_for_each_run(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     @task
     def echo(value: object) -> object:
         return value

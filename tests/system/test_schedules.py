@@ -59,7 +59,7 @@ def schedule(mesh: RealMesh, path: Path, missed: str) -> Plan:
     return mesh.client().schedules.add("* * * * * *", path, missed=missed, timezone="Europe/Berlin")
 
 
-def test_each_time_has_one_run_while_nodes_are_killed_and_after_a_full_stop(mesh: RealMesh) -> None:
+def test_each_scheduled_time_gets_one_run_despite_kills_and_full_restart(mesh: RealMesh) -> None:
     for name in NODES:
         mesh.start(name)
     mesh.await_ready()
@@ -94,7 +94,7 @@ def test_each_time_has_one_run_while_nodes_are_killed_and_after_a_full_stop(mesh
     assert set(executions(mesh)) == {record.run for record in runs}
 
 
-def test_a_delayed_run_outlives_a_full_stop_and_starts_once(mesh: RealMesh) -> None:
+def test_delayed_run_survives_full_restart_and_starts_once(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()
     path = mesh.write("noted.py", NOTED)

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.system
 TEXT = (ROOT / "docs/schedules.md").read_text()
 
 
-def test_the_program_prints_what_it_should(tmp_path: Path) -> None:
+def test_documented_program_prints_expected_output(tmp_path: Path) -> None:
     (block,) = re.findall(r"^```python\n(.*?)^```", TEXT, re.MULTILINE | re.DOTALL)
     environment = {**os.environ, "PYTHONPATH": str(ROOT), "HOME": str(tmp_path)}
     done = subprocess.run(
@@ -27,7 +27,7 @@ def test_the_program_prints_what_it_should(tmp_path: Path) -> None:
     assert done.stdout.splitlines() == ["06:00", "completed"], done.stderr
 
 
-def test_the_commands_work_one_after_the_other(mesh: RealMesh) -> None:
+def test_documented_commands_succeed_in_order(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()
     commands = [shlex.split(line) for line in re.findall(r"^    meshflow (.*)$", TEXT, re.MULTILINE)]

@@ -55,7 +55,7 @@ def test_the_first_signal_waits_for_the_task_and_the_second_does_not(mesh: RealM
     assert printed(run) == ["through the gate"]
 
 
-def test_a_task_runs_again_when_all_processes_of_its_node_are_told_to_end_at_once(mesh: RealMesh) -> None:
+def test_task_reruns_when_all_processes_of_node_get_sigterm(mesh: RealMesh) -> None:
     """As service managers and batch systems do."""
     mesh.start("first", slots=1)
     mesh.await_ready()
@@ -71,7 +71,7 @@ def test_a_task_runs_again_when_all_processes_of_its_node_are_told_to_end_at_onc
     assert finish(run).value == "completed", run.reason
 
 
-def test_a_node_without_work_ends_at_the_first_signal_though_nobody_answers_it_or_reads_what_it_says(
+def test_idle_node_exits_on_first_signal_despite_unreachable_peer_and_closed_stderr(
     mesh: RealMesh,
 ) -> None:
     command = [*mesh.command, "node", "--join", "127.0.0.1:1"]  # where nothing listens; it borrows the store from there

@@ -52,7 +52,7 @@ def loud(make_mesh: MakeMesh) -> Iterator[RealMesh]:
         yield mesh
 
 
-def test_every_file_is_for_its_user_alone_whatever_the_mask(loud: RealMesh) -> None:
+def test_node_files_are_owner_only_regardless_of_umask(loud: RealMesh) -> None:
     """State, runtime, store, log and key; but what tasks write has the mask of who started the node."""
     (loud.folder / "state").rmdir()
     loud.environment["MESHFLOW_STATE_DIR"] = str(loud.folder / "state" / "deep" / "down")
@@ -88,7 +88,7 @@ def content(path: Path) -> bytes:
     return b""
 
 
-def test_the_key_is_nowhere_but_in_its_file(loud: RealMesh) -> None:
+def test_mesh_key_does_not_leak_outside_key_file(loud: RealMesh) -> None:
     loud.start("one")
     loud.await_ready("one")
     run = loud.submit(loud.write("curious.py", CURIOUS))
@@ -105,7 +105,7 @@ def test_the_key_is_nowhere_but_in_its_file(loud: RealMesh) -> None:
         assert not any(each in line for line in printed(run))
 
 
-def test_the_password_of_the_store_is_nowhere_but_where_its_user_put_it(loud: RealMesh) -> None:
+def test_store_password_does_not_leak(loud: RealMesh) -> None:
     """Not where it stands in the environment, from where tasks could print it into the store, either."""
     server = MongodStandIn()
     server.start()
@@ -135,7 +135,7 @@ def test_the_password_of_the_store_is_nowhere_but_where_its_user_put_it(loud: Re
         f"postgres://user:{PASSWORD}@host/db",
     ],
 )
-def test_a_store_that_cannot_be_used_is_named_without_its_secrets(loud: RealMesh, url: str) -> None:
+def test_unusable_store_error_hides_password(loud: RealMesh, url: str) -> None:
     loud.environment["MESHFLOW_STORE__URL"] = url
     said = [
         loud.cli("node", "--config", str(loud.work / "meshflow.yml")),
@@ -149,7 +149,7 @@ def test_a_store_that_cannot_be_used_is_named_without_its_secrets(loud: RealMesh
     assert traces(loud, PASSWORD) == []
 
 
-def test_the_environment_of_task_processes_lacks_the_store(loud: RealMesh) -> None:
+def test_task_process_environment_has_no_store_password(loud: RealMesh) -> None:
     loud.environment["MESHFLOW_STORE__PASSWORD"] = PASSWORD
     loud.start("one")
     loud.await_ready("one")

@@ -52,7 +52,7 @@ def output_of_the_program(mesh: RealMesh) -> list[str]:
     return done.stdout.split()
 
 
-def test_a_program_without_a_mesh_has_one_until_it_ends(mesh: RealMesh) -> None:
+def test_program_without_mesh_gets_local_mesh_until_exit(mesh: RealMesh) -> None:
     process, *nodes, slots = output_of_the_program(mesh)
     assert nodes == ["local"]
     assert int(slots) > 0
@@ -67,7 +67,9 @@ def test_a_program_uses_the_mesh_of_its_host(mesh: RealMesh) -> None:
     assert slots == "3"
 
 
-def test_no_mesh_is_started_in_place_of_one_that_was_named(mesh: RealMesh, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreachable_configured_mesh_raises_instead_of_starting_local_one(
+    mesh: RealMesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
     for variable in ("MESHFLOW_RUNTIME_DIR", "MESHFLOW_STATE_DIR"):
         monkeypatch.setenv(variable, mesh.environment[variable])
     with pytest.raises(NoMesh):

@@ -13,7 +13,7 @@ from meshflow.protocol.records import State
 from meshflow.protocol.requests import ReadOutput, WriteOutput
 from meshflow.session.runs.handle import RunHandle
 from tests.system.real_mesh import RealMesh, eventually, finish
-from tests.system.test_store_away import executions, locked, recorded
+from tests.system.test_store_outage import executions, locked, recorded
 
 pytestmark = pytest.mark.system
 
@@ -94,7 +94,7 @@ def assert_complete(mesh: RealMesh, run: RunHandle) -> None:
         assert text == name.encode() * (PRINTED_BYTES // 2)
 
 
-def test_what_waits_on_disk_is_recorded_once_when_the_store_is_back(mesh: RealMesh) -> None:
+def test_spooled_results_are_recorded_once_when_store_recovers(mesh: RealMesh) -> None:
     run = begun(mesh)
     before = named_files(mesh)
     with locked(mesh):

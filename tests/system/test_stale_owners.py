@@ -90,7 +90,7 @@ def ends(run: RunHandle) -> list[str]:
     return sorted(event.name for event in events(run) if event.type == "task" and event.word == "succeeded")
 
 
-def test_owners_on_both_sides_of_a_cut_are_fenced_and_seen_to_be(hosts: list[str], make_mesh: MakeMesh) -> None:
+def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[str], make_mesh: MakeMesh) -> None:
     """Two hosts that share a store lose sight of each other: each takes the other for dead and its runs over. The store
     takes the entries of one owner at a time, so every task has one recorded end all the same. The tasks are long enough
     for a claim to come between two entries of the rival."""
@@ -123,7 +123,7 @@ def test_owners_on_both_sides_of_a_cut_are_fenced_and_seen_to_be(hosts: list[str
     assert len(epochs) > 1
 
 
-def test_results_of_attempts_that_were_stopped_beyond_their_take_over_are_not_recorded(mesh: RealMesh) -> None:
+def test_results_of_attempts_suspended_past_takeover_are_not_recorded(mesh: RealMesh) -> None:
     """A worker and its task are stopped until others have run the task again; then it goes on and ends, too."""
     mesh.expect_silence()
     for name in ("driver", "other"):

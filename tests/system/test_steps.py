@@ -43,7 +43,7 @@ def words(path: Path) -> list[int]:
     return [int(word) for word in path.read_text().split()] if path.exists() else []
 
 
-def test_29_a_cancelled_command_ends_with_all_that_it_has_started(calm: RealMesh) -> None:
+def test_29_cancel_kills_command_and_its_child_processes(calm: RealMesh) -> None:
     run = calm.submit(calm.write("endless_step.py", ENDLESS))
     eventually(lambda: words(calm.work / "pids"), "the command runs")
     processes = words(calm.work / "pids")
@@ -59,7 +59,7 @@ def test_29_a_cancelled_command_ends_with_all_that_it_has_started(calm: RealMesh
     assert (calm.work / "tick").read_text() == tick
 
 
-def test_30_the_death_of_a_node_leaves_no_run_behind_as_running(make_mesh: MakeMesh) -> None:
+def test_30_step_reruns_on_another_node_after_node_death(make_mesh: MakeMesh) -> None:
     """The step runs again on another node, and the run completes."""
     mesh = make_mesh()
     mesh.start("owner", ["workflow", "dag"])

@@ -66,14 +66,16 @@ def check(run: str, mesh: RealMesh, times: int) -> None:
     assert (mesh.work / "ran").read_text().split() == ["made"] * times
 
 
-def test_what_its_holder_took_along_is_made_again(pair: tuple[RealMesh, RealMesh], under_way: str) -> None:
+def test_value_is_recomputed_if_holder_is_killed_during_transfer(
+    pair: tuple[RealMesh, RealMesh], under_way: str
+) -> None:
     first, second = pair
     second.kill("second")
     first.start("spare", ("task",), 1, "--bind", ADDRESSES[0])
     check(under_way, first, 2)
 
 
-def test_a_transfer_outlives_a_cable_that_is_out_for_a_moment(
+def test_transfer_survives_brief_network_outage(
     pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
 ) -> None:
     plug(hosts[1], is_in=False)
@@ -83,7 +85,7 @@ def test_a_transfer_outlives_a_cable_that_is_out_for_a_moment(
     check(under_way, pair[0], 1)
 
 
-def test_what_is_behind_a_cable_that_stays_out_is_made_again(
+def test_value_is_recomputed_if_holder_stays_unreachable(
     pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
 ) -> None:
     first, _ = pair
@@ -92,7 +94,7 @@ def test_what_is_behind_a_cable_that_stays_out_is_made_again(
     check(under_way, first, 2)
 
 
-def test_a_node_that_is_stopped_does_not_wait_for_what_nobody_needs_there(
+def test_stopped_receiver_does_not_wait_for_unneeded_transfer(
     pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
 ) -> None:
     first, _ = pair
@@ -104,7 +106,7 @@ def test_a_node_that_is_stopped_does_not_wait_for_what_nobody_needs_there(
     check(under_way, first, 1)
 
 
-def test_a_holder_that_is_stopped_leaves_its_value_to_the_store(
+def test_stopped_holder_saves_its_value_to_store(
     pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
 ) -> None:
     first, second = pair

@@ -41,7 +41,7 @@ def _names(mesh: RealMesh) -> list[str]:
     return names if len(names) == 2 else []
 
 
-def test_without_the_key_nobody_joins(hosts: list[str], make_mesh: MakeMesh) -> None:
+def test_client_without_key_is_denied(hosts: list[str], make_mesh: MakeMesh) -> None:
     """A client of the other host is told so."""
     first, second = (
         make_mesh(side, prefix=["ip", "netns", "exec", name]) for side, name in zip("ab", hosts, strict=True)
@@ -54,9 +54,7 @@ def test_without_the_key_nobody_joins(hosts: list[str], make_mesh: MakeMesh) -> 
     assert "key" in result.stderr
 
 
-def test_a_host_that_loses_its_network_gets_its_work_back_with_it(
-    pair: tuple[RealMesh, RealMesh], hosts: list[str]
-) -> None:
+def test_run_completes_after_host_regains_network(pair: tuple[RealMesh, RealMesh], hosts: list[str]) -> None:
     """While the cable is out nothing is lost; once it is in again, the run ends."""
     first, second = pair
     submit(first)

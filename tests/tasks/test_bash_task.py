@@ -49,7 +49,7 @@ def output(run: Run) -> Callable[..., str]:
 # --- what Lightflow promises ---
 
 
-def test_the_command_is_executed_and_its_process_id_told(
+def test_callback_process_gets_pid_of_command(
     run: Run, tmp_path: Path, data: MultiTaskData, store: object, signal: object, context: object
 ) -> None:
     process = Mock()
@@ -69,7 +69,7 @@ def test_each_line_goes_to_the_callback_of_its_stream(
     assert stderr.mock_calls == [call("2\n", data, store, signal, context)]
 
 
-def test_a_command_that_does_not_exist_says_so_on_stderr_and_is_no_failure(run: Run, data: MultiTaskData) -> None:
+def test_unknown_command_gives_code_127_without_failing_task(run: Run, data: MultiTaskData) -> None:
     ended = Ended()
     action = run(BashTask("task", "no-such-command", capture_stderr=True, callback_end=ended))
     [(code, stdout, stderr)] = ended.calls
@@ -93,7 +93,7 @@ def test_captured_files_hold_the_exact_bytes_and_are_rewound(run: Run) -> None:
     assert ended.calls == [(3, b"a\xff\n", b"b")]
 
 
-def test_the_callback_end_gets_the_data_and_the_rest(
+def test_callback_end_gets_exit_code_and_task_arguments(
     run: Run, data: MultiTaskData, store: object, signal: object, context: object
 ) -> None:
     end = Mock()
@@ -101,7 +101,7 @@ def test_the_callback_end_gets_the_data_and_the_rest(
     assert end.mock_calls == [call(0, None, None, data, store, signal, context)]
 
 
-def test_a_stream_that_nobody_asks_for_is_inherited(run: Run, capfd: pytest.CaptureFixture[str]) -> None:
+def test_uncaptured_stream_is_inherited(run: Run, capfd: pytest.CaptureFixture[str]) -> None:
     run(BashTask("task", "echo out; echo err >&2", callback_stdout=Mock()))
     assert capfd.readouterr() == ("", "err\n")
     run(BashTask("task", "echo out; echo err >&2", capture_stderr=True))
@@ -115,7 +115,7 @@ RAISED = [StopTask, AbortWorkflow, RuntimeError, StopIteration, KeyboardInterrup
 
 @pytest.mark.parametrize("error", RAISED)
 @pytest.mark.parametrize("callback", ["callback_process", "callback_stdout", "callback_stderr"])
-def test_an_exception_of_a_callback_ends_the_command_and_is_the_tasks(
+def test_callback_exception_kills_command_and_propagates(
     run: Run, watch: Watch, callback: str, error: type[BaseException]
 ) -> None:
     watched: list[Watched] = []
@@ -134,7 +134,7 @@ def test_an_exception_of_a_callback_ends_the_command_and_is_the_tasks(
     assert end.mock_calls == []
 
 
-def test_an_exception_of_the_last_line_or_of_the_callback_end_is_the_tasks(run: Run) -> None:
+def test_exception_in_last_line_callback_or_callback_end_propagates(run: Run) -> None:
     with pytest.raises(StopTask, match="enough"):
         run(BashTask("task", "printf x", callback_stdout=Mock(side_effect=StopTask("enough"))))
     with pytest.raises(ValueError, match="enough"):
@@ -157,7 +157,7 @@ def test_a_stop_of_the_run_ends_the_command_and_the_task_counts_as_stopped(
     assert end.mock_calls == []
 
 
-def test_a_signal_that_is_a_mock_asks_for_no_stop(data: MultiTaskData, store: Any, context: Any) -> None:
+def test_mock_signal_does_not_stop_command(data: MultiTaskData, store: Any, context: Any) -> None:
     BashTask("task", "true").run(data, store, create_autospec(TaskSignal, instance=True), context)
 
 
@@ -165,7 +165,7 @@ def test_a_signal_that_is_a_mock_asks_for_no_stop(data: MultiTaskData, store: An
 
 
 @pytest.mark.parametrize("ok_codes", [[0, 3], (3,), {3}, range(2, 5)])
-def test_an_exit_code_that_is_listed_is_a_success(run: Run, ok_codes: Any) -> None:
+def test_exit_code_in_ok_codes_succeeds(run: Run, ok_codes: Any) -> None:
     assert run(BashTask("task", "exit 3", ok_codes=ok_codes)) is not None
 
 
@@ -176,19 +176,19 @@ def test_an_exit_code_that_is_listed_is_a_success(run: Run, ok_codes: Any) -> No
         ("kill -KILL $$", "ended with exit code -9 (Killed), which is not in ok_codes [0]"),
     ],
 )
-def test_another_exit_code_fails_the_task(run: Run, command: str, text: str) -> None:
+def test_exit_code_not_in_ok_codes_fails_task(run: Run, command: str, text: str) -> None:
     with pytest.raises(WorkflowError, match=re.escape(text) + "$"):
         run(BashTask("task", command, ok_codes=[0]))
 
 
 @pytest.mark.parametrize("command", ["kill -KILL $$", "sh -c 'kill -TERM $$'; exit"])
-def test_a_command_that_was_killed_has_failed_unless_a_callback_decides(run: Run, command: str) -> None:
+def test_killed_command_fails_task_unless_callback_end_is_set(run: Run, command: str) -> None:
     with pytest.raises(WorkflowError, match="was killed"):
         run(BashTask("task", command))
     assert run(BashTask("task", command, callback_end=lambda *_: None)) is not None
 
 
-def test_the_failure_tells_the_last_lines_of_a_captured_stderr(run: Run) -> None:
+def test_failure_includes_last_lines_of_captured_stderr(run: Run) -> None:
     def close(code: int, stdout: object, stderr: IO[bytes] | None, *_: object) -> None:
         assert code == 1
         assert stderr is not None
@@ -202,7 +202,7 @@ def test_the_failure_tells_the_last_lines_of_a_captured_stderr(run: Run) -> None
         run(task)
 
 
-def test_a_silent_failure_has_no_last_lines(run: Run) -> None:
+def test_failure_with_empty_stderr_has_no_last_lines(run: Run) -> None:
     with pytest.raises(WorkflowError, match=r"ok_codes \[0\]$"):
         run(BashTask("task", "exit 1", capture_stderr=True, ok_codes=[0]))
 
@@ -215,7 +215,7 @@ def test_input_is_written_as_text(output: Callable[..., str]) -> None:
     assert output("cat; echo end", stdin="") == "end\n"
 
 
-def test_bytes_that_are_not_utf8_come_back_as_they_were(output: Callable[..., str]) -> None:
+def test_non_utf8_bytes_round_trip(output: Callable[..., str]) -> None:
     text = output("printf '\\303\\251\\377\\n'")
     assert text == "é\udcff\n"
     assert output("cat", stdin=text) == text
@@ -233,7 +233,7 @@ def test_the_working_directory_is_set(output: Callable[..., str], tmp_path: Path
 
 
 @needs_root
-def test_user_and_group_are_set_together_and_roots_groups_are_left(output: Callable[..., str]) -> None:
+def test_user_and_group_are_set_and_root_groups_are_dropped(output: Callable[..., str]) -> None:
     nobody = pwd.getpwnam("nobody")
     ids = f"{nobody.pw_uid} 12345\n12345"
     assert output("echo $(id -u) $(id -g); id -G", user=nobody.pw_uid, group=12345).startswith(ids)
@@ -280,7 +280,7 @@ def test_the_options_of_a_task_are_accepted() -> None:
     assert (task.queue, task.has_to_run, task.retries, task.timeout) == ("gpu", True, 2, 1.5)
 
 
-def test_a_task_travels_as_a_pickle(run: Run) -> None:
+def test_bash_task_is_picklable(run: Run) -> None:
     task = BashTask("task", lambda data, store: f"exit {data['value']}", ok_codes=[5], callback_end=lambda *_: None)
     assert run(cloudpickle.loads(cloudpickle.dumps(task))) is not None
 

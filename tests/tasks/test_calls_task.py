@@ -33,18 +33,18 @@ def test_few_calls_have_a_task_each_and_many_share_one(count: int, tasks: int, m
     assert [call for each in found for call in each] == list(range(count))
 
 
-def test_the_caller_may_say_how_many_share_a_task() -> None:
+def test_calls_per_task_sets_group_size() -> None:
     assert ranges(7, 3) == [range(3), range(3, 6), range(6, 7)]
     with pytest.raises(UsageError, match="calls_per_task is 0"):
         ranges(7, 0)
 
 
-def test_large_arguments_make_tasks_of_few_calls() -> None:
+def test_large_arguments_reduce_calls_per_task() -> None:
     assert max(map(len, ranges(8, 8, (b"x" * 100_000,)))) == 2
     assert ranges(2, 8, (b"x" * 1_000_000,)) == [range(1), range(1, 2)]
 
 
-def test_a_call_that_raises_is_a_result_like_any_other() -> None:
+def test_exception_of_call_is_recorded_as_its_outcome() -> None:
     (task,) = calls_dag(math.sqrt, [(4.0,), (-1.0,), (9.0,)], 3).tasks
     assert isinstance(task, CallsTask)
     (_, two), (is_returned, error), (_, three) = made(task)
@@ -53,6 +53,6 @@ def test_a_call_that_raises_is_a_result_like_any_other() -> None:
     assert f"ValueError: {error}\n" in str(error.__cause__)
 
 
-def test_options_are_those_of_a_task() -> None:
+def test_task_options_are_passed_to_generated_tasks() -> None:
     (task,) = calls_dag(math.sqrt, [(1,)], None, queue="gpu", retries=5).tasks
     assert (task.queue, task.job_options.retries) == ("gpu", 5)

@@ -33,7 +33,7 @@ def chunks(run: Run, data: MultiTaskData, owner: FakeRun) -> Chunks:
     return run_on
 
 
-def test_neighbours_of_one_name_make_a_group(chunks: Chunks) -> None:
+def test_consecutive_items_with_same_match_form_group(chunks: Chunks) -> None:
     assert chunks("a1 a2 b1 a3") == [["a1", "a2"], ["b1"], ["a3"]]
 
 
@@ -41,12 +41,12 @@ def test_an_empty_list_makes_no_group(chunks: Chunks) -> None:
     assert chunks("") == []
 
 
-def test_items_that_do_not_match_belong_to_no_group_and_end_none(chunks: Chunks) -> None:
+def test_non_matching_items_are_skipped_without_ending_group(chunks: Chunks) -> None:
     assert chunks("1 a1 2 a2 3") == [["a1", "a2"]]
     assert chunks("1 a1 2 a2 3", force_consecutive=False) == [["a1", "a2"]]
 
 
-def test_all_of_one_name_make_a_group_if_they_need_not_be_neighbours(chunks: Chunks) -> None:
+def test_all_items_with_same_match_form_group_without_force_consecutive(chunks: Chunks) -> None:
     assert chunks("b1 a1 b2 a2", force_consecutive=False) == [["b1", "b2"], ["a1", "a2"]]
 
 
@@ -61,7 +61,7 @@ def test_all_of_one_name_make_a_group_if_they_need_not_be_neighbours(chunks: Chu
     ],
     ids=["whole match", "first group", "group called match", "first group though named", "group that took no part"],
 )
-def test_the_name_of_a_group_is_what_the_pattern_finds(chunks: Chunks, pattern: str, expected: list[list[str]]) -> None:
+def test_group_key_is_pattern_match(chunks: Chunks, pattern: str, expected: list[list[str]]) -> None:
     assert chunks("a_1x a_2x", pattern) == expected
 
 
@@ -75,7 +75,7 @@ def test_a_flush_string_is_an_item_like_any_other_if_groups_need_not_be_consecut
     assert chunks("a1 | a2", pattern="[a|]", force_consecutive=False) == [["a1", "a2"], ["|"]]
 
 
-def test_an_unfinished_group_goes_on_with_the_next_list(chunks: Chunks, store: FakeDocument) -> None:
+def test_unfinished_group_carries_over_to_next_list(chunks: Chunks, store: FakeDocument) -> None:
     assert chunks("a1 b1", flush_on_end=False) == [["a1"]]
     assert store.fields == {"chunking_list": ["b1"]}
     assert chunks("b2 c1", flush_on_end=False) == [["b1", "b2"]]

@@ -43,25 +43,25 @@ def test_20_arguments_are_found_by_name_renamed_or_left_to_their_defaults(
     assert data["result"] == (5, 3, 5, "default", "lsq")
 
 
-def test_20_what_a_function_does_to_its_arguments_is_not_seen_by_others(run: Run, data: MultiTaskData) -> None:
+def test_20_function_mutating_its_arguments_does_not_change_task_data(run: Run, data: MultiTaskData) -> None:
     data["names"] = names = ["a", "b"]
     assert returned(run, lambda names: names.pop()) == "b"
     assert data["names"] is names
     assert names == ["a", "b"]
 
 
-def test_variables_of_the_executor_go_first(run: Run) -> None:
+def test_executor_variables_take_precedence(run: Run) -> None:
     executor = Executor("lab", "code", vars={"value": 7}, env={"LAB": 1})
     assert returned(run, lambda value: (value, os.environ["LAB"]), executor=executor) == (7, "1")
     assert "LAB" not in os.environ
 
 
-def test_without_a_name_the_result_is_not_handed_on(run: Run, data: MultiTaskData) -> None:
+def test_result_is_not_passed_on_without_arg_name(run: Run, data: MultiTaskData) -> None:
     run(FunctionTask("task", lambda value: value))
     assert data.default_dataset.data == {"value": 5}
 
 
-def test_a_function_may_be_given_by_where_it_is(run: Run, data: MultiTaskData) -> None:
+def test_function_can_be_given_by_import_path(run: Run, data: MultiTaskData) -> None:
     data["path"] = "a/b"
     assert returned(run, "os.path.basename", varnames={"p": "path"}) == "b"
     for wrong in ("os.path.nothing", "no_such_module.function"):
@@ -71,7 +71,7 @@ def test_a_function_may_be_given_by_where_it_is(run: Run, data: MultiTaskData) -
         run(FunctionTask("task", "math.pi"))
 
 
-def test_a_parameter_without_a_value_is_named_before_the_call(run: Run) -> None:
+def test_unresolved_parameter_raises_before_call(run: Run) -> None:
     task = FunctionTask("task", lambda missing, value: None, varnames={"missing": "sample"})
     checks: list[Callable[[], object]] = [lambda: task.check(["value"]), lambda: run(task)]
     for check in checks:
@@ -84,7 +84,7 @@ async def nobody_waits() -> None:
     """Calling it does nothing."""
 
 
-def test_what_cannot_be_filled_in_is_refused_where_it_is_written() -> None:
+def test_invalid_function_task_raises_at_definition() -> None:
     with pytest.raises(UsageError, match=r"varnames for 'x'; the parameters of .* are: 'value'"):
         FunctionTask("task", lambda value: None, varnames={"x": "value"})
     with pytest.raises(UsageError, match="does not tell its parameters"):

@@ -39,7 +39,7 @@ OVERLAPS = [
 
 
 @pytest.mark.parametrize(("output", "wanted"), OVERLAPS)
-def test_a_reader_must_be_behind_the_writer(output: str, wanted: str) -> None:
+def test_reader_must_be_downstream_of_writer(output: str, wanted: str) -> None:
     writer, between, reader = step("writer", outputs=[output]), PythonTask("between"), step("reader", [wanted])
     arguments = {"sample": "x", "samples": ["x.txt", "y.txt"]}
     check({writer: between, between: reader}, **arguments)
@@ -48,7 +48,7 @@ def test_a_reader_must_be_behind_the_writer(output: str, wanted: str) -> None:
             check(schema, **arguments)
 
 
-def test_a_submission_is_refused() -> None:
+def test_pack_rejects_reader_without_edge_from_writer() -> None:
     dag = Dag("dag", schema={step("writer", outputs=["a"]): None, step("reader", ["a"]): None})
     with pytest.raises(WorkflowDefinitionError, match=r"add an edge from 'writer' to 'reader'"):
         pack_dag("flow", dag)
@@ -62,7 +62,7 @@ def test_other_files_and_other_volumes_need_no_order() -> None:
         check({step("a", outputs=["x"], volume=Volume("inner", "/data/lab/in/")): None, step("b", ["in/x"]): None})
 
 
-def test_a_version_from_an_earlier_step_is_enough() -> None:
+def test_upstream_writer_suffices_even_if_later_step_rewrites_file() -> None:
     first, reader, last = step("first", outputs=["x"]), step("reader", ["x"]), step("last", ["x"], ["x"])
     check({first: reader, reader: last})
 
@@ -74,7 +74,7 @@ def test_each_writer_of_a_folder_must_be_before_its_reader() -> None:
         check({one: merge, two: None})
 
 
-def test_another_dag_is_before_a_step_only_if_something_can_wait_for_it() -> None:
+def test_writer_in_other_dag_is_accepted_only_if_it_can_be_awaited() -> None:
     writer, reader = step("writer", outputs=["x"]), step("reader", ["x"])
     with pytest.raises(WorkflowDefinitionError, match="task 'writer' of dag 'dag0' writes"):
         check({writer: None}, {reader: None})
@@ -83,6 +83,6 @@ def test_another_dag_is_before_a_step_only_if_something_can_wait_for_it() -> Non
 
 
 @pytest.mark.slow
-def test_a_long_row_of_steps_is_checked_quickly() -> None:
+def test_long_chain_of_steps_is_checked_quickly() -> None:
     steps = [step(f"s{at}", [f"out/{at // 2}", "raw/"] if at else [], [f"out/{at}"]) for at in range(10_000)]
     check(dict(pairwise([*steps, step("merge", ["out/"])])))

@@ -68,7 +68,7 @@ def perform(store: FakeDocument, signal: TaskSignal, context: TaskContext) -> Pe
 # --- what is recorded ---
 
 
-def test_the_dag_is_the_one_that_would_be_made_by_hand() -> None:
+def test_recorded_dag_equals_manually_defined_dag() -> None:
     with record_wiring("main") as wiring:
         add(one(), one())
     by_hand = Dag("main")
@@ -78,7 +78,7 @@ def test_the_dag_is_the_one_that_would_be_made_by_hand() -> None:
     assert wiring.dag("dag").spec() == by_hand.spec()
 
 
-def test_all_options_of_a_task_are_those_of_its_decorator() -> None:
+def test_decorator_accepts_all_task_options() -> None:
     options: dict[str, Any] = {
         "queue": "gpu",
         "force_run": True,
@@ -117,7 +117,7 @@ def test_a_value_that_is_used_twice_is_one_edge() -> None:
     assert len(wiring.dag("dag").spec().edges) == 1
 
 
-def test_constants_are_those_of_the_time_of_the_call(perform: Perform) -> None:
+def test_constant_arguments_are_copied_at_call_time(perform: Perform) -> None:
     numbers = [1]
     with record_wiring("main") as wiring:
         listed(numbers)
@@ -128,7 +128,7 @@ def test_constants_are_those_of_the_time_of_the_call(perform: Perform) -> None:
 # --- what is refused ---
 
 
-def test_a_call_outside_of_a_workflow_says_what_to_do() -> None:
+def test_call_outside_workflow_raises_with_hint() -> None:
     with pytest.raises(
         UsageError, match=r"task 'one' is called outside of a workflow; .* itself, which is one\.function"
     ):
@@ -144,12 +144,12 @@ def test_a_call_outside_of_a_workflow_says_what_to_do() -> None:
         ((1,), {"more": 3}, "got an unexpected keyword argument 'more'"),
     ],
 )
-def test_arguments_that_do_not_fit_are_refused(arguments: tuple[Any, ...], keywords: Any, says: str) -> None:
+def test_arguments_not_matching_signature_are_rejected(arguments: tuple[Any, ...], keywords: Any, says: str) -> None:
     with record_wiring("main"), pytest.raises(UsageError, match=says):
         add(*arguments, **keywords)
 
 
-def test_an_argument_that_cannot_be_pickled_is_named() -> None:
+def test_unpicklable_argument_error_names_argument() -> None:
     with (
         record_wiring("main"),
         pytest.raises(PickleFailed, match=r"^argument 'right' of task 'add' cannot be .*lock.*; make"),
@@ -206,13 +206,13 @@ def test_options_are_checked_where_the_function_is_decorated() -> None:
 # --- what tasks do ---
 
 
-def test_values_go_from_task_to_task(perform: Perform) -> None:
+def test_values_pass_between_tasks(perform: Perform) -> None:
     with record_wiring("main") as wiring:
         add(add(one(), 2), right=one())
     assert perform(wiring.dag("dag")) == {"one": 1, "one_2": 1, "add": 3, "add_2": 4}
 
 
-def test_values_are_found_in_lists_tuples_and_dictionaries(perform: Perform) -> None:
+def test_handles_are_resolved_inside_lists_tuples_and_dicts(perform: Perform) -> None:
     with record_wiring("main") as wiring:
         first, second = one(), add(1)
         listed([first, "x", (second,)], {"a": {"b": second}}, key=first)
@@ -220,7 +220,7 @@ def test_values_are_found_in_lists_tuples_and_dictionaries(perform: Perform) -> 
 
 
 @pytest.mark.parametrize("value", [None, {"a": {"b": 1}}, Counter("aab"), (1, 2), [], {1: {2: 3}}])
-def test_a_value_arrives_as_it_was_returned(perform: Perform, value: Any) -> None:
+def test_value_keeps_its_type_between_tasks(perform: Perform, value: Any) -> None:
     @task
     def give() -> Any:
         return value
@@ -232,7 +232,7 @@ def test_a_value_arrives_as_it_was_returned(perform: Perform, value: Any) -> Non
     assert type(found["listed"][0][0]) is type(value)
 
 
-def test_what_a_function_may_ask_for_by_keyword_only_is_filled_in(perform: Perform, context: TaskContext) -> None:
+def test_keyword_only_context_signal_and_store_are_injected(perform: Perform, context: TaskContext) -> None:
     @task
     def where(number: int, *, context: TaskContext, signal: Any, store: Any) -> tuple[Any, ...]:
         store.set("number", number)
@@ -245,7 +245,7 @@ def test_what_a_function_may_ask_for_by_keyword_only_is_filled_in(perform: Perfo
     assert perform(wiring.dag("dag"))["where"] == (1, context.task_name, TaskSignal, 1)
 
 
-def test_parameters_of_these_names_that_are_not_keyword_only_are_like_others(perform: Perform) -> None:
+def test_positional_store_and_context_parameters_are_not_injected(perform: Perform) -> None:
     @task
     def plain(store: str, context: str = "c") -> str:
         return store + context
@@ -255,7 +255,7 @@ def test_parameters_of_these_names_that_are_not_keyword_only_are_like_others(per
     assert perform(wiring.dag("dag")) == {"plain": "sc"}
 
 
-def test_a_task_that_is_stopped_hands_on_none_and_not_what_it_was_given(perform: Perform) -> None:
+def test_stopped_task_passes_none_instead_of_its_input(perform: Perform) -> None:
     @task
     def stop(number: int) -> int:
         raise StopTask(skip_successors=False)
@@ -265,7 +265,7 @@ def test_a_task_that_is_stopped_hands_on_none_and_not_what_it_was_given(perform:
     assert perform(wiring.dag("dag"))["listed"] == ((None,), {})
 
 
-def test_a_parent_that_was_skipped_is_none(store: Any, signal: Any, context: Any) -> None:
+def test_skipped_parent_yields_none(store: Any, signal: Any, context: Any) -> None:
     with record_wiring("main") as wiring:
         listed(one(), one())
     made = cast(DecoratedTask, next(each for each in wiring.dag("dag").tasks if each.name == "listed"))
@@ -293,18 +293,18 @@ def test_an_action_without_a_value_is_refused(run: Callable[[BaseTask], Action])
         run(DecoratedTask("choose", choose.function, (), {}, ()))
 
 
-def test_a_returned_value_that_cannot_be_pickled_is_told_as_such() -> None:
+def test_unpicklable_return_value_raises_pickle_failed() -> None:
     data: MultiTaskData = Action.of(threading.Lock()).data
     with pytest.raises(PickleFailed, match=r"^the result of the task \(lock\) cannot be pickled: "):
         dump_inline(data)
 
 
-def test_a_decorated_function_looks_like_its_function() -> None:
+def test_decorated_function_keeps_its_signature() -> None:
     assert inspect.signature(add) == inspect.signature(add.function)
     assert (repr(add), isinstance(add, TaskFunction)) == ("TaskFunction('add')", True)
 
 
-def test_results_that_no_other_task_gets_are_kept() -> None:
+def test_results_of_leaf_tasks_are_persisted() -> None:
     with record_wiring("dag") as wiring:
         add(one(), 1)
     assert [task.persist for task in wiring.dag("dag").spec().tasks] == [False, True]

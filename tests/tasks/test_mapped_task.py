@@ -56,7 +56,7 @@ def rows(made: MappedTask, **values: object) -> list[Any]:
     return [loads(row) for row in made.split(compose(inputs, task_name="fit"))]
 
 
-def test_the_dag_names_what_only_the_split_needs() -> None:
+def test_spec_lists_parents_needed_only_for_split() -> None:
     with record_wiring("main") as wiring:
         files, model = numbers(), numbers()
         total(fit.map(files, [numbers(), 2], scale=[model, 5]))
@@ -94,12 +94,12 @@ def test_a_map_over_constants_has_no_parents() -> None:
         (([1],), {"context": 3}, "task 'fit' is given 'context' where it runs"),
     ],
 )
-def test_what_cannot_be_mapped_is_refused_at_the_call(lists: tuple[Any, ...], keywords: Any, says: str) -> None:
+def test_invalid_map_arguments_raise_at_call(lists: tuple[Any, ...], keywords: Any, says: str) -> None:
     with record_wiring("main"), pytest.raises(UsageError, match=says):
         fit.map(*lists, **keywords)
 
 
-def test_a_map_outside_of_a_workflow_says_what_to_do() -> None:
+def test_map_outside_workflow_raises_with_hint() -> None:
     with pytest.raises(UsageError, match="task 'fit' is called outside of a workflow"):
         fit.map([1])
 
@@ -131,25 +131,25 @@ def test_a_value_that_is_no_list_fails_with_a_reason(value: object, says: str) -
         rows(made, numbers=value)
 
 
-def test_lists_of_different_lengths_fail_with_both() -> None:
+def test_lists_of_different_lengths_raise_with_both_lengths() -> None:
     with pytest.raises(UsageError, match=r"is mapped over lists of \[3, 2\] elements; they must be equally long"):
         rows(mapped([1, 2, 3], [1, 2]))
 
 
-def test_there_is_a_bound_on_elements() -> None:
+def test_map_over_too_many_elements_raises() -> None:
     assert len(rows(mapped(range(3)))) == 3
     with pytest.raises(UsageError, match=r"mapped over 100001 elements, more than 100000; map over chunks"):
         mapped(range(function_task.MAX_ROWS + 1)).split(compose([], task_name="fit"))
 
 
-def test_there_is_a_bound_on_all_rows_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_over_total_size_limit_raise(monkeypatch: pytest.MonkeyPatch) -> None:
     made = mapped(["x" * 600, "y" * 600])
     monkeypatch.setattr(function_task, "MAX_PAYLOAD_BYTES", 1000)
     with pytest.raises(PickleFailed, match="more than the limit of"):
         made.split(compose([], task_name="fit"))
 
 
-def test_an_instance_gets_its_row_and_what_is_the_same_for_all(
+def test_instance_gets_its_row_and_shared_arguments(
     store: FakeDocument, signal: TaskSignal, context: TaskContext
 ) -> None:
     with record_wiring("main") as wiring:

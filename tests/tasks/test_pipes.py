@@ -70,7 +70,7 @@ def shell(request: pytest.FixtureRequest, tmp_path: Path) -> Shell:
         ("exec 9>a 8>b; (exit 3) | cat", 3),
     ],
 )
-def test_a_part_that_fails_ends_the_text(shell: Shell, text: str, code: int) -> None:
+def test_failing_pipeline_stage_aborts_script(shell: Shell, text: str, code: int) -> None:
     assert shell(guard_pipes(text)) == (code, "")
 
 
@@ -109,7 +109,7 @@ def test_a_part_that_fails_ends_the_text(shell: Shell, text: str, code: int) -> 
         "echo a | (",
     ],
 )
-def test_other_texts_do_what_they_do_in_the_shell(shell: Shell, text: str) -> None:
+def test_other_scripts_behave_as_in_plain_shell(shell: Shell, text: str) -> None:
     assert shell(guard_pipes(text)) == shell(text)
 
 
@@ -117,12 +117,12 @@ def test_other_texts_do_what_they_do_in_the_shell(shell: Shell, text: str) -> No
     "text",
     ["false | cat || echo seen", "if false | cat; then :; else echo seen; fi", "false | cat; [ $? = 1 ] && echo seen"],
 )
-def test_a_text_that_tests_a_pipe_sees_its_failure_and_goes_on(shell: Shell, text: str) -> None:
+def test_pipeline_used_as_condition_fails_without_aborting_script(shell: Shell, text: str) -> None:
     assert shell(guard_pipes(text)) == (0, "seen\n")
 
 
 @needs_program("bash")
-def test_the_additions_of_bash_are_understood() -> None:
+def test_bash_syntax_extensions_are_supported() -> None:
     text = (
         "function f { a=(1 2); }; f; [[ a =~ (a|b) ]] && (( 1 | 2 )) && cat <(echo ${a[1]} | cat) <<< x |& cat; "
         "for ((n = 0; n < 1; n++)); do false &>/dev/null | cat; done; echo late"
@@ -132,19 +132,19 @@ def test_the_additions_of_bash_are_understood() -> None:
 
 
 @pytest.mark.parametrize("command", ["cat missing | sort", ["sh", "-c", "cat missing | sort"]])
-def test_a_step_names_the_part_that_failed(run: Callable[[BaseTask], object], command: str | list[str]) -> None:
+def test_step_failure_names_failed_pipeline_stage(run: Callable[[BaseTask], object], command: str | list[str]) -> None:
     with pytest.raises(StepFailed, match=r"a pipe has failed: its part 1 \(cat\) ended with code 1"):
         run(ShellTask("task", [command]))
 
 
 @needs_program("bash")
-def test_a_pipe_for_both_streams_fails_too() -> None:
+def test_failure_in_stdout_and_stderr_pipe_is_detected() -> None:
     text = "{ echo a; echo b >&2; } |& tac; (echo c >&2; exit 3) >/dev/null |&\n cat; echo late"
     ended = subprocess.run(["bash", "-c", guard_pipes(text)], capture_output=True, text=True)
     assert (ended.returncode, ended.stdout, ended.stderr.count("\n")) == (3, "b\na\n", 1)
 
 
-def test_a_program_from_a_placeholder_has_its_own_name(shell: Shell) -> None:
+def test_failure_names_program_substituted_for_placeholder(shell: Shell) -> None:
     def filled(program: str) -> str:
         return guard_pipes(ShellTemplate("exec 2>&1; $program -q a /dev/null | cat").render({"program": program}))
 

@@ -25,7 +25,7 @@ def test_the_callback_gets_the_four_arguments_and_may_change_the_data(
     assert data["value"] == 6
 
 
-def test_what_the_callback_returns_is_what_the_task_returns(run: Run, data: MultiTaskData) -> None:
+def test_task_returns_result_of_callback(run: Run, data: MultiTaskData) -> None:
     action = Action(data, limit=["next"])
     assert run(PythonTask("task", lambda *_: action)) is action
 

@@ -63,18 +63,18 @@ def test_an_unknown_command_and_a_signal_have_the_codes_of_the_shell(run: Run) -
 
 
 @pytest.mark.slow
-def test_a_list_may_be_longer_than_an_argument(run: Run, data: MultiTaskData) -> None:
+def test_list_value_may_exceed_single_argument_size_limit(run: Run, data: MultiTaskData) -> None:
     data["files"] = [f"/data/run/{number:060}.dat" for number in range(5000)]
     assert said(run, "ls $files 2>&1 | wc -l") == "5000"
     assert said(run, ["$python", "-c", "import sys; print(len(sys.argv))", "$files"]) == "5001"
 
 
-def test_what_commands_write_is_in_the_log_of_the_task_too(run: Run, capfd: pytest.CaptureFixture[str]) -> None:
+def test_command_output_is_also_task_output(run: Run, capfd: pytest.CaptureFixture[str]) -> None:
     run(ShellTask("task", ["echo one", "echo two >&2"]))
     assert capfd.readouterr() == ("one\n", "two\n")
 
 
-def test_all_output_is_handed_on_and_of_what_is_not_the_end_is_kept(run: Run) -> None:
+def test_passed_on_output_is_complete_and_failure_keeps_only_its_tail(run: Run) -> None:
     command = ["$python", "-c", f"print('x' * {3 * MAX_RECORDED_BYTES} + 'end'); exit($code)"]
     assert len(said(run, command, executor=Subprocess("lab", {"code": 0}))) == 3 * MAX_RECORDED_BYTES + len("end")
     with pytest.raises(StepFailed) as failure:
@@ -83,7 +83,7 @@ def test_all_output_is_handed_on_and_of_what_is_not_the_end_is_kept(run: Run) ->
     assert (len(text), text[-5:]) == (MAX_RECORDED_BYTES, "xend\n")
 
 
-def test_the_output_of_all_commands_is_one_text(run: Run, data: MultiTaskData) -> None:
+def test_stdout_of_all_commands_is_concatenated(run: Run, data: MultiTaskData) -> None:
     run(ShellTask("task", ["echo one", "echo two >&2", "echo three; echo"], arg="said"))
     assert data["said"] == "one\nthree"
 
@@ -94,7 +94,7 @@ def test_a_stop_of_the_run_lets_the_commands_finish(run: Run, owner: FakeRun, da
     assert data["said"] == "one\ntwo"
 
 
-def test_an_abort_of_the_run_ends_all_that_a_command_has_started(
+def test_abort_kills_command_and_its_child_processes(
     run: Run, owner: FakeRun, watch: Callable[[int], Watched], tmp_path: Path
 ) -> None:
     told = tmp_path / "told"
@@ -117,7 +117,7 @@ def test_an_abort_of_the_run_ends_all_that_a_command_has_started(
 # --- values in commands ---
 
 
-def test_22_variables_of_the_executor_go_before_those_of_the_run(run: Run, store: FakeDocument) -> None:
+def test_22_executor_variables_override_run_values(run: Run, store: FakeDocument) -> None:
     store.set("value", "store")
     store.set("stored", "store")
     lab = Subprocess("lab", variables={"value": "executor"})
@@ -125,7 +125,7 @@ def test_22_variables_of_the_executor_go_before_those_of_the_run(run: Run, store
     assert said(run, "echo $value $stored") == "5 store"
 
 
-def test_22_a_placeholder_without_a_value_is_named_before_any_command_runs(run: Run, tmp_path: Path) -> None:
+def test_22_unresolved_placeholder_raises_before_any_command_runs(run: Run, tmp_path: Path) -> None:
     task = ShellTask("task", [f"touch {tmp_path}/never", "fit ${sample}"])
     checks: list[Callable[[], object]] = [lambda: task.check(["other"]), lambda: run(task)]
     for check in checks:
@@ -135,7 +135,7 @@ def test_22_a_placeholder_without_a_value_is_named_before_any_command_runs(run: 
     task.check(["sample"])
 
 
-def test_22_two_dollars_are_one_for_the_shell(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_22_double_dollar_escapes_shell_dollar(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/me")
     assert said(run, "echo $$HOME \"$$HOME\" '$$HOME' \\$$HOME $$(echo a)") == "/home/me /home/me $HOME $HOME a"
     assert said(run, ["echo", "$$HOME"]) == "$HOME"
@@ -163,12 +163,12 @@ def test_a_list_is_several_arguments(run: Run, data: MultiTaskData) -> None:
     assert said(run, ["$python", "-c", ARGUMENTS, "$none", "$files", "x$files"]) == "['a b', 'c', 'xa b c']"
 
 
-def test_a_value_can_be_part_of_a_calculation(run: Run) -> None:
+def test_placeholder_works_in_shell_arithmetic(run: Run) -> None:
     assert said(run, "echo $$(( ($value + 1) * 2 )) $value") == "12 5"
 
 
 @pytest.mark.parametrize("command", ["echo $(date)", "awk '{print $1}'", "echo $", r"echo \$value", ["echo", "$1"]])
-def test_a_dollar_that_is_no_placeholder_is_refused_with_the_way_to_write_it(command: Any) -> None:
+def test_stray_dollar_is_rejected_with_escape_hint(command: Any) -> None:
     with pytest.raises(UsageError, match=r"write .*\$\$"):
         ShellTask("task", [command])
 
@@ -180,7 +180,7 @@ def test_a_placeholder_in_a_here_document_is_refused(run: Run) -> None:
 
 
 @pytest.mark.parametrize("commands", [[], [[]], [["echo", 1]]])
-def test_what_is_no_command_is_refused(commands: Any) -> None:
+def test_invalid_command_is_rejected(commands: Any) -> None:
     with pytest.raises(UsageError, match="command"):
         ShellTask("task", commands)
 
@@ -188,7 +188,7 @@ def test_what_is_no_command_is_refused(commands: Any) -> None:
 # --- surroundings ---
 
 
-def test_23_the_environment_is_that_of_the_task_the_executor_and_a_little_of_the_node(
+def test_23_environment_combines_task_executor_and_allowed_node_variables(
     run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SECRET", "of the node")
@@ -200,13 +200,13 @@ def test_23_the_environment_is_that_of_the_task_the_executor_and_a_little_of_the
     assert "SECRET=of the node" in said(run, ["env"], inherit=["PATH", "SECRET"]).splitlines()
 
 
-def test_a_command_gets_the_number_of_threads_of_its_node_unless_it_has_its_own(run, monkeypatch):
+def test_command_inherits_node_thread_count_unless_overridden(run, monkeypatch):
     monkeypatch.setenv("OMP_NUM_THREADS", "3")
     assert "OMP_NUM_THREADS=3" in said(run, ["env"], inherit=["PATH"]).splitlines()
     assert "OMP_NUM_THREADS=8" in said(run, ["env"], env={"OMP_NUM_THREADS": 8}).splitlines()
 
 
-def test_programs_of_the_node_have_names_that_the_executor_may_change(
+def test_python_and_java_placeholders_default_to_node_and_executor_can_override(
     run: Run, data: MultiTaskData, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("JAVA_HOME", "/opt/java")
@@ -215,7 +215,7 @@ def test_programs_of_the_node_have_names_that_the_executor_may_change(
     assert said(run, "echo $python", executor=Subprocess("lab", {"python": "python9"})) == "python9"
 
 
-def test_a_command_runs_where_it_is_told_to(run: Run, tmp_path: Path) -> None:
+def test_command_runs_in_given_cwd(run: Run, tmp_path: Path) -> None:
     assert said(run, "pwd", cwd=tmp_path) == f"{tmp_path}"
     with pytest.raises(WorkflowError, match=r"could not be started.*check cwd="):
         run(ShellTask("task", "pwd", cwd=tmp_path / "none"))

@@ -13,12 +13,12 @@ def test_each_exported_name_is_a_task(name: str) -> None:
     assert getattr(meshflow.tasks, name).__name__ == name
 
 
-def test_another_name_is_refused() -> None:
+def test_unknown_name_raises_attribute_error() -> None:
     with pytest.raises(AttributeError, match="has no attribute 'TriggerTask'"):
         _ = meshflow.tasks.TriggerTask
 
 
-def test_a_python_task_does_not_load_what_runs_commands_or_containers() -> None:
+def test_importing_python_task_does_not_load_bash_container_or_notebook_modules() -> None:
     script = """
 import sys
 from meshflow.tasks import PythonTask

@@ -94,7 +94,7 @@ def _far_apart(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handover, "is_own", lambda peer: False)
 
 
-def test_on_one_host_the_file_itself_is_handed_over() -> None:
+def test_value_is_passed_as_file_on_same_host() -> None:
     async def story(holder: Node, other: Node) -> None:
         assert await other.fetched_from(holder, "a") == DATA
         assert holder.told == []
@@ -104,7 +104,7 @@ def test_on_one_host_the_file_itself_is_handed_over() -> None:
 
 
 @pytest.mark.usefixtures("_far_apart")
-def test_from_another_host_it_is_fetched_with_a_ticket() -> None:
+def test_value_on_another_host_is_fetched_with_ticket() -> None:
     async def story(holder: Node, other: Node) -> None:
         assert await other.fetched_from(holder, "a") == DATA
         assert [type(each) for each in holder.told] == [BlobAt]
@@ -114,7 +114,7 @@ def test_from_another_host_it_is_fetched_with_a_ticket() -> None:
 
 @pytest.mark.usefixtures("_far_apart")
 @pytest.mark.parametrize("trouble", ["no way to the port", "damaged on the way", "the holder dies"])
-def test_what_cannot_be_fetched_is_looked_for_in_the_store(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
+def test_failed_fetch_falls_back_to_store(monkeypatch: pytest.MonkeyPatch, trouble: str) -> None:
     async def story(holder: Node, other: Node) -> None:
         def fail(
             route: transfer.Connection,
@@ -188,7 +188,7 @@ def test_a_transfer_from_a_holder_that_is_gone_is_given_up(monkeypatch: pytest.M
     ],
     ids=["port too high", "port below 0", "no key", "size below 0", "size too large"],
 )
-def test_an_offer_that_makes_no_sense_is_none(answer: BlobAt) -> None:
+def test_invalid_blob_offer_fails_the_fetch(answer: BlobAt) -> None:
     async def story(holder: Node, other: Node) -> None:
         del holder.blobs["a"]
         fetching = asyncio.create_task(other.fetched_from(holder, "a"))
@@ -200,7 +200,7 @@ def test_an_offer_that_makes_no_sense_is_none(answer: BlobAt) -> None:
 
 
 @pytest.mark.parametrize("is_far", [False, True])
-def test_a_node_with_the_store_fetches_what_another_cannot_put_there(
+def test_node_with_store_fetches_and_stores_blob_for_another_node(
     monkeypatch: pytest.MonkeyPatch, is_far: bool
 ) -> None:
     monkeypatch.setattr(handover, "is_own", lambda peer: not is_far)
@@ -217,7 +217,7 @@ def test_a_node_with_the_store_fetches_what_another_cannot_put_there(
 
 
 @pytest.mark.usefixtures("_far_apart")
-def test_two_nodes_that_have_no_way_to_each_other_do_not_wait_for_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mutually_unreachable_nodes_do_not_deadlock(monkeypatch: pytest.MonkeyPatch) -> None:
     """The holder can put it into the store only through the other one, which asks it to, for it cannot fetch it."""
 
     def fail(*_: object) -> None:
@@ -237,7 +237,7 @@ def test_two_nodes_that_have_no_way_to_each_other_do_not_wait_for_each_other(mon
     play(story)
 
 
-def test_a_number_that_is_none_harms_nobody() -> None:
+def test_invalid_request_number_does_not_break_later_fetches() -> None:
     async def story(holder: Node, other: Node) -> None:
         assert await other.fetched_from(holder, "a") == DATA
         holder.exchange.handle(other.id, AskBlob(-1, RUN, "a", is_for_store=False))
@@ -246,7 +246,7 @@ def test_a_number_that_is_none_harms_nobody() -> None:
     play(story)
 
 
-def test_without_a_door_for_files_it_comes_as_from_another_host() -> None:
+def test_local_fetch_falls_back_to_tcp_without_unix_socket() -> None:
     async def story(holder: Node, other: Node) -> None:
         with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as squatter:
             squatter.bind(handover._address_of(other.id))

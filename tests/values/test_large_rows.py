@@ -51,7 +51,7 @@ def test_a_large_row_goes_through_the_store_and_keeps_its_place() -> None:
     assert reported.rows == (Value(b"a"), Value(b"", key, len(large)), Value(b"b"))
 
 
-def test_of_many_rows_the_largest_go_until_the_rest_fits() -> None:
+def test_largest_rows_go_through_store_until_the_rest_fits() -> None:
     putting = Putting()
     putting.keep(*(bytes([size]) * (size * KB) for size in range(1, 65)), *(b"." * 64 * KB for _ in range(40)))
     assert {len(data) for _, data, _ in putting.asked} == {64 * KB}
@@ -62,7 +62,7 @@ def test_of_many_rows_the_largest_go_until_the_rest_fits() -> None:
     assert 4096 * KB - 64 * KB < sum(len(row.inline) for row in reported.rows) <= 4096 * KB
 
 
-def test_a_row_that_cannot_be_kept_fails_the_split() -> None:
+def test_row_rejected_by_store_fails_the_split() -> None:
     putting = Putting()
     putting.keep(b"x" * 65 * KB, b"y" * 65 * KB)
     (_, _, first), (_, _, second) = putting.asked

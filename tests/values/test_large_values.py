@@ -85,7 +85,7 @@ def values(spool: FileSpool) -> Iterator[Values]:
     values.loop.close()
 
 
-def test_all_come_to_the_store_as_they_were_in_their_order_and_once(values: Values) -> None:
+def test_large_values_are_stored_unchanged_in_order_and_once(values: Values) -> None:
     for number in range(10):
         values.put(number)
     assert (values.asked_bytes, values.kept.memory_bytes) == (6 * MB, 18 * MB), "the rest is on disk"
@@ -98,7 +98,7 @@ def test_all_come_to_the_store_as_they_were_in_their_order_and_once(values: Valu
     assert (values.storage.asked, values.kept.memory_bytes) == ([], 0)
 
 
-def test_what_comes_later_does_not_overtake_though_there_is_room_for_it(values: Values) -> None:
+def test_small_later_value_does_not_overtake_waiting_one(values: Values) -> None:
     for number, size_bytes in enumerate((6 * MB, 6 * MB, MB, MB)):
         values.put(number, size_bytes)
     assert [request.key for request, _ in values.storage.asked] == ["0"]
@@ -106,12 +106,12 @@ def test_what_comes_later_does_not_overtake_though_there_is_room_for_it(values: 
     assert [request.key for request, _ in values.storage.asked] == ["1", "2", "3"], "small ones go together"
 
 
-def test_one_that_is_larger_than_all_that_may_wait_goes_to_the_store_alone(values: Values) -> None:
+def test_value_larger_than_buffer_limit_is_stored_alone(values: Values) -> None:
     values.put(1, 2 * MAX_KEPT_BYTES)
     assert (values.asked_bytes, values.kept.memory_bytes) == (2 * MAX_KEPT_BYTES, 0)
 
 
-def test_what_the_store_refuses_holds_nobody_up(values: Values) -> None:
+def test_value_rejected_by_store_does_not_block_later_ones(values: Values) -> None:
     for number in range(2):
         values.put(number)
     _, reply = values.storage.asked.pop()
@@ -121,7 +121,7 @@ def test_what_the_store_refuses_holds_nobody_up(values: Values) -> None:
     assert values.then == [(0, Refused("too large")), (1, Value(b"", "1", 6 * MB))]
 
 
-def test_one_that_the_disk_does_not_give_back_is_refused_and_holds_nobody_up(
+def test_unreadable_spooled_value_fails_without_blocking_others(
     values: Values, spool: FileSpool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for number in range(6):
@@ -134,7 +134,7 @@ def test_one_that_the_disk_does_not_give_back_is_refused_and_holds_nobody_up(
     assert values.storage.asked == []
 
 
-def test_without_a_disk_all_wait_in_memory(values: Values, monkeypatch: pytest.MonkeyPatch, spool: FileSpool) -> None:
+def test_values_wait_in_memory_without_disk(values: Values, monkeypatch: pytest.MonkeyPatch, spool: FileSpool) -> None:
     monkeypatch.setattr(spool, "put_value", lambda data: None)
     for number in range(10):
         values.put(number)

@@ -54,7 +54,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     made.close()
 
 
-def test_what_is_too_much_for_the_memory_is_on_disk_and_found_all_the_same(bench: Bench) -> None:
+def test_values_over_memory_limit_spill_to_disk_and_stay_readable(bench: Bench) -> None:
     for number in range(5):
         bench.shelf.put(RUN, f"{number}", value(number))
     bench.settle()
@@ -62,7 +62,7 @@ def test_what_is_too_much_for_the_memory_is_on_disk_and_found_all_the_same(bench
     assert bench.numbers("0", "1", "2", "3", "4", "5") == [0, 1, 2, 3, 4, None]
 
 
-def test_what_was_used_of_late_stays_in_memory(bench: Bench) -> None:
+def test_recently_used_values_stay_in_memory(bench: Bench) -> None:
     bench.shelf.put(RUN, "a", value(1))
     bench.shelf.put(RUN, "b", value(2))
     bench.numbers("a")
@@ -73,7 +73,7 @@ def test_what_was_used_of_late_stays_in_memory(bench: Bench) -> None:
     assert ["memfd" in places[key] for key in "abc"] == [True, False, True]
 
 
-def test_a_copy_is_dropped_rather_than_moved_but_not_while_it_is_used(bench: Bench) -> None:
+def test_idle_copy_is_dropped_instead_of_spilled_but_used_copy_is_kept(bench: Bench) -> None:
     bench.shelf.put(RUN, "used", value(1), is_copy=True)
     used = bench.shelf.find("used")
     bench.shelf.put(RUN, "idle", value(2), is_copy=True)
@@ -82,7 +82,7 @@ def test_a_copy_is_dropped_rather_than_moved_but_not_while_it_is_used(bench: Ben
     assert used is not None
 
 
-def test_what_is_dropped_is_gone_with_its_memory_and_its_space(bench: Bench, tmp_path: Path) -> None:
+def test_dropped_values_free_memory_and_disk_space(bench: Bench, tmp_path: Path) -> None:
     gc.collect()
     before = len(os.listdir("/proc/self/fd"))
     for number in range(4):
@@ -98,7 +98,7 @@ def test_what_is_dropped_is_gone_with_its_memory_and_its_space(bench: Bench, tmp
     assert not os.listdir(tmp_path)
 
 
-def test_who_makes_values_waits_until_there_is_room(bench: Bench) -> None:
+def test_producer_waits_until_shelf_has_room(bench: Bench) -> None:
     reported: list[str] = []
     bench.shelf.put(RUN, "a", value(1))
     bench.shelf.call_after_spill(lambda: reported.append("at once"))
@@ -110,7 +110,7 @@ def test_who_makes_values_waits_until_there_is_room(bench: Bench) -> None:
     assert reported == ["at once", "later"]
 
 
-def test_where_the_disk_takes_nothing_all_stays_and_nobody_waits_for_ever() -> None:
+def test_failed_spill_keeps_values_in_memory_and_unblocks_producers() -> None:
     def refuse() -> Path:
         raise MeshflowError("no folder")
 

@@ -41,7 +41,7 @@ def descriptors(folder: Path) -> int:
     return sum(path.startswith(str(folder)) for path in opened)
 
 
-def test_reports_of_every_kind_come_back_as_they_were(spool: FileSpool, tmp_path: Path) -> None:
+def test_spooled_reports_of_every_kind_round_trip(spool: FileSpool, tmp_path: Path) -> None:
     reports = [
         result(1),
         Output(attempt(2), WriteOutput(RUN, "a", 1, "stdout", 0, bytes(5000), 2.0)),
@@ -68,7 +68,7 @@ def test_files_are_closed_when_nothing_in_them_is_needed(
     assert spool.get(spool.put(result(7)) or 0) == result(7)
 
 
-def test_a_folder_that_cannot_be_written_to_is_said_once_and_nothing_is_lost(
+def test_unwritable_spool_folder_is_logged_once_and_put_returns_none(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     folder = tmp_path / "missing"
@@ -81,7 +81,7 @@ def test_a_folder_that_cannot_be_written_to_is_said_once_and_nothing_is_lost(
     spool.close()
 
 
-def test_a_full_disk_cuts_nothing_that_was_kept(spool: FileSpool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_does_not_corrupt_spooled_reports(spool: FileSpool, monkeypatch: pytest.MonkeyPatch) -> None:
     first = spool.put(result(1)) or 0
     with monkeypatch.context() as patch:
         pwrite, calls = os.pwrite, [0]
@@ -98,7 +98,7 @@ def test_a_full_disk_cuts_nothing_that_was_kept(spool: FileSpool, monkeypatch: p
     assert (spool.get(first), spool.get(third)) == (result(1), result(3))
 
 
-def test_what_cannot_be_read_back_counts_as_failed_and_says_why(
+def test_unreadable_spooled_result_becomes_failure_with_reason(
     spool: FileSpool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     number = spool.put(result(1)) or 0
@@ -113,7 +113,7 @@ def test_what_cannot_be_read_back_counts_as_failed_and_says_why(
     )
 
 
-def test_a_value_comes_back_once_and_its_space_is_given_back(spool: FileSpool, tmp_path: Path) -> None:
+def test_taking_spooled_value_frees_its_space(spool: FileSpool, tmp_path: Path) -> None:
     values = [os.urandom(100_000), b"", bytes(20_000_000)]
     numbers = [spool.put_value(value) or 0 for value in values]
     assert descriptors(tmp_path) > 0
@@ -121,9 +121,7 @@ def test_a_value_comes_back_once_and_its_space_is_given_back(spool: FileSpool, t
     assert descriptors(tmp_path) == 0
 
 
-def test_a_value_that_the_disk_does_not_take_leaves_nothing_on_it(
-    spool: FileSpool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_value_write_leaves_no_partial_data(spool: FileSpool, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = spool.put(result(1)) or 0
     (file,) = (place.file for place in spool._places.values())
     pwrite, calls = os.pwrite, [0]
@@ -141,7 +139,7 @@ def test_a_value_that_the_disk_does_not_take_leaves_nothing_on_it(
 
 
 @pytest.mark.parametrize("trouble", [lambda *_: b"short", refuse])
-def test_a_value_that_cannot_be_read_back_is_none_and_is_said(
+def test_unreadable_spooled_value_returns_none_and_is_logged(
     spool: FileSpool, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, trouble: Callable[..., bytes]
 ) -> None:
     number = spool.put_value(bytes(10_000)) or 0

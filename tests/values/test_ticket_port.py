@@ -44,7 +44,7 @@ def value() -> MemoryFile:
     return write_memory_file([b"before", DATA]).part(6, len(DATA))
 
 
-def test_a_ticket_is_good_once_and_without_any_the_port_is_closed() -> None:
+def test_ticket_is_single_use_and_port_closes_without_tickets() -> None:
     async def story(port: TicketPort) -> None:
         one, other = port.offer(value()), port.offer(value())
         assert await fetched(*one) == DATA
@@ -58,7 +58,7 @@ def test_a_ticket_is_good_once_and_without_any_the_port_is_closed() -> None:
     play(story)
 
 
-def test_strangers_get_nothing_and_keep_nobody_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connections_without_ticket_get_nothing_and_do_not_block_fetches(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(port: TicketPort) -> None:
         offer, _ = port.offer(value()), port.offer(value())
         strangers, silent = (
@@ -84,7 +84,7 @@ def test_strangers_get_nothing_and_keep_nobody_out(monkeypatch: pytest.MonkeyPat
     play(story)
 
 
-def test_what_nobody_fetches_is_let_go_and_the_port_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unused_ticket_expires_and_port_closes(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(port: TicketPort) -> None:
         offer = port.offer(value())
         clock = asyncio.get_running_loop().time

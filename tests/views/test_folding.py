@@ -18,7 +18,7 @@ def test_a_large_dag_has_the_same_boxes_as_without_folding() -> None:
     assert drawing.boxes[1].states == {"waiting": 1999, "failed": 1}
 
 
-def test_short_attempts_are_one_bar_but_failures_pauses_and_long_ones_show() -> None:
+def test_short_attempts_merge_into_one_bar_except_failures_gaps_and_long_ones() -> None:
     times = [("succeeded", 0, 1), ("succeeded", 1, 2), ("failed", 2, 3), ("failed", 9, 10), ("failed", 10, 20)]
     lane = [Span("main:1", "fit", 1, "lab1", *each) for each in times]
     expected = [(0, 2, 2), (2, 3, 1), (9, 10, 1), (10, 20, 1)]

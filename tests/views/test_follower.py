@@ -77,7 +77,7 @@ WHOLE = [
 ]
 
 
-def test_a_finished_run_is_told_from_the_store_alone(store: MemoryStore) -> None:
+def test_finished_run_is_reported_from_store_alone(store: MemoryStore) -> None:
     store.perform(whole_run())
     follower = Follower(RUN, node_name=node_name)
     ask(follower, store, 0.0)
@@ -88,7 +88,7 @@ def test_a_finished_run_is_told_from_the_store_alone(store: MemoryStore) -> None
     assert follower.requests(9.0) == []
 
 
-def test_a_run_is_told_from_pushes_without_reading_its_logs(store: MemoryStore) -> None:
+def test_run_is_reported_from_pushes_without_reading_logs(store: MemoryStore) -> None:
     store.perform([creation()])
     follower = Follower(RUN, node_name=node_name, definitions={"main_dag": DEFINITION}, with_output=False)
     ask(follower, store, 0.0)
@@ -101,7 +101,7 @@ def test_a_run_is_told_from_pushes_without_reading_its_logs(store: MemoryStore) 
     assert told(follower.take()) == [each for each in WHOLE if each != "The value is: 5"]
 
 
-def test_lost_pushes_are_read_after_a_second(store: MemoryStore) -> None:
+def test_lost_pushes_are_recovered_by_polling_after_one_second(store: MemoryStore) -> None:
     store.perform([creation()])
     follower = Follower(RUN, node_name=node_name)
     ask(follower, store, 0.0)
@@ -113,7 +113,7 @@ def test_lost_pushes_are_read_after_a_second(store: MemoryStore) -> None:
     assert set(told(follower.take())) == set(WHOLE)
 
 
-def test_a_gap_is_read_at_once(store: MemoryStore) -> None:
+def test_gap_in_pushes_triggers_immediate_read(store: MemoryStore) -> None:
     store.perform([creation(), Append(workflow_log()[0])])
     follower = Follower(RUN, node_name=node_name, with_output=False)
     ask(follower, store, 0.0)
@@ -137,7 +137,7 @@ def test_a_batch_of_a_dag_run_that_is_not_known_yet_is_read_later(store: MemoryS
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_pushes_in_any_order_and_number_tell_the_same(store: MemoryStore, seed: int) -> None:
+def test_lost_duplicated_and_reordered_pushes_give_same_events(store: MemoryStore, seed: int) -> None:
     """Loss, doubles and disorder, with the store catching up at random moments."""
     rng = random.Random(seed)
     store.perform(whole_run())
@@ -157,7 +157,7 @@ def test_pushes_in_any_order_and_number_tell_the_same(store: MemoryStore, seed: 
     assert sorted(told(follower.take())) == sorted(WHOLE)
 
 
-def test_a_follower_from_now_on_is_silent_about_the_past(store: MemoryStore) -> None:
+def test_from_now_follower_skips_past_events(store: MemoryStore) -> None:
     store.perform([creation(), Append(workflow_log()[0]), *map(Append, dag_log()[:2])])
     follower = Follower(RUN, node_name=node_name, from_now=True)
     ask(follower, store, 0.0)
@@ -187,7 +187,7 @@ def test_missing_output_is_read_while_the_run_goes_on(store: MemoryStore) -> Non
     assert told(follower.take()) == ["one", "two"]
 
 
-def test_output_that_was_on_its_way_into_the_store_when_following_began_is_read_later(store: MemoryStore) -> None:
+def test_output_in_flight_when_following_began_is_read_later(store: MemoryStore) -> None:
     """It was pushed before this follower was known, and no later output shows a gap."""
     store.perform([creation(), Append(workflow_log()[0])])
     follower = Follower(RUN, node_name=node_name)
@@ -199,7 +199,7 @@ def test_output_that_was_on_its_way_into_the_store_when_following_began_is_read_
     assert ReadOutput(RUN) not in follower.requests(5.0)
 
 
-def test_a_dag_run_that_was_never_driven_does_not_keep_the_follower(store: MemoryStore) -> None:
+def test_unclaimed_dag_run_does_not_block_follower_from_finishing(store: MemoryStore) -> None:
     begin = batch(RUN, 0, DagStarted("main_dag:1", "main_dag", "k"))
     end = batch(RUN, 1, DagEnded("main_dag:1", State.CANCELLED, "no"), RunEnded(State.CANCELLED, "no"))
     store.perform([creation(), Append(begin), Append(end)])
@@ -209,7 +209,7 @@ def test_a_dag_run_that_was_never_driven_does_not_keep_the_follower(store: Memor
     assert "cancelled main_dag:1" in told(follower.take())
 
 
-def test_a_run_whose_document_was_cleared_is_told_all_the_same(store: MemoryStore) -> None:
+def test_run_with_cleared_document_is_still_reported(store: MemoryStore) -> None:
     store.perform([*whole_run(), RemoveDocument(RUN)])
     follower = Follower(RUN, node_name=node_name)
     ask(follower, store, 0.0)
@@ -233,7 +233,7 @@ def test_a_run_that_is_removed_while_it_is_followed_is_gone(store: MemoryStore) 
     assert follower.is_gone
 
 
-def test_news_of_other_runs_are_ignored(store: MemoryStore) -> None:
+def test_pushes_of_other_runs_are_ignored(store: MemoryStore) -> None:
     store.perform([creation()])
     follower = Follower(RUN)
     ask(follower, store, 0.0)
@@ -243,7 +243,7 @@ def test_news_of_other_runs_are_ignored(store: MemoryStore) -> None:
     assert follower.take() == []
 
 
-def test_a_sleeping_dag_run_is_read_less_and_less_often(store: MemoryStore) -> None:
+def test_idle_dag_run_is_polled_with_backoff(store: MemoryStore) -> None:
     store.perform([creation(), Append(workflow_log()[0]), Append(dag_log()[0])])
     follower = Follower(RUN, with_output=False)
     reads = {DAG: 0, RUN: 0}
@@ -272,7 +272,7 @@ def test_requests_are_asked_again_until_they_are_answered() -> None:
     assert first == [LoadRun(RUN), GetBlob(RUN, "workflow")]
 
 
-def test_a_flood_of_early_batches_is_bounded_and_made_good_by_reading(store: MemoryStore) -> None:
+def test_flood_of_out_of_order_batches_is_recovered_by_reading(store: MemoryStore) -> None:
     steps = [batch(RUN, seq, DagStarted(f"d:{seq}", "main_dag", f"k{seq}")) for seq in range(1500)]
     store.perform([creation(), *map(Append, steps)])
     follower = Follower(RUN, with_output=False)

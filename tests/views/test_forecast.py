@@ -33,12 +33,12 @@ def earlier(*took_s: float, **more: object) -> list[RunRecord]:
     return [replace(record, ended_at=1.0 + each, **more) for each in took_s]
 
 
-def test_the_instances_that_have_ended_tell_when_the_others_will() -> None:
+def test_end_is_estimated_from_finished_instances() -> None:
     assert estimate_end(fitting(6), History(earlier(999)), 133.0) == 200.0
     assert estimate_end(fitting(6), History((), {"fit": 1.0, "sum": 60.0}), 133.0) == 260.0
 
 
-def test_earlier_runs_that_agree_tell_before_any_has_ended() -> None:
+def test_end_is_estimated_from_consistent_earlier_runs() -> None:
     assert estimate_end(fitting(0), History(earlier(95, 100, 400)), 101.0) == 200.0
     assert estimate_end(fitting(0), History([*earlier(7, 7, arguments={"quick": True}), *earlier(100)]), 101.0) == 200.0
 
@@ -56,11 +56,11 @@ def test_earlier_runs_that_agree_tell_before_any_has_ended() -> None:
     ],
     ids=["too few", "stalled", "disagreeing", "overdue", "larger", "a retry", "failed"],
 )
-def test_nothing_is_better_than_a_guess(ended_count: int, runs: list[RunRecord], now: float) -> None:
+def test_no_estimate_without_reliable_data(ended_count: int, runs: list[RunRecord], now: float) -> None:
     assert estimate_end(fitting(ended_count), History(runs), now) is None
 
 
-def test_calls_are_counted_with_their_failures_and_their_likely_end() -> None:
+def test_call_progress_shows_count_failures_and_time_left() -> None:
     futures, clock = [Future[int]() for _ in range(20)], [0.0]
     look = ProgressRenderer(futures, lambda: clock[0])
     futures[0].set_exception(ValueError())

@@ -12,7 +12,7 @@ def draw(names: str, edges: str) -> Drawing:
     return draw_dag(spec, [TaskView(each.name) for each in spec.tasks])
 
 
-def test_arrows_lead_to_later_layers_and_what_waits_for_nothing_stands_before_what_waits_for_it() -> None:
+def test_edges_point_to_later_layers_and_roots_are_placed_next_to_their_children() -> None:
     drawing = draw("a b c d", "a>b b>c d>c")
     assert [(box.name, box.layer) for box in drawing.boxes] == [("a", 0), ("b", 1), ("c", 2), ("d", 1)]
     assert all(drawing.boxes[before].layer < drawing.boxes[after].layer for before, after in drawing.arrows)
@@ -20,7 +20,7 @@ def test_arrows_lead_to_later_layers_and_what_waits_for_nothing_stands_before_wh
     assert len(set(rows)) == len(rows)
 
 
-def test_tasks_that_stand_in_the_same_place_share_a_box_if_there_are_many() -> None:
+def test_many_tasks_with_same_position_share_one_box() -> None:
     count = 40
     names = [f"{kind}{number}" for kind in "ab" for number in range(count)]
     edges = " ".join([*(f"s>a{n}" for n in range(count)), *(f"a{n}>b{n} b{n}>e" for n in range(count))])

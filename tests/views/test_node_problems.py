@@ -18,11 +18,11 @@ def codes(mesh: FakeMesh, *jobs: object) -> list[str]:
     return [trouble.code for trouble in find_problems(reports(mesh), jobs)]  # type: ignore[arg-type]
 
 
-def test_a_healthy_mesh_has_none(mesh: FakeMesh) -> None:
+def test_healthy_mesh_has_no_problems(mesh: FakeMesh) -> None:
     assert codes(mesh, RECORD) == []
 
 
-def test_jobs_on_a_queue_that_nobody_serves_are_told_with_the_command(mesh: FakeMesh) -> None:
+def test_unserved_queue_is_reported_with_fix_command(mesh: FakeMesh) -> None:
     mesh.alice.waiting = {"gpu": 3, "task": 1}
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "no_node_for_queue"
@@ -38,28 +38,28 @@ def test_a_draining_or_dead_node_serves_nothing(mesh: FakeMesh) -> None:
     assert codes(mesh) == ["no_node_for_queue"]
 
 
-def test_runs_that_wait_to_be_claimed_count_with_the_tasks(mesh: FakeMesh) -> None:
+def test_unclaimed_runs_count_as_waiting_jobs(mesh: FakeMesh) -> None:
     mesh.alice.waiting = {"main": 1, "task": 0}
     running = replace(RECORD, queue="main", state=State.RUNNING)
     waiting = waiting_by_queue(reports(mesh), [replace(RECORD, queue="main"), running])
     assert waiting == {"main": 2}
 
 
-def test_hosts_that_hang_on_the_store_of_another_are_told(mesh: FakeMesh) -> None:
+def test_dependence_on_embedded_store_of_one_host_is_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, host="lab2", store="", has_store=False)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "one_store_host"
     assert "host lab1 keeps the embedded store of this mesh for lab2" in trouble.text
 
 
-def test_a_node_of_an_earlier_build_is_told(mesh: FakeMesh) -> None:
+def test_node_with_older_build_is_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, build=1)
     [trouble] = find_problems(reports(mesh), [])
     assert trouble.code == "earlier_build"
     assert trouble.text.startswith("node alice has an older build")
 
 
-def test_clocks_that_differ_by_more_than_seconds_are_told(mesh: FakeMesh) -> None:
+def test_large_clock_skew_is_reported(mesh: FakeMesh) -> None:
     mesh.alice.wall_at, mesh.bob.wall_at = 1000.0, 1004.0
     assert codes(mesh) == []
     mesh.bob.wall_at = 1090.0
@@ -68,18 +68,18 @@ def test_clocks_that_differ_by_more_than_seconds_are_told(mesh: FakeMesh) -> Non
     assert trouble.text.startswith("the clock of node bob is 90 s ahead of node alice")
 
 
-def test_nodes_with_different_stores_are_told(mesh: FakeMesh) -> None:
+def test_nodes_with_different_stores_are_reported(mesh: FakeMesh) -> None:
     mesh.bob.member = replace(mesh.bob.member, store="mongodb://lab9/meshflow")
     assert codes(mesh) == ["several_stores"]
 
 
-def test_a_store_in_trouble_and_a_silent_node_are_told(mesh: FakeMesh) -> None:
+def test_store_error_and_unresponsive_node_are_reported(mesh: FakeMesh) -> None:
     mesh.alice.store_error = "disk full"
     mesh.bob.is_silent = True
     assert codes(mesh) == ["store_error", "silent_node"]
 
 
-def test_a_mesh_of_which_no_store_host_is_up_says_so() -> None:
+def test_missing_store_host_is_reported() -> None:
     lonely = Member(NodeId("ab" * 8), "tcp://192.0.2.1:1", name="a", host="lab1", has_store=False)
     [first, *_] = find_problems([NodeReport(lonely, None)], [])
     assert "no host that is up keeps" in first.text

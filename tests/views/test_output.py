@@ -14,20 +14,20 @@ def texts(lines: list[Line]) -> list[str]:
     return [line.text for line in lines]
 
 
-def test_a_line_is_given_out_when_it_is_complete() -> None:
+def test_line_is_emitted_when_complete() -> None:
     collected = LineAssembler()
     assert collected.accept([printed("put", "one\ntw")]) == [Line("main_dag:1", "put", 1, "stdout", "one", 104.0)]
     assert texts(collected.accept([printed("put", "o\n", 6)])) == ["two"]
 
 
-def test_a_chunk_that_comes_twice_is_printed_once() -> None:
+def test_duplicate_chunk_is_printed_once() -> None:
     collected = LineAssembler()
     collected.accept([printed("put", "one\n")])
     assert collected.accept([printed("put", "one\n")]) == []
     assert collected.flush() == []
 
 
-def test_a_chunk_that_comes_early_waits_for_those_before_it() -> None:
+def test_out_of_order_chunk_waits_for_earlier_chunks() -> None:
     collected = LineAssembler()
     assert collected.accept([printed("put", "two\n", 4)]) == []
     assert collected.has_gaps
@@ -35,7 +35,7 @@ def test_a_chunk_that_comes_early_waits_for_those_before_it() -> None:
     assert not collected.has_gaps
 
 
-def test_flush_passes_over_bytes_that_never_came() -> None:
+def test_flush_skips_missing_bytes() -> None:
     collected = LineAssembler()
     collected.accept([printed("put", "three", 8)])
     assert texts(collected.flush()) == ["three"]
@@ -53,7 +53,7 @@ def test_tasks_attempts_and_streams_do_not_mix() -> None:
     ]
 
 
-def test_of_a_progress_bar_the_last_state_is_left_and_the_present_one_can_be_seen() -> None:
+def test_progress_bar_exposes_current_state_and_emits_only_final_one() -> None:
     collected = LineAssembler()
     assert collected.accept([printed("put", "\r 0%|  |\r50%|# |")]) == []
     assert texts(collected.bars()) == ["50%|# |"]
@@ -63,14 +63,14 @@ def test_of_a_progress_bar_the_last_state_is_left_and_the_present_one_can_be_see
     assert collected.bars() == []
 
 
-def test_bytes_that_are_no_text_can_be_had() -> None:
+def test_non_utf8_bytes_are_available_as_exact_text() -> None:
     chunk = WriteOutput(DAG, "put", 1, "stdout", 0, b"Probe\xe4\nr\xc3\xa9\n", 104.0)
     first, second = LineAssembler().accept([chunk])
     assert (first.text, first.exact) == ("Probe\ufffd", "Probe\udce4")
     assert (second.text, second.exact) == ("ré", "")
 
 
-def test_an_endless_line_is_given_out_in_pieces() -> None:
+def test_very_long_line_is_emitted_in_pieces() -> None:
     collected = LineAssembler()
     [piece] = collected.accept([printed("put", "x" * 70_000)])
     assert len(piece.text) == 70_000
@@ -95,14 +95,14 @@ def test_any_overlapping_chunks_in_any_order_give_the_same_lines(
     assert texts(lines) == [b"".join(state).decode("utf-8", "replace") for state in states]
 
 
-def test_a_line_of_a_flow_names_it_once() -> None:
+def test_line_prefix_does_not_repeat_flow_name() -> None:
     line = Line("fit:1", "put", 1, "stdout", "one", 104.0)
     assert [replace(line, flow=flow).place for flow in ("", "fit", "survey")] == [
         *("fit:1/put", "fit:1/put", "survey/fit:1/put")
     ]
 
 
-def test_a_sign_that_two_chunks_share_is_told_whole() -> None:
+def test_multibyte_character_split_across_chunks_is_decoded() -> None:
     told, arrow = ChunkDecoder(), "→".encode()
     chunks = [replace(printed("put", ""), data=data) for data in (b"a" + arrow[:1], arrow[1:] + b"\xff")]
     assert [told.text_of(each) for each in chunks] == ["a", "→\N{REPLACEMENT CHARACTER}"]

@@ -31,12 +31,12 @@ def test_a_run_is_found_by_prefix_name_or_last(reference: str, found: object) ->
     assert find_run(reference, RECORDS) == found
 
 
-def test_a_name_goes_before_the_beginning_of_an_id() -> None:
+def test_name_takes_precedence_over_id_prefix() -> None:
     bee = replace(OLD, name="bb")
     assert find_run("bb", [OTHER, bee]) == bee
 
 
-def test_a_prefix_of_several_runs_lists_them() -> None:
+def test_ambiguous_prefix_raises_and_lists_runs() -> None:
     with pytest.raises(Ambiguous, match=r"2 runs start with 'aa': aa11.*aa22"):
         find_run("aa", RECORDS)
 
@@ -48,12 +48,12 @@ def test_a_near_miss_is_suggested() -> None:
     assert "did you mean 'simple'?" in "".join(format_exception(missed.value))
 
 
-def test_without_runs_there_is_no_last_one() -> None:
+def test_last_without_runs_raises_not_found() -> None:
     with pytest.raises(NotFound, match="no run yet"):
         find_run("@last", [])
 
 
-def test_an_empty_reference_is_no_prefix() -> None:
+def test_empty_reference_raises_not_found() -> None:
     with pytest.raises(NotFound):
         find_run("", [NEW])
 
@@ -63,12 +63,12 @@ def test_a_node_is_found_by_name_or_prefix() -> None:
     assert find_node("ac", NODES) == NODES[1]
 
 
-def test_two_nodes_of_one_name_are_told_apart_by_id() -> None:
+def test_duplicate_node_name_is_ambiguous() -> None:
     with pytest.raises(Ambiguous, match="2 nodes fit 'bob'"):
         find_node("bob", NODES)
 
 
-def test_a_node_that_is_not_there_is_not_found() -> None:
+def test_unknown_node_raises_not_found_with_suggestion() -> None:
     with pytest.raises(NotFound) as missed:
         find_node("alcie", NODES)
     assert missed.value.hint == "did you mean 'alice'?"

@@ -48,7 +48,7 @@ def told(events: list[JobEvent]) -> list[tuple[str, str]]:
     return [(event.word, event.name) for event in events]
 
 
-def test_a_whole_run_tells_each_event_once_and_in_order() -> None:
+def test_complete_run_emits_each_event_once_in_order() -> None:
     view = RunView(RUN, node_name)
     events = view.describe(RECORD)
     view.define(WORKFLOW)
@@ -103,7 +103,7 @@ def test_a_failed_attempt_that_is_retried_leaves_the_task_queued() -> None:
     assert view.tasks[0].state is State.QUEUED
 
 
-def test_an_attempt_that_is_given_back_is_told_of_only_by_the_entry_that_queues_it_again() -> None:
+def test_returned_attempt_emits_only_queued_event() -> None:
     view = opened_view()
     view.apply(batch(DAG, 0, Claimed(OWNER, 1), TaskStarted(0, 1, 1, WORKER)))
     returned = TaskEnded(0, 1, State.QUEUED, retry=True)
@@ -126,7 +126,7 @@ def test_a_skipped_task_has_an_event_without_attempt_and_duration() -> None:
     assert (event.word, event.attempt, event.duration) == ("skipped", 0, None)
 
 
-def test_a_second_claim_tells_that_the_owner_was_lost() -> None:
+def test_second_claim_emits_lost_event_for_previous_owner() -> None:
     view = opened_view()
     view.apply(dag_log()[0])
     other = NodeId("00000000000000cc")
@@ -138,7 +138,7 @@ def test_a_second_claim_tells_that_the_owner_was_lost() -> None:
     assert view.dags["main_dag:1"].owner == other
 
 
-def test_notes_are_told_of_the_task_or_the_run_they_are_about() -> None:
+def test_notes_emit_events_on_their_task_dag_or_run() -> None:
     view = opened_view()
     view.apply(dag_log()[0])
     [of_task] = view.apply(batch(DAG, 1, Noted("unknown name in limit", 1)))
@@ -148,7 +148,7 @@ def test_notes_are_told_of_the_task_or_the_run_they_are_about() -> None:
     assert of_task.reason == "unknown name in limit"
 
 
-def test_a_dag_run_that_nobody_drove_ends_by_the_workflow_runs_word() -> None:
+def test_unclaimed_dag_run_takes_final_state_from_workflow_run() -> None:
     view = opened_view()
     view.apply(batch(RUN, 1, DagEnded("main_dag:1", State.STOPPED, "stopped"), RunEnded(State.STOPPED, "stopped")))
     assert (view.awaits_end("main_dag:1"), view.is_ended) == (True, False)
@@ -158,7 +158,7 @@ def test_a_dag_run_that_nobody_drove_ends_by_the_workflow_runs_word() -> None:
     assert view.conclude("main_dag:1") == []
 
 
-def test_clocks_of_two_hosts_make_no_negative_duration() -> None:
+def test_clock_skew_gives_no_negative_duration() -> None:
     view = opened_view()
     view.apply(dag_log()[0])
     end = TaskEnded(0, 1, State.COMPLETED, started_at=105.0, ended_at=104.0)
@@ -166,7 +166,7 @@ def test_clocks_of_two_hosts_make_no_negative_duration() -> None:
     assert event.duration == 0.0
 
 
-def test_instances_of_a_mapped_task_are_tasks_of_their_own_from_the_split_on() -> None:
+def test_map_instances_appear_as_tasks_after_split() -> None:
     view = opened_view()
     split = TaskEnded(0, 1, State.COMPLETED, rows=(Value(b"a"), Value(b"b")))
     view.apply(dag_log()[0])
@@ -180,7 +180,7 @@ def test_instances_of_a_mapped_task_are_tasks_of_their_own_from_the_split_on() -
     ]
 
 
-def test_what_a_retry_has_taken_over_is_shown_and_not_told_again() -> None:
+def test_reused_tasks_are_shown_but_emit_no_events() -> None:
     view = RunView(RUN, node_name)
     old = RunId("e" * 24)
     [queued] = view.describe(replace(RECORD, retry_of=old, reused=3))

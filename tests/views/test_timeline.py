@@ -29,7 +29,7 @@ def event(kind: type[JobEvent], name: str, at: float, took: float | None = None,
     )
 
 
-def test_each_attempt_has_a_span_and_what_runs_goes_on_until_now() -> None:
+def test_each_attempt_has_span_and_running_ones_extend_to_now() -> None:
     began = START.timestamp()
     events = [
         event(JobStartedEvent, "a", 0),
@@ -49,7 +49,7 @@ def test_each_attempt_has_a_span_and_what_runs_goes_on_until_now() -> None:
     ]
 
 
-def test_nothing_overlaps_in_a_lane_and_there_are_as_few_as_can_be() -> None:
+def test_spans_are_packed_into_fewest_lanes_without_overlap() -> None:
     times = [("lab1", 0, 4), ("lab1", 1, 2), ("lab2", 1, 3), ("lab1", 2, 3), ("lab1", 4, 5), ("lab1", 4, 6)]
     spans = [
         Span("d:1", str(place), 1, node, "succeeded", start, end) for place, (node, start, end) in enumerate(times)

@@ -56,7 +56,7 @@ def test_a_copy_has_no_difference_and_an_unequal_value_has_one(first, second):
         (Line(1.0, 2.0), Line(1.0, 2.5), ["r.intercept"]),
     ],
 )
-def test_the_places_of_differences(first, second, expected):
+def test_differences_are_reported_with_their_paths(first, second, expected):
     assert [each.place for each in found(first, second)] == expected
 
 
@@ -90,6 +90,6 @@ def test_a_long_text_is_shown_at_its_first_difference():
     assert only == Difference("r", "old", "new", "the first difference, in line 101")
 
 
-def test_objects_without_a_comparison_are_not_called_equal():
+def test_incomparable_objects_are_not_reported_as_equal():
     (only,) = found(iter([1]), iter([1]))
     assert "cannot be compared" in only.note

@@ -32,7 +32,7 @@ def reader(volume: Volume, *inputs: str) -> ShellTask:
 
 
 @FAR
-def test_what_steps_had_on_this_host_is_not_copied_again(
+def test_files_cached_on_host_are_not_downloaded_again(
     make_volume: MakeVolume, run: Run, reads: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshflow.volumes.storage._COARSE_S", -1.0)
@@ -47,7 +47,7 @@ def test_what_steps_had_on_this_host_is_not_copied_again(
 
 
 @FAR
-def test_what_is_not_the_same_any_more_comes_from_the_volume(
+def test_stale_or_corrupt_cached_file_is_downloaded_again(
     make_volume: MakeVolume, run: Run, reads: list[str], scratch: Path
 ) -> None:
     """Since it was written anew, within the same second, or what is here was damaged, or changed by its step."""
@@ -66,7 +66,7 @@ def test_what_is_not_the_same_any_more_comes_from_the_volume(
     assert reads == ["a"]
 
 
-def test_there_is_room_for_the_latest(tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_file_cache_evicts_oldest_files(tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_cache, "_MAX_COUNT", 2)
     for number in range(4):
         (tmp_path / "file").write_text(str(number))

@@ -62,7 +62,7 @@ def registry(monkeypatch: pytest.MonkeyPatch) -> None:
         ("a", b"\0", "bytes"),
     ],
 )
-def test_17_what_is_saved_is_loaded_also_if_it_is_empty(
+def test_17_saved_values_round_trip_including_empty_ones(
     make_volume: MakeVolume, key: str, value: object, type_name: str
 ) -> None:
     ref = save_file(value, key, make_volume("disk"))
@@ -106,13 +106,13 @@ def test_08_a_wrong_checksum_is_an_error(make_volume: MakeVolume) -> None:
         load_file(FileRef(volume, "b.txt", "text", 1, ref.sha256[::-1]))
 
 
-def test_what_was_replaced_is_still_found_by_who_knows_it(make_volume: MakeVolume) -> None:
+def test_overwritten_file_stays_loadable_by_old_reference(make_volume: MakeVolume) -> None:
     volume = make_volume("disk")
     refs = [save_file(text, "a.txt", volume) for text in ("one", "two", "two", "three", "one")]
     assert [load_file(ref) for ref in refs] == ["one", "two", "two", "three", "one"]
 
 
-def test_a_draft_is_not_visible_and_leaves_nothing(make_volume: MakeVolume, tmp_path: Path) -> None:
+def test_draft_is_invisible_and_discard_leaves_nothing(make_volume: MakeVolume, tmp_path: Path) -> None:
     storage = Storage(make_volume("disk"))
     (tmp_path / "source").write_bytes(b"x" * 100)
     draft = storage.upload(tmp_path / "source", "docs/a", "bytes")
@@ -148,12 +148,12 @@ def test_a_directory_is_no_file_and_is_not_replaced(make_volume: MakeVolume, tmp
 
 
 @pytest.mark.parametrize("key", ["", "/a", "a//b", "../a", "a/..", "./a", ".meshflow/old/x", "a\0"])
-def test_a_key_that_leads_astray_is_refused(volume: Volume, key: str) -> None:
+def test_unsafe_key_is_rejected(volume: Volume, key: str) -> None:
     with pytest.raises(BadKey):
         save_file("", key, volume)
 
 
-def test_misuse_is_told(volume: Volume) -> None:
+def test_invalid_key_reference_or_url_raises_clear_error(volume: Volume) -> None:
     with pytest.raises(UsageError, match="leave out the last slash"):
         save_file("", "docs/", volume)
     wrong: Any = "a.txt"
@@ -164,7 +164,7 @@ def test_misuse_is_told(volume: Volume) -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "cp1252"])
-def test_files_of_spreadsheets_and_editors_are_read(encoding: str) -> None:
+def test_files_with_uppercase_extensions_and_common_encodings_are_read(encoding: str) -> None:
     table, settings = "Größe;µm\r\n1,5;2\r\n", '{"name": "Größe"}'
     assert [type_of_name(name) for name in ("A.CSV", "a.Json", "A.YML")] == ["text", "json", "yaml"]
     assert find_file_type("text").load(io.BytesIO(table.encode(encoding))) == table
@@ -172,7 +172,7 @@ def test_files_of_spreadsheets_and_editors_are_read(encoding: str) -> None:
     assert find_file_type("yaml").load(io.BytesIO(settings.encode(encoding))) == {"name": "Größe"}
 
 
-def test_in_yaml_numbers_are_those_that_people_mean_and_texts_stay_texts() -> None:
+def test_yaml_file_type_keeps_numbers_and_strings_distinct() -> None:
     yaml = find_file_type("yaml")
     assert yaml.load(io.BytesIO(b"[12:30, 1e-3, 007]")) == ["12:30", 0.001, "007"]
     values = ["1e3", "010", "12:30", 1e20, "a:\xa0b", "no", "\u200b"]
@@ -190,7 +190,7 @@ def test_in_yaml_numbers_are_those_that_people_mean_and_texts_stay_texts() -> No
         ("a.csv", b"\x81", UsageError),
     ],
 )
-def test_an_error_of_a_type_names_the_file(tmp_path: Path, key: str, data: bytes, error: type[Exception]) -> None:
+def test_decode_error_names_file(tmp_path: Path, key: str, data: bytes, error: type[Exception]) -> None:
     with pytest.raises(error, match=f"^file '{key}': "):
         load_file(save_file(data, key, Volume("lab", str(tmp_path)), "bytes"), file_types.type_of_name(key))
 
@@ -205,7 +205,7 @@ def test_a_text_is_read_in_the_code_page_that_is_named(tmp_path: Path) -> None:
     assert load_file(save_file("a,b\r\n".encode("utf-16-le"), "b", lab), "text") == "a,b\r\n"
 
 
-def test_bare_texts_of_the_first_release_stay_texts_and_typed_numbers_stay_numbers(tmp_path: Path) -> None:
+def test_yaml_saved_by_first_release_keeps_strings_and_numbers(tmp_path: Path) -> None:
     lab = Volume("lab", str(tmp_path))
     value = {"1e3": ["12e3", "2E-3", "1.5e3", 1e-05], "b": "2026_03_01"}
     ref = save_file(safe_dump(value, sort_keys=False).encode(), "a", lab)
@@ -214,7 +214,7 @@ def test_bare_texts_of_the_first_release_stay_texts_and_typed_numbers_stay_numbe
 
 
 @pytest.mark.parametrize("value", [np.zeros(3), np.zeros((2, 2), "u1"), np.float64(1), array("d", [1])])
-def test_an_array_is_not_saved_as_bare_memory(tmp_path: Path, value: object) -> None:
+def test_array_is_not_saved_as_raw_bytes(tmp_path: Path, value: object) -> None:
     lab = Volume("lab", str(tmp_path))
     with pytest.raises(UsageError, match="name another type"):
         save_file(value, "a.tif", lab)

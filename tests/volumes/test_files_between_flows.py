@@ -102,7 +102,7 @@ def test_08_a_file_that_one_flow_saved_is_loaded_by_another_on_another_node(
         load_file(values["keep"]["save"]["file"])
 
 
-def test_a_mapping_of_a_file_refuses_what_is_none() -> None:
+def test_file_mapping_rejects_non_file_value() -> None:
     mapping = MappedParameter("flow", "task", map_type="file")
     with pytest.raises(SelectionFailed, match=r"type dict, of which the parts are 'frame'; .* attribute_index"):
         mapping.select({"frame": 5})

@@ -32,7 +32,7 @@ def use(port: int, file: Path, **more: Any) -> None:
     )
 
 
-def test_a_new_host_is_remembered_and_another_key_is_refused_before_the_login(sftp_port: int, file: Path) -> None:
+def test_new_host_is_recorded_and_changed_key_is_rejected_before_login(sftp_port: int, file: Path) -> None:
     with pytest.raises(VolumeFailed, match="is not in"):
         use(sftp_port, file, host_key_policy="reject")
     use(sftp_port, file)
@@ -50,7 +50,7 @@ def test_a_new_host_is_remembered_and_another_key_is_refused_before_the_login(sf
         assert file.read_text() == text
 
 
-def test_the_server_is_asked_for_the_kind_of_key_that_is_known(sftp_port: int, file: Path) -> None:
+def test_known_host_key_type_is_preferred(sftp_port: int, file: Path) -> None:
     use(sftp_port, file, disabled_algorithms={"keys": ["ssh-ed25519"]})
     before = file.read_text()
     use(sftp_port, file)
@@ -71,7 +71,7 @@ HASHED = "|".join(["|1", b64encode(b"salt").decode(), b64encode(hmac.digest(b"sa
         *(("[*.example]:23", 23, True), ("lab.example", 23, False), (HASHED, 23, False)),
     ],
 )
-def test_the_names_of_hosts_are_those_of_openssh(file: Path, hosts: str, port: int, fits: bool) -> None:
+def test_host_patterns_match_as_in_openssh(file: Path, hosts: str, port: int, fits: bool) -> None:
     file.parent.mkdir()
     file.write_text(f"rubbish\r\n{hosts} ssh-ed25519 {OTHER} comment")
     host = KnownHost("Lab.example", port, str(file))
@@ -82,7 +82,7 @@ def test_the_names_of_hosts_are_those_of_openssh(file: Path, hosts: str, port: i
     assert len(file.read_text().splitlines()) == 3 - fits
 
 
-def test_of_many_who_meet_a_host_at_once_the_first_decides(file: Path) -> None:
+def test_first_of_concurrent_connections_sets_host_key(file: Path) -> None:
     def meet(number: int) -> bool:
         with suppress(HostKeyRefused):
             KnownHost(f"host{number // 8}", 22, str(file)).check("ssh-ed25519", f"{number:04}")

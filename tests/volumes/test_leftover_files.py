@@ -32,7 +32,7 @@ def failed(run: Run, disk: Volume, command: str) -> Path:
     return named_folder(describe(failure.value.with_traceback(None)))
 
 
-def test_what_a_failed_step_wrote_is_kept_and_named_without_its_inputs(run: Run, disk: Volume) -> None:
+def test_failed_step_outputs_are_kept_without_inputs_and_named_in_reason(run: Run, disk: Volume) -> None:
     save_file("raw", "raw.txt", disk)
     task = ShellTask("task", "echo why > logs/a; exit 1", inputs=["raw.txt"], outputs=["logs/a"], volume=disk)
     with pytest.raises(StepFailed) as failure:
@@ -44,9 +44,7 @@ def test_what_a_failed_step_wrote_is_kept_and_named_without_its_inputs(run: Run,
     assert not Path(disk.url, "logs").exists()
 
 
-def test_a_step_that_is_ended_names_its_files_in_its_output(
-    run: Run, disk: Volume, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_interrupted_step_prints_folder_of_its_files(run: Run, disk: Volume, capfd: pytest.CaptureFixture[str]) -> None:
     def interrupted() -> None:
         Path("half").write_text("half")
         raise KeyboardInterrupt
@@ -69,7 +67,7 @@ def test_the_next_step_removes_folders_of_old_failures(run: Run, disk: Volume) -
         assert (old.exists(), young.exists()) == (False, True)
 
 
-def test_without_room_only_the_newest_and_small_failures_stay(
+def test_low_disk_space_keeps_only_newest_and_small_failure_folders(
     run: Run, disk: Volume, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(failed_folders, "_budget_bytes", lambda _: 1000)
@@ -80,7 +78,7 @@ def test_without_room_only_the_newest_and_small_failures_stay(
     assert [each.exists() for each in folders] == [True, False, True]
 
 
-def test_old_files_in_an_output_folder_are_named_and_stay(
+def test_stale_files_in_output_folder_are_logged_and_kept(
     make_volume: MakeVolume, run: Run, caplog: pytest.LogCaptureFixture
 ) -> None:
     volume = make_volume("disk")
@@ -91,9 +89,7 @@ def test_old_files_in_an_output_folder_are_named_and_stay(
     assert run(ShellTask("list", "echo parts/*", arg="seen", inputs=["parts/"], volume=volume))["seen"].count("/") == 2
 
 
-def test_old_files_beside_new_ones_in_an_input_folder_are_named(
-    run: Run, disk: Volume, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_stale_files_in_input_folder_are_logged(run: Run, disk: Volume, caplog: pytest.LogCaptureFixture) -> None:
     save_file("old", "parts/2.txt", disk)
     made = run(ShellTask("make", "touch parts/1.txt", outputs=["parts/1.txt"], volume=disk))
     run(ShellTask("merge", "true", inputs=["parts/"], volume=disk), made)

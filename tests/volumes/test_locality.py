@@ -35,7 +35,7 @@ main.define({{large: first, small: first, first: second}})
 
 
 @pytest.mark.system
-def test_a_step_goes_where_most_of_its_files_are_and_does_not_read_the_volume_again(
+def test_step_runs_on_node_with_most_input_data_and_uses_cached_files(
     make_mesh: MakeMesh, s3_endpoint: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Each node has a disk of its own."""

@@ -26,7 +26,7 @@ def content(volume: Volume, tree: str = "") -> list[str]:
     return sorted(key for key in Storage(volume).keys_below(tree) if not key.startswith(".meshflow/"))
 
 
-def test_28_a_file_and_a_tree_go_to_a_step_and_come_from_it(make_volume: MakeVolume, run: Run) -> None:
+def test_28_files_and_directories_are_staged_in_and_out(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     for key in ("docs/a.txt", "docs/deep/b.txt", "docs2/c.txt", "single.txt"):
         save_file(key, key, volume)
@@ -57,7 +57,7 @@ def test_files_keep_their_mode(run: Run, tmp_path: Path) -> None:
     assert (tmp_path / "sim2").stat().st_mode & 0o777 == 0o555
 
 
-def test_what_a_step_has_made_to_be_run_is_run_from_every_volume(make_volume: MakeVolume, run: Run) -> None:
+def test_executable_output_stays_executable_on_every_volume(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     made = run(ShellTask("make", "echo echo 42 > sim && chmod 750 sim", outputs=["sim"], volume=volume))
     assert run(ShellTask("use", "./sim", arg="said", inputs=["sim"], volume=volume), made)["said"] == "42"
@@ -74,7 +74,7 @@ def test_27_a_later_step_gets_what_was_rewritten_on_another_volume(make_volume: 
     assert run(read, made)["seen"] == "old"
 
 
-def test_a_doubled_execution_does_no_harm(make_volume: MakeVolume, run: Run, store: FakeDocument) -> None:
+def test_duplicate_execution_does_not_corrupt_files(make_volume: MakeVolume, run: Run, store: FakeDocument) -> None:
     """Neither to a step that changes its own input, nor to those that got what the other attempt has written."""
     volume = make_volume("disk")
     made = run(ShellTask("make", "echo 1 > x.txt", outputs=["x.txt"], volume=volume))
@@ -89,7 +89,7 @@ def test_a_doubled_execution_does_no_harm(make_volume: MakeVolume, run: Run, sto
     assert content(volume) == ["x.txt"]
 
 
-def test_26_a_missing_input_is_named_and_the_step_does_not_start(make_volume: MakeVolume, run: Run) -> None:
+def test_26_missing_input_raises_before_step_starts(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     save_file("x", "docs/x.txt", volume)
     started: list[bool] = []
@@ -100,7 +100,7 @@ def test_26_a_missing_input_is_named_and_the_step_does_not_start(make_volume: Ma
     assert not started
 
 
-def test_26_a_missing_output_is_named_and_nothing_is_published(make_volume: MakeVolume, run: Run) -> None:
+def test_26_missing_output_raises_and_nothing_is_published(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     for missing in ("gone.txt", "gone/"):
         task = ShellTask("task", "echo > x.txt", outputs=["x.txt", missing], volume=volume)
@@ -129,7 +129,7 @@ def test_a_step_cannot_replace_an_input_that_no_step_has_made(make_volume: MakeV
             run(task)
 
 
-def test_a_function_works_where_its_files_are(make_volume: MakeVolume, run: Run) -> None:
+def test_function_runs_in_folder_with_staged_files(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     save_file({"a": 1}, "in.json", volume)
 
@@ -142,7 +142,7 @@ def test_a_function_works_where_its_files_are(make_volume: MakeVolume, run: Run)
     assert load_file(find_outputs(data, "out.json")[0]["out.json"]) == {"a": 2}
 
 
-def test_names_of_files_have_values_of_the_run(make_volume: MakeVolume, run: Run, store: FakeDocument) -> None:
+def test_file_names_expand_placeholders_from_run(make_volume: MakeVolume, run: Run, store: FakeDocument) -> None:
     """Also files themselves, one or several, wherever they are."""
     here, there = make_volume("here"), make_volume("there")
     store.fields |= {
@@ -163,7 +163,7 @@ def test_names_of_files_have_values_of_the_run(make_volume: MakeVolume, run: Run
         run(ShellTask("task", "true", inputs=["$bad"], volume=here))
 
 
-def test_what_cannot_work_is_refused_at_once(tmp_path: Path) -> None:
+def test_invalid_file_options_raise_at_definition(tmp_path: Path) -> None:
     disk = Volume("disk", str(tmp_path))
     wrong: list[tuple[dict[str, Any], str]] = [
         ({"inputs": ["/etc/passwd"]}, "cannot be named '/etc/passwd'"),
@@ -182,7 +182,7 @@ def test_a_volume_is_needed_for_files_that_no_step_has_made(run: Run) -> None:
             run(task)
 
 
-def test_a_tree_is_what_steps_have_made_of_it_and_what_was_there(make_volume: MakeVolume, run: Run) -> None:
+def test_input_directory_merges_step_outputs_with_existing_files(make_volume: MakeVolume, run: Run) -> None:
     """Unless a step has made it as a whole."""
     volume = make_volume("disk")
     save_file("there", "docs/a.txt", volume)
@@ -194,7 +194,7 @@ def test_a_tree_is_what_steps_have_made_of_it_and_what_was_there(make_volume: Ma
     assert run(look, whole)["seen"] == "new"
 
 
-def test_all_files_can_go_from_step_to_step(make_volume: MakeVolume, run: Run) -> None:
+def test_whole_working_folder_passes_between_steps(make_volume: MakeVolume, run: Run) -> None:
     volume = make_volume("disk")
     save_file("measured", "raw.txt", volume)
     files: dict[str, Any] = {"inputs": ["raw.txt", "./"], "outputs": ["./"], "volume": volume}

@@ -21,7 +21,7 @@ def test_options_are_never_shown() -> None:
     assert "sesame" not in str(caught.value)
 
 
-def test_a_variable_is_that_of_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_options_resolve_environment_variables_on_node(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(WorkflowError, match="volume 'lab' needs the environment variable 'REGION'"):
         S3.resolved_options()
     monkeypatch.setenv("REGION", "here")
@@ -32,7 +32,7 @@ def test_a_folder_may_be_a_path() -> None:
     assert Volume("data", Path("/data")) == Volume("data", "/data")  # type: ignore[arg-type]
 
 
-def test_a_document_declares_the_same() -> None:
+def test_volume_from_document_equals_constructed_volume() -> None:
     document = {"id": "lab", "url": S3.url, "options": dict(S3.options)}
     assert Volume.from_document(document) == S3
 
@@ -51,6 +51,6 @@ WRONG: list[Any] = [
 
 
 @pytest.mark.parametrize("document", WRONG, ids=str)
-def test_what_is_no_volume_is_refused(document: Any) -> None:
+def test_invalid_volume_document_is_rejected(document: Any) -> None:
     with pytest.raises(BadVolume):
         Volume.from_document(document)

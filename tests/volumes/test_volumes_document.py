@@ -39,7 +39,7 @@ def write(path: Path, block: str) -> Path:
 
 
 @pytest.mark.system
-def test_steps_leave_their_files(client: Client, tmp_path: Path) -> None:
+def test_documented_steps_write_outputs_to_volume(client: Client, tmp_path: Path) -> None:
     (tmp_path / "raw").mkdir()
     (tmp_path / "raw" / "a.txt").write_text("peak\nvalley\npeak\n")
     run = client.submit(write(tmp_path / "survey.py", PYTHON[0]), {"sample": "a.txt"})
@@ -55,18 +55,18 @@ def test_26_a_missing_file_is_the_reason_of_the_failure(client: Client, tmp_path
 
 
 @pytest.mark.system
-def test_values_go_through_files(client: Client, tmp_path: Path) -> None:
+def test_documented_tasks_pass_values_through_files(client: Client, tmp_path: Path) -> None:
     run = client.submit(write(tmp_path / "frames.py", PYTHON[1]))
     assert run.wait(PATIENCE_S) is State.COMPLETED, run.reason
     assert run.result("total") == 81
 
 
-def test_a_type_can_be_added(tmp_path: Path) -> None:
+def test_documented_custom_file_type_round_trips(tmp_path: Path) -> None:
     exec(PYTHON[2], {})
     assert load_file(save_file(["a", "b"], "a.lines", Volume("lab", str(tmp_path)))) == ["a", "b"]
 
 
-def test_volumes_are_declared_beside_executors() -> None:
+def test_documented_pool_assigns_volumes_to_tasks() -> None:
     [text] = YAML
     pool = ExecutorPool.from_yaml(text)
     volumes = [pool.place(ShellTask(name, "true", outputs=["a"])).volume for name in ("count", "other")]

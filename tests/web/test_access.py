@@ -40,7 +40,7 @@ def client() -> Iterator[Client]:
 
 @pytest.mark.parametrize("host", ["127.0.0.1:8420", "hub.example", "HUB.example:8443"])
 @pytest.mark.parametrize("path", ["", PATH])
-def test_a_proxy_may_pass_on_its_name_and_the_path_or_not(client, host, path):
+def test_page_works_whether_or_not_proxy_forwards_host_and_path(client, host, path):
     page = TestClient(application(client, token=TOKEN, url=URL), base_url=f"http://{host}", headers=BEARER)
     assert [page.get(f"{path}/{name}").status_code for name in ("", "page.js", "api/v1/mesh")] == [200, 200, 200]
 
@@ -51,7 +51,7 @@ def test_a_proxy_may_pass_on_its_name_and_the_path_or_not(client, host, path):
     assert {cancel(each) for each in ("https://hub.example:1", "https://evil.example", "null", "http://[")} == {403}
 
 
-def test_the_path_without_its_slash_leads_to_the_page(client):
+def test_base_path_without_trailing_slash_redirects_to_page(client):
     page = TestClient(application(client, token=TOKEN, url=URL), base_url="https://hub.example:8443")
     answer = page.get(f"{PATH}?meshflow_token={TOKEN}")
     assert (answer.status_code, answer.url.path) == (200, f"{PATH}/")
@@ -60,7 +60,7 @@ def test_the_path_without_its_slash_leads_to_the_page(client):
 
 
 @pytest.mark.parametrize("host", ["evil.example", "[", "", "localhost:port"])
-def test_a_forwarded_name_is_not_trusted(client, host):
+def test_x_forwarded_host_is_not_trusted(client, host):
     page = TestClient(application(client, token=TOKEN, url=URL), headers=BEARER)
     assert page.get("/api/v1/mesh", headers={"Host": host, "X-Forwarded-Host": "hub.example"}).status_code == 403
 
@@ -80,14 +80,14 @@ def test_errors_outside_of_routes_are_json(client, monkeypatch):
     assert "ZeroDivisionError" in page.get("/healthz").json()["message"]
 
 
-def test_a_probe_without_name_and_token_learns_only_the_status(client, monkeypatch):
+def test_unauthenticated_health_probe_gets_only_status(client, monkeypatch):
     probe = TestClient(application(client, token=TOKEN), base_url="http://192.0.2.7:8420")
     assert [probe.get(path).status_code for path in ("/healthz", "/metrics", "/healthz/")] == [200, 403, 403]
     monkeypatch.setattr(client, "nodes", Mock(side_effect=UsageError("nobody at lab7")))
     assert (probe.get("/healthz").status_code, "lab7" in probe.get("/healthz").text) == (503, False)
 
 
-def test_a_token_file_is_made_once_for_its_owner(tmp_path):
+def test_token_file_is_created_once_and_owner_only(tmp_path):
     path = tmp_path / "new" / "token"
     assert persistent_token(path) == persistent_token(path) == path.read_text().strip()
     assert (stat.S_IMODE(path.stat().st_mode), [*path.parent.iterdir()]) == (0o600, [path])
@@ -115,7 +115,7 @@ def test_a_file_without_a_usable_token_is_refused(tmp_path, text):
         (["--certificate", __file__], "in PEM"),
     ],
 )
-def test_settings_that_do_not_fit_are_refused_before_the_start(options, words):
+def test_invalid_web_options_are_rejected_before_start(options, words):
     result = CliRunner().invoke(cli, ["web", *options])
     assert (result.exit_code, words in result.stderr) == (2, True), result.stderr
 

@@ -38,7 +38,7 @@ def page(client: Client) -> TestClient:
     return TestClient(application(client), base_url=HERE)
 
 
-def test_runs_are_listed_and_an_open_one_tells_what_it_waits_for(page: TestClient) -> None:
+def test_run_list_includes_wait_reason_of_open_run(page: TestClient) -> None:
     items = page.get("/api/v1/runs").json()["items"]
     assert [(item["name"], item["state"]) for item in items] == [(EVIL, "queued"), ("simple", "completed")]
     assert items[0]["now"]["code"] == "no_node_for_queue"
@@ -46,7 +46,7 @@ def test_runs_are_listed_and_an_open_one_tells_what_it_waits_for(page: TestClien
     assert page.get("/api/v1/runs?limit=many").status_code == 400
 
 
-def test_runs_are_found_by_time_and_older_ones_are_asked_for_later(page: TestClient) -> None:
+def test_run_list_filters_by_time_and_paginates(page: TestClient) -> None:
     first = page.get("/api/v1/runs?limit=1").json()
     second = page.get(f"/api/v1/runs?limit=1&before={first['older']}").json()
     assert ([item["id"] for item in first["items"] + second["items"]], second["older"]) == ([OPEN.run, RUN], None)
@@ -60,7 +60,7 @@ def test_queues_name_the_runs_that_wait_for_them(page: TestClient) -> None:
     assert (gpu["nodes"], [(run["id"], run["count"]) for run in gpu["runs"]]) == ([], [(OPEN.run, 1)])
 
 
-def test_a_run_tells_what_slots_did_and_its_tasks_in_pieces(page: TestClient) -> None:
+def test_run_exposes_slot_usage_and_paginated_tasks(page: TestClient) -> None:
     slots = page.get(f"/api/v1/runs/{RUN}/slots").json()
     assert sorted(bar["task"] for slot in slots["items"] for bar in slot["bars"]) == ["print", "put"]
     assert sum(each["attempts"] for each in slots["by_node"]) == 2
@@ -68,7 +68,7 @@ def test_a_run_tells_what_slots_did_and_its_tasks_in_pieces(page: TestClient) ->
     assert [each["name"] for each in page.get(f"/api/v1/runs/{RUN}/tasks?offset=1").json()["items"]] == ["print"]
 
 
-def test_a_large_run_is_told_the_same_without_its_events(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_run_gives_same_responses_without_events(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     def told() -> list[object]:
         page = TestClient(application(client), base_url=HERE)
         return [page.get(f"/api/v1/runs/{RUN}{path}").json() for path in ("", "/slots", "/tasks/main_dag:1/put")]
@@ -78,7 +78,7 @@ def test_a_large_run_is_told_the_same_without_its_events(client: Client, monkeyp
     assert told() == with_events
 
 
-def test_a_run_is_told_with_its_graph_times_tasks_and_output(page: TestClient) -> None:
+def test_run_endpoints_return_graph_times_tasks_and_output(page: TestClient) -> None:
     run = page.get(f"/api/v1/runs/{RUN[:6]}").json()
     assert (run["id"], run["explanation"]["code"], run["dags"][0]["states"]) == (RUN, "completed", {"completed": 2})
     [graph] = page.get(f"/api/v1/runs/{RUN}/graph").json()["items"]
@@ -90,19 +90,19 @@ def test_a_run_is_told_with_its_graph_times_tasks_and_output(page: TestClient) -
     assert [line["text"] for line in page.get(f"/api/v1/runs/{RUN}/logs").json()["items"]] == ["The value is: 5"]
 
 
-def test_the_mesh_and_its_schedules_are_told(page: TestClient) -> None:
+def test_mesh_and_schedules_endpoints_return_current_state(page: TestClient) -> None:
     mesh = page.get("/api/v1/mesh").json()
     assert [node["name"] for node in mesh["nodes"]["items"]] == ["alice", "bob"]
     assert [each["code"] for each in mesh["warnings"]] == ["no_node_for_queue"]
     assert page.get("/api/v1/schedules").json()["items"] == []
 
 
-def test_what_is_not_there_is_not_found(page: TestClient) -> None:
+def test_unknown_run_returns_404(page: TestClient) -> None:
     answer = page.get("/api/v1/runs/nix")
     assert (answer.status_code, answer.json()["code"]) == (404, "not_found")
 
 
-def test_a_run_is_ended_only_by_a_request_that_no_other_site_can_send(page: TestClient, client: Client) -> None:
+def test_cancel_rejects_cross_site_requests(page: TestClient, client: Client) -> None:
     address = f"/api/v1/runs/{OPEN.run}/cancel"
     assert page.post(address).status_code == 403
     assert page.post(address, headers={"X-MeshFlow": "1", "Origin": "http://evil.example"}).status_code == 403
@@ -115,12 +115,12 @@ def test_a_run_is_ended_only_by_a_request_that_no_other_site_can_send(page: Test
 @pytest.mark.parametrize(
     "body", ["[]", "{", '{"workflow": "-x"}', '{"workflow": 3}', '{"workflow": "a", "arguments": 1}']
 )
-def test_a_submission_that_makes_no_sense_is_refused(page: TestClient, body: str) -> None:
+def test_invalid_submission_returns_400(page: TestClient, body: str) -> None:
     answer = page.post("/api/v1/runs", content=body, headers={"X-MeshFlow": "1"})
     assert (answer.status_code, answer.json()["code"]) == (400, "usage")
 
 
-def test_what_is_too_long_is_refused_and_a_fault_of_the_server_says_why(
+def test_overlong_input_returns_400_and_server_error_includes_reason(
     page: TestClient, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert page.get(f"/api/v1/runs?limit={'9' * 5000}").status_code == 400
@@ -129,13 +129,13 @@ def test_what_is_too_long_is_refused_and_a_fault_of_the_server_says_why(
     assert "ZeroDivisionError" in page.get("/api/v1/mesh").json()["message"]
 
 
-def test_other_names_lead_nowhere(client: Client) -> None:
+def test_unknown_host_header_returns_403(client: Client) -> None:
     assert TestClient(application(client), base_url="http://evil.example").get("/api/v1/mesh").status_code == 403
     named = TestClient(application(client, hosts=["lab1.example"]), base_url="https://lab1.example")
     assert named.get("/api/v1/mesh").status_code == 200
 
 
-def test_with_a_token_only_who_has_it_gets_in_and_a_browser_keeps_it(client: Client) -> None:
+def test_token_is_required_and_remembered_in_cookie(client: Client) -> None:
     address = "https://lab1.example"
     guarded = TestClient(application(client, hosts=["lab1.example"], token="secret"), base_url=address)
     assert guarded.get("/api/v1/mesh").status_code == 403
@@ -156,7 +156,7 @@ def test_the_page_runs_its_own_script_only_and_is_small(page: TestClient) -> Non
     assert not [name for name in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write") if name in script]
 
 
-def test_the_api_describes_itself(page: TestClient) -> None:
+def test_openapi_document_lists_all_endpoints(page: TestClient) -> None:
     described = page.get("/api/v1/openapi.json").json()
     assert described == json.loads(json.dumps(openapi()))
     assert sum(len(methods) for methods in described["paths"].values()) == len(ENDPOINTS)
@@ -166,11 +166,11 @@ def test_the_api_describes_itself(page: TestClient) -> None:
     ("host", "expected"),
     [("127.0.0.1", True), ("[::1]", True), ("localhost", True), ("0.0.0.0", False), ("lab1", False)],
 )
-def test_which_names_are_this_host(host: str, expected: bool) -> None:
+def test_is_local_recognizes_local_host_names(host: str, expected: bool) -> None:
     assert is_local(host) == expected
 
 
-def test_monitoring_gets_figures_and_whether_a_node_answers(page: TestClient) -> None:
+def test_metrics_and_healthz_endpoints_respond(page: TestClient) -> None:
     lines = page.get("/metrics").text.splitlines()
     assert {"meshflow_nodes 2.0", "meshflow_open_runs 1.0", 'meshflow_waiting_jobs{queue="gpu"} 1.0'} <= set(lines)
     assert 'meshflow_ended_tasks_total{node="alice"} 7.0' in lines

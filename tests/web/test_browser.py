@@ -182,12 +182,12 @@ def check_what_was_made(page: Page) -> None:
     expect(panel(page, "Result").get_by_role("img")).to_be_visible()
 
 
-def test_a_run_shows_all_that_it_has_made_and_markup_stays_text(page: Page, scanned: RunHandle) -> None:
+def test_run_page_shows_all_artifacts_and_escapes_markup(page: Page, scanned: RunHandle) -> None:
     page.goto(f"#/runs/{scanned.id}")
     check_what_was_made(page)
 
 
-def test_a_slow_first_look_is_not_started_again(page: Page, scanned: RunHandle) -> None:
+def test_slow_initial_request_is_not_repeated(page: Page, scanned: RunHandle) -> None:
     held = []
     page.route(f"**/api/v1/runs/{scanned.id}", lambda route: held.append(route), times=2)
     with page.expect_response("**/api/v1/events"):
@@ -198,7 +198,7 @@ def test_a_slow_first_look_is_not_started_again(page: Page, scanned: RunHandle) 
     expect(page.get_by_text("Critical path")).to_be_visible()
 
 
-def test_its_report_shows_the_same_offline(page: Page, scanned: RunHandle, tmp_path: Path) -> None:
+def test_downloaded_report_shows_same_content_offline(page: Page, scanned: RunHandle, tmp_path: Path) -> None:
     page.goto(f"#/runs/{scanned.id}")
     with page.expect_download() as download:
         follow(page, "Report")
@@ -210,7 +210,7 @@ def test_its_report_shows_the_same_offline(page: Page, scanned: RunHandle, tmp_p
     expect(page.get_by_role("button", name="Retry")).to_have_count(0)
 
 
-def test_many_tasks_fold_and_are_listed_in_pieces(page: Page, wide: RunHandle) -> None:
+def test_many_tasks_are_folded_and_paginated(page: Page, wide: RunHandle) -> None:
     page.goto(f"#/runs/{wide.id}")
     expect(page.locator(".box")).to_have_count(2)
     follow(page, "part: 1100 completed")
@@ -266,9 +266,7 @@ def test_output_is_followed_and_a_run_is_paused_resumed_and_cancelled(page: Page
     expect(page.locator("#state")).to_have_text("cancelled")
 
 
-def test_filters_are_in_the_address_and_keys_lead_there_and_back(
-    page: Page, scanned: RunHandle, wide: RunHandle
-) -> None:
+def test_filters_are_kept_in_url_and_keyboard_shortcuts_work(page: Page, scanned: RunHandle, wide: RunHandle) -> None:
     page.goto("#/runs?state=completed")
     expect(page.get_by_label("State")).to_have_value("completed")
     page.keyboard.press("/")
@@ -287,7 +285,7 @@ def test_filters_are_in_the_address_and_keys_lead_there_and_back(
     expect(page.get_by_role("dialog")).to_contain_text("search")
 
 
-def test_a_new_run_does_not_move_what_is_read(page: Page, mesh: RealMesh, scanned: RunHandle) -> None:
+def test_new_run_does_not_shift_focused_list(page: Page, mesh: RealMesh, scanned: RunHandle) -> None:
     page.goto("#/runs")
     page.locator("tbody tr").first.focus()
     run = mesh.submit(mesh.work / "scan.py", queue="gpu")
@@ -311,7 +309,7 @@ def test_a_schedule_is_paused_and_resumed(page: Page, mesh: RealMesh) -> None:
     expect(page.get_by_role("row", name="scan")).not_to_contain_text("paused")
 
 
-def test_each_place_fits_a_phone(page: Page, scanned: RunHandle) -> None:
+def test_every_view_fits_phone_width(page: Page, scanned: RunHandle) -> None:
     page.set_viewport_size({"width": 360, "height": 700})
     page.emulate_media(color_scheme="dark")
     places = {"runs": "Runs", f"runs/{scanned.id}": "scan", "nodes": "Nodes", "submit": "Submit a workflow"}

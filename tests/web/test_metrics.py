@@ -39,7 +39,7 @@ def scraped(client: Client) -> dict[tuple[str, ...], float]:
     return found
 
 
-def test_an_operator_sees_failures_and_queues_without_nodes(mesh: FakeMesh, client: Client) -> None:
+def test_metrics_expose_failed_runs_and_unserved_queues(mesh: FakeMesh, client: Client) -> None:
     failed = replace(RECORD, run=RunId("1" * 24), workflow=ODD, state=State.FAILED, ended_at=1_800_000_123.0)
     done = replace(RECORD, run=RunId("2" * 24), state=State.COMPLETED, started_at=101.0, ended_at=106.0)
     mesh.store.perform([creation(failed), creation(done), creation(replace(RECORD, queue="gpu"))])
@@ -62,7 +62,7 @@ def test_nodes_with_the_same_name_have_series_of_their_own(mesh: FakeMesh, clien
     assert sum(key[0] == "slots" for key in scraped(client)) == 2
 
 
-def test_a_store_or_a_mesh_that_is_away_is_a_metric(mesh: FakeMesh, client: Client) -> None:
+def test_store_and_mesh_outages_are_exposed_as_metrics(mesh: FakeMesh, client: Client) -> None:
     mesh.alice.store_error = mesh.bob.store_error = "away"
     found = scraped(client)
     assert (found["store_up",], found["store_errors", "bob"], ("open_runs",) in found) == (0, 1, False)
@@ -70,7 +70,7 @@ def test_a_store_or_a_mesh_that_is_away_is_a_metric(mesh: FakeMesh, client: Clie
     assert scraped(client) == {("nodes",): 0, ("store_up",): 0}
 
 
-def test_the_last_run_of_a_workflow_stays_however_many_follow(
+def test_last_run_metric_survives_many_runs_of_other_workflows(
     mesh: FakeMesh, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def add(workflow: str, *times: int, state: State = State.COMPLETED) -> None:

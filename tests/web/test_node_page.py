@@ -33,7 +33,7 @@ def adding(more: int):
 """
 
 
-def test_the_page_of_a_node_shows_it_takes_work_and_ends_even_if_the_node_is_killed(make_mesh: MakeMesh) -> None:
+def test_node_web_page_shows_node_accepts_runs_and_exits_when_node_is_killed(make_mesh: MakeMesh) -> None:
     mesh = make_mesh()
     mesh.expect_silence()
     mesh.start("only", DEFAULT_QUEUES, 1, "--web", "0", "--log-format", "json")

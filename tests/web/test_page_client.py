@@ -62,7 +62,7 @@ def address(client: Client) -> Iterator[str]:
         thread.join()
 
 
-def test_runs_are_waited_for_read_and_ended(address: str) -> None:
+def test_page_client_waits_for_reads_and_cancels_runs(address: str) -> None:
     with Client(address) as far:
         assert isinstance(far, PageClient)
         run = far.run("simple")
@@ -117,12 +117,12 @@ def test_an_async_client_uses_a_page(address: str) -> None:
     asyncio.run(main())
 
 
-def test_it_needs_no_module_that_only_linux_has(address: str) -> None:
+def test_page_client_needs_no_linux_only_module(address: str) -> None:
     told = subprocess.run([sys.executable, "-c", ELSEWHERE, address], capture_output=True, text=True)
     assert told.stdout == "completed The value is: 5\n", told.stderr
 
 
-def test_a_token_never_leaves_unencrypted_and_a_closed_page_is_named() -> None:
+def test_token_over_plain_http_is_rejected_and_unreachable_page_is_reported() -> None:
     with pytest.raises(UsageError, match="https"):
         Client("http://lab1.example.org:8420", token="secret")
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -168,7 +168,7 @@ def test_behind_a_proxy_the_path_is_kept_and_output_survives_a_break(address: st
             PageClient(f"http://127.0.0.1:{port}/other").nodes()
 
 
-def test_the_certificate_of_the_page_or_of_its_authority_is_enough(address: str, tmp_path: Path) -> None:
+def test_server_or_ca_certificate_is_trusted_when_given(address: str, tmp_path: Path) -> None:
     keys = {name: ec.generate_private_key(ec.SECP256R1()) for name in ("lab", "page", "other")}
     names = {name: x509.Name.from_rfc4514_string(f"CN={name}") for name in keys}
     now, day = datetime.now(UTC), timedelta(1)

@@ -19,13 +19,13 @@ class Drawn:
 
 
 @pytest.mark.parametrize(("value", "kind"), [(PNG, "png"), (Drawn(), "png"), (SVG, "svg+xml")])
-def test_a_picture_is_an_address_for_an_image(value: object, kind: str) -> None:
+def test_image_is_rendered_as_data_url(value: object, kind: str) -> None:
     [part] = parts_of(value)
     assert part["url"].startswith(f"data:image/{kind};base64,")
 
 
 @pytest.mark.parametrize("value", ["<b>bold</b>", Drawn, [1, 2], [], {}, PNG + bytes(MAX_BYTES)], ids=lambda _: "")
-def test_all_else_is_a_text(value: object) -> None:
+def test_other_values_are_rendered_as_text(value: object) -> None:
     assert [part["form"] for part in parts_of(value)] == ["text"]
 
 
@@ -36,13 +36,13 @@ def test_tables_and_pictures_in_a_dictionary_get_their_own_parts() -> None:
     assert (picture["name"], picture["form"]) == ("plots[0]", "picture")
 
 
-def test_large_values_are_cut_and_say_so() -> None:
+def test_large_values_are_truncated_with_notice() -> None:
     [table] = parts_of(np.zeros((1000, 50)))
     assert (len(table["rows"]), table["total"], table["columns"][-1]) == (200, 1000, "10 more columns")
     assert parts_of("x" * 20_005)[0]["text"].endswith("(5 more characters)")
 
 
-def test_a_value_that_contains_itself_or_half_a_character_can_be_sent() -> None:
+def test_cyclic_value_with_lone_surrogate_is_json_serializable() -> None:
     value: dict[str, object] = {"\udcff": "\udcff"}
     value["own"] = value
     assert json.dumps(parts_of(value), ensure_ascii=False).encode()
@@ -64,7 +64,7 @@ def test_a_notebook_shows_its_cells_with_pictures_and_errors_but_no_html() -> No
     ("key", "data", "forms"),
     [("a.csv", b"a,b\n1,2\n", ["table"]), ("a.csv", b"", []), ("a.ipynb", b"[]", ["text"]), ("a.npy", b"\x93N", [])],
 )
-def test_files_are_shown_by_what_they_contain(key: str, data: bytes, forms: list[str]) -> None:
+def test_files_are_rendered_by_content_type(key: str, data: bytes, forms: list[str]) -> None:
     assert [part["form"] for part in parts_of_file(key, data)] == forms
 
 

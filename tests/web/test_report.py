@@ -33,7 +33,7 @@ from tests.client.run_stories import (
 EVIL = "</script><script>alert(1)</script>"
 
 
-def test_a_report_has_all_that_the_page_shows_and_loads_nothing() -> None:
+def test_report_embeds_all_page_data_and_loads_no_external_resources() -> None:
     mesh = FakeMesh()
     end = UpdateRun(RUN, 1, State.COMPLETED, owner=OWNER, started_at=101.0, ended_at=106.0, total=2, done=2)
     mesh.store.perform([*whole_run(), end])
@@ -46,7 +46,7 @@ def test_a_report_has_all_that_the_page_shows_and_loads_nothing() -> None:
     assert not re.findall(r'(?:src|href)="(?!#)[^"]*"', text)
 
 
-def test_a_report_tells_its_tasks_without_javascript_too() -> None:
+def test_report_lists_tasks_without_javascript() -> None:
     mesh = FakeMesh()
     mesh.store.perform(whole_run())
     with Client(Config(), mesh=mesh.connect()) as client:
@@ -54,7 +54,7 @@ def test_a_report_tells_its_tasks_without_javascript_too() -> None:
     assert "tasks: 2 of 2 done\ncompleted  main_dag:1/put" in text.partition("<noscript>")[2]
 
 
-def test_what_users_wrote_ends_no_element_of_a_report() -> None:
+def test_report_escapes_user_content() -> None:
     mesh = FakeMesh()
     mesh.store.perform([creation(replace(RECORD, run=RunId("1" * 24), name=EVIL, workflow=EVIL))])
     with Client(Config(), mesh=mesh.connect()) as client:
@@ -63,7 +63,7 @@ def test_what_users_wrote_ends_no_element_of_a_report() -> None:
     assert text.count("</script>") == 2
 
 
-def test_a_report_tells_what_the_measured_tasks_have_used() -> None:
+def test_report_includes_cpu_and_memory_of_measured_tasks() -> None:
     mesh = FakeMesh()
     ran = {"node": "bob", "started_at": 103.0, "ended_at": 105.0}
     ends = TaskEnded(0, 1, State.COMPLETED, usage=Usage(1.5, 300), **ran), TaskEnded(1, 1, State.COMPLETED, **ran)

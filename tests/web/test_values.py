@@ -163,7 +163,7 @@ def drawn_values() -> list[object]:
     return values
 
 
-def test_any_plain_value_goes_in_and_comes_out_on_every_way(mesh: RealMesh, address: str) -> None:
+def test_plain_values_round_trip_through_every_interface(mesh: RealMesh, address: str) -> None:
     value, counts = [*drawn_values(), "NaN", math.nan], list(range(30_000))
     run = PageClient(address).submit("echo", {"value": value, "counts": counts, "note": "a\0b"})
     expected = repr([value, math.inf, counts, "a\0b"])
@@ -199,12 +199,12 @@ def test_arguments_are_checked_by_their_types_also_in_a_retry(address: str) -> N
     [b"[" * 50_000, b'{"a":' * 200 + b"1" + b"}" * 200, b'{"workflow": "a\\u0000"}', b"\xff", b"1" * 5000],
     ids=len,
 )
-def test_a_body_that_makes_no_sense_is_refused_with_a_reason(address: str, body: bytes) -> None:
+def test_invalid_request_body_returns_400(address: str, body: bytes) -> None:
     status, _, answer = fetch(f"{address}api/v1/runs", body)
     assert (status, strictly(answer)["code"]) == (400, "usage")
 
 
-def test_output_and_all_that_a_run_has_made_can_be_taken_away_whole(mesh: RealMesh, address: str) -> None:
+def test_output_and_artifacts_download_completely(mesh: RealMesh, address: str) -> None:
     run = PageClient(address).submit("spectra", {"gate": "open"})
     texts, expected = [], [*(f"frame {number}" for number in range(6000)), "half and whole"]
     for line in run.logs(follow=True):
@@ -229,7 +229,7 @@ def test_output_and_all_that_a_run_has_made_can_be_taken_away_whole(mesh: RealMe
     assert (mesh.work / "rows.csv").read_bytes() == table
 
 
-def test_run_prints_what_it_can_and_keeps_the_rest(mesh: RealMesh, tmp_path: Path) -> None:
+def test_run_command_prints_printable_results_and_saves_the_rest(mesh: RealMesh, tmp_path: Path) -> None:
     script = str(mesh.work / "ends.py")
     failed = mesh.cli("run", script, "x=0", "-O", "all.json", "-o", "json", cwd=tmp_path)
     *_, result, end = map(strictly, failed.stdout.splitlines())
@@ -250,7 +250,7 @@ def test_the_document_hides_the_secrets_among_the_arguments(mesh: RealMesh, addr
         assert ("41.5" in text, "hunter2" in text) == (True, False)
 
 
-def test_a_flow_of_flows_has_the_results_of_its_flows_on_every_way(mesh: RealMesh, address: str) -> None:
+def test_flow_of_flows_exposes_flow_results_through_every_interface(mesh: RealMesh, address: str) -> None:
     text = "name: pair\ncomposing_flows:\n  - name: echo\n  - name: halves\n    after: [echo]\n"
     failed = mesh.client().submit(mesh.write("pair.yaml", text), {"echo-value": "a", "halves-x": 0})
     failed.wait(PATIENCE_S)

@@ -27,7 +27,7 @@ def decoded(columns: object) -> DagSpec:
     return wire.decode(DagSpec, msgpack.packb([TAG_OF[DagSpec], ["many", True, "dag", columns, []]]))
 
 
-def test_what_all_tasks_share_is_there_once() -> None:
+def test_field_shared_by_all_tasks_is_encoded_once() -> None:
     _, (_, _, _, (count, names, queues, *others), edges, *_) = plain(SPEC)
     assert (count, len(names), queues) == (100, 100, ["task"])
     assert [len(each) for each in others] == [1] * (len(TaskSpec._fields) - 2)
@@ -35,19 +35,19 @@ def test_what_all_tasks_share_is_there_once() -> None:
     assert wire.decode(DagSpec, wire.encode(SPEC)) == SPEC
 
 
-def test_a_text_that_many_in_a_row_share_is_there_once_for_them() -> None:
+def test_repeated_text_is_run_length_encoded() -> None:
     spec = replace(SPEC, tasks=tuple(TaskSpec(f"t{number}", "q", f"d{number // 40}") for number in range(100)))
     assert plain(spec)[1][3][3] == [[["d0", "d1", "d2"], [40, 40, 20]]]
     assert wire.decode(DagSpec, wire.encode(spec)) == spec
 
 
-def test_tasks_that_differ_in_every_field_come_back() -> None:
+def test_tasks_differing_in_every_field_round_trip() -> None:
     odd = TaskSpec("b", "gpu", "d", True, False, 3, 0.5, 2.0, 60.0, 9, True)
     spec = replace(SPEC, tasks=(TASKS[0], odd, TASKS[0]._replace(timeout_s=1.5)))
     assert wire.decode(DagSpec, wire.encode(spec)) == spec
 
 
-def test_equal_edges_are_as_many_as_they_were() -> None:
+def test_duplicate_edges_round_trip() -> None:
     spec = replace(SPEC, edges=(Edge(0, 1), Edge(0, 1), Edge(0, 1)))
     assert wire.decode(DagSpec, wire.encode(spec)) == spec
 
@@ -89,24 +89,24 @@ def test_columns_that_are_missing_at_the_end_are_the_defaults_and_surplus_ones_a
         [2, ["a", "b"], ["q"], [[["d"]]]],
     ],
 )
-def test_what_makes_no_columns_is_refused(columns: object) -> None:
+def test_malformed_columns_are_rejected(columns: object) -> None:
     with pytest.raises(PeerError):
         decoded(columns)
 
 
 @pytest.mark.parametrize("retries", [(0, False), (False, False), (2**63, 2**63), (0.0, 0.0)])
-def test_what_only_equals_a_right_value_is_refused_where_it_is_encoded(retries: tuple[int, int]) -> None:
+def test_equal_value_of_wrong_type_is_rejected_on_encode(retries: tuple[int, int]) -> None:
     tasks = tuple(TaskSpec(f"task {count}", "q", "d", retries=count) for count in retries)
     with pytest.raises(UsageError, match=r"DagSpec\.tasks: TaskSpec\.retries: Expected `int`"):
         wire.encode(replace(SPEC, tasks=tasks))
 
 
-def test_what_is_no_task_is_refused_where_it_is_encoded() -> None:
+def test_non_task_in_tasks_is_rejected_on_encode() -> None:
     with pytest.raises(UsageError, match=r"DagSpec\.tasks: expected a tuple of TaskSpec"):
         wire.encode(replace(SPEC, tasks=(TASKS[0], None)))  # type: ignore[arg-type]
 
 
-def test_the_tasks_of_a_large_dag_share_their_shapes_and_are_written_as_a_tuple_is() -> None:
+def test_large_dag_decodes_to_compact_tasks_and_reencodes_identically() -> None:
     tasks = tuple(
         TaskSpec(f"t{number}", "q", f"d{number // 700}", retries=number % 2, files=("a",) * (number == 5))
         for number in range(2000)
@@ -122,7 +122,7 @@ def test_the_tasks_of_a_large_dag_share_their_shapes_and_are_written_as_a_tuple_
 
 
 @given(st.lists(st.text("aé名🙂", max_size=5), max_size=6), st.integers(-8, 8), st.slices(8))
-def test_names_in_one_text_are_read_like_a_list(texts: list[str], index: int, part: slice) -> None:
+def test_packed_names_index_and_slice_like_a_list(texts: list[str], index: int, part: slice) -> None:
     names = Names(texts)
     assert (list(names), names[part]) == (texts, texts[part])
     if -len(texts) <= index < len(texts):

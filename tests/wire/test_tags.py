@@ -107,7 +107,7 @@ def test_every_kind_of_message_report_request_and_entry_has_a_tag() -> None:
 
 
 @pytest.mark.parametrize("name", STORED)
-def test_what_is_kept_only_grows_at_its_end(name: str) -> None:
+def test_stored_classes_only_gain_trailing_fields_with_defaults(name: str) -> None:
     cls = next(cls for cls in TAGS.values() if cls.__name__ == name)
     frozen, fields = STORED[name].split(), list(signature(cls).parameters.values())
     assert [field.name for field in fields][: len(frozen)] == frozen
@@ -178,7 +178,7 @@ def flat_again(row: object) -> object:
     return msgpack.unpackb(wire.encode(wire.decode(FlatJob, msgpack.packb([TAG_OF[FlatJob], row]))))[1]
 
 
-def test_every_class_has_the_bytes_of_0cdfa20() -> None:
+def test_every_class_stays_byte_compatible_with_commit_0cdfa20() -> None:
     lines = gzip.decompress(Path(__file__).with_name("bytes-0cdfa20.txt.gz").read_bytes()).decode().splitlines()
     assert len(lines) > 200
     for tag, digits in map(str.split, lines):

@@ -50,7 +50,7 @@ def test_a_message_begins_with_the_protocol_version() -> None:
     assert wire.encode_message(Probe(7))[0] == wire.PROTOCOL_VERSION
 
 
-def test_another_protocol_version_is_named_whatever_follows() -> None:
+def test_protocol_mismatch_is_reported_regardless_of_body() -> None:
     theirs = wire.PROTOCOL_VERSION + 1
     with pytest.raises(wire.ProtocolMismatch) as caught:
         wire.decode_message(bytes([theirs]) + b"\xc1 not msgpack", MAX_BYTES)
@@ -84,7 +84,7 @@ def test_a_header_that_promises_more_than_the_message_holds_is_refused() -> None
         assert refusal(version + header + struct.pack(">I", 2**32 - 1))
 
 
-def test_arrays_nested_without_end_are_refused() -> None:
+def test_deeply_nested_arrays_are_rejected() -> None:
     assert refusal(bytes([wire.PROTOCOL_VERSION]) + b"\x91" * 100_000)
     assert refusal(bytes([wire.PROTOCOL_VERSION]) + (b"\xdd" + struct.pack(">I", 5_000)) * 1_000)
 
@@ -155,12 +155,12 @@ def test_surplus_fields_of_a_later_version_are_ignored() -> None:
         ([20, [1, [[None]]]], "StoreAnswers.answers: expected an array of tag and fields"),
     ],
 )
-def test_what_a_peer_may_not_send(plain: object, text: str) -> None:
+def test_malformed_message_is_rejected_with_reason(plain: object, text: str) -> None:
     assert text in refusal(framed(plain))
 
 
 @pytest.mark.parametrize("status", [4, True, 0.0, "ALIVE", None, [], {}])
-def test_what_is_no_member_of_an_enum_is_refused(status: object) -> None:
+def test_invalid_enum_value_is_rejected(status: object) -> None:
     with pytest.raises(PeerError, match=r"Member.status: (Expected `int`|Invalid enum value)"):
         wire.decode(Member, msgpack.packb([46, ["id", "address", 0, status]]))
 
@@ -183,13 +183,13 @@ def test_what_is_no_member_of_an_enum_is_refused(status: object) -> None:
         (StoreAnswers(1, (((),),)), "StoreAnswers.answers: expected a native value"),
     ],
 )
-def test_what_cannot_be_sent_is_refused_at_its_source(message: Message, text: str) -> None:
+def test_unencodable_message_raises_on_encode(message: Message, text: str) -> None:
     with pytest.raises(UsageError) as caught:
         wire.encode_message(message)
     assert text in str(caught.value)
 
 
-def test_what_is_known_to_be_sound_is_not_read_again_but_for_native_values(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trusted_message_skips_validation_except_for_native_values(monkeypatch: pytest.MonkeyPatch) -> None:
     message = Watch(RunId("r"), 5.0)
     data = wire.encode_message(message)
     monkeypatch.delattr(wire, "decode")
@@ -233,11 +233,11 @@ def test_enums_travel_as_their_values() -> None:
     )
 
 
-def test_lone_surrogates_in_text_are_spelled_out() -> None:
+def test_lone_surrogates_in_text_are_escaped() -> None:
     assert wire.decode(Noted, wire.encode(Noted("caf\udce9"))) == Noted("caf\\udce9")
 
 
-def test_subclasses_of_native_types_travel_as_what_they_extend() -> None:
+def test_subclasses_of_native_types_decode_as_base_type() -> None:
     class Colour(IntEnum):
         RED = 1
 
@@ -265,7 +265,7 @@ def test_native_values_may_be_nested_to_the_limit_and_no_deeper() -> None:
         wire.decode_value(msgpack.packb([value]))
 
 
-def test_a_list_within_itself_is_refused() -> None:
+def test_self_referencing_list_is_rejected() -> None:
     endless: list[object] = []
     endless.append(endless)
     with pytest.raises(UsageError, match="at most 100 levels"):
@@ -289,24 +289,24 @@ def test_a_list_within_itself_is_refused() -> None:
         [True, []],
     ],
 )
-def test_answers_of_a_store_come_back_as_they_were(answer: object) -> None:
+def test_store_answers_round_trip(answer: object) -> None:
     assert through(answer) == answer
     assert type(through(answer)) is type(answer)
 
 
-def test_a_request_is_no_answer() -> None:
+def test_request_is_rejected_as_store_answer() -> None:
     with pytest.raises(UsageError, match="expected a native value"):
         wire.encode_message(StoreAnswers(1, (GetBlob(RunId("r"), "k"),)))
 
 
-def test_what_thousands_of_values_say_alike_is_kept_once() -> None:
+def test_repeated_strings_are_shared_after_decoding() -> None:
     tasks = tuple(TaskSpec(f"t{number}", "gpu queue", "digest of code") for number in range(2))
     spec = wire.decode(DagSpec, wire.encode(DagSpec("d", True, "dag", tasks, ())))
     assert spec.tasks[0].queue is spec.tasks[1].queue
     assert spec.tasks[0].payload is spec.tasks[1].payload
 
 
-def test_programs_may_go_on_treating_records_as_dataclasses() -> None:
+def test_records_work_with_dataclasses_functions_and_pickle() -> None:
     record = RunRecord(RunId("r"), "n", "w", "q", start_at=1.5)
     assert [field.name for field in dataclasses.fields(record)] == list(dataclasses.asdict(record))
     assert dataclasses.asdict(record)["start_at"] == 1.5

@@ -94,7 +94,7 @@ messages = st.one_of([instances_of(cls) for cls in MESSAGES])
 
 
 @pytest.mark.parametrize("cls", TAGS.values(), ids=lambda cls: cls.__name__)
-def test_every_class_comes_back_equal(cls: type) -> None:
+def test_every_class_round_trips(cls: type) -> None:
     @settings(repeatable, max_examples=20)
     @given(instances_of(cls))
     def check(value: object) -> None:
@@ -117,7 +117,7 @@ def types_of(value: object) -> object:
 
 
 @pytest.mark.parametrize("cls", MESSAGES, ids=lambda cls: cls.__name__)
-def test_every_message_comes_back_equal(cls: type) -> None:
+def test_every_message_round_trips(cls: type) -> None:
     @settings(repeatable, max_examples=10)
     @given(instances_of(cls))
     def check(message: object) -> None:
@@ -130,7 +130,7 @@ def test_every_message_comes_back_equal(cls: type) -> None:
 
 @settings(repeatable, max_examples=200)
 @given(native)
-def test_native_values_come_back_equal(value: object) -> None:
+def test_native_values_round_trip(value: object) -> None:
     found = wire.decode_value(wire.encode_value(value))
     assert found == value
     assert types_of(found) == types_of(value)

@@ -52,7 +52,7 @@ def test_a_promise_is_not_taken_back_by_a_lower_one() -> None:
     assert (after, answer) == (memory, Vote("host0", 2, TWO))
 
 
-def test_a_voter_tells_whoever_asks_later_what_it_has_accepted() -> None:
+def test_voter_reports_accepted_value_to_later_ballots() -> None:
     wish = layout(2, 0, 1)
     memory, accepted = vote(VoterMemory(BASE), "host0", AskAccept(ONE, wish))
     assert accepted == Accepted("host0", 2, ONE)
@@ -63,24 +63,24 @@ def test_a_voter_tells_whoever_asks_later_what_it_has_accepted() -> None:
     assert memory == VoterMemory(BASE, TWO, ONE, wish)
 
 
-def test_a_voter_that_was_away_learns_from_the_question_what_was_decided() -> None:
+def test_lagging_voter_learns_decided_layout_from_vote_request() -> None:
     newer = layout(5, 0, 1, 2)
     memory = VoterMemory(BASE, TWO, TWO, layout(2, 1))
     assert vote(memory, "host0", AskVote(newer, ONE)) == (VoterMemory(newer, ONE), Vote("host0", 6, ONE))
 
 
-def test_a_voter_says_nothing_of_a_layout_whose_base_it_does_not_know() -> None:
+def test_voter_ignores_accept_request_with_unknown_base_layout() -> None:
     memory = VoterMemory(BASE, ONE)
     assert vote(memory, "host0", AskAccept(TWO, layout(3, 0))) == (memory, None)
 
 
 @pytest.mark.parametrize("ask", [AskVote(BASE, TWO), AskAccept(TWO, layout(2, 1)), AskAccept(TWO, layout(3, 1))])
-def test_who_asks_about_what_is_decided_is_told_the_decision(ask: AskVote | AskAccept) -> None:
+def test_request_about_decided_layout_is_answered_with_decision(ask: AskVote | AskAccept) -> None:
     memory = VoterMemory(layout(3, 0, 1, 2), ONE)
     assert vote(memory, "host0", ask) == (memory, Decided(memory.layout))
 
 
-def test_what_is_known_to_be_decided_is_not_forgotten_for_something_older() -> None:
+def test_older_layout_does_not_replace_decided_one() -> None:
     memory = VoterMemory(layout(3, 0), ONE, ONE, layout(4, 1))
     assert learn(memory, BASE) is memory
     assert learn(memory, layout(3, 0)) is memory
@@ -90,7 +90,7 @@ def test_what_is_known_to_be_decided_is_not_forgotten_for_something_older() -> N
 # --- majorities ---
 
 
-def test_of_two_hosts_the_first_can_go_on_alone_and_the_second_cannot() -> None:
+def test_of_two_hosts_only_the_first_has_majority_alone() -> None:
     two = layout(1, 0, 1)
     assert has_majority(two, {"host0"})
     assert not has_majority(two, {"host1"})
@@ -111,14 +111,14 @@ def test_several_keepers_of_a_host_have_one_vote_together() -> None:
     assert has_majority(crowded, {"host0", "host1"})
 
 
-def test_strangers_have_no_vote() -> None:
+def test_hosts_outside_layout_have_no_vote() -> None:
     assert not has_majority(BASE, {"host0", "host3", "host4"})
 
 
 # --- elections ---
 
 
-def test_a_refusal_is_not_taken_for_consent_to_a_later_attempt() -> None:
+def test_rejection_is_not_counted_as_acceptance_of_later_ballot() -> None:
     """The answer to the first attempt names the ballot of the second, which the voter has promised meanwhile."""
     election = Election(NodeId("one"), random.Random(0))
     first = election.propose(BASE, layout(2, 0), 0.0)
@@ -199,7 +199,7 @@ class Game:
             self.proposers[NodeId(who)] = election, decided
 
 
-def test_whatever_is_lost_doubled_or_late_only_one_layout_follows_another() -> None:
+def test_only_one_layout_is_decided_per_number_under_message_faults() -> None:
     furthest = 0
     for seed in range(300):
         game = Game(seed)

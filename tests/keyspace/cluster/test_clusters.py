@@ -59,7 +59,7 @@ def test_all_keys_are_found_through_every_keeper(world: World) -> None:
     assert one.ask("MSET", "a", 1, "b", 2) == b"OK"
 
 
-def test_a_client_that_waits_at_another_keeper_is_answered_once(world: World) -> None:
+def test_client_blocked_through_another_keeper_is_answered_once(world: World) -> None:
     """Whether CLIENT UNBLOCK can end that or not."""
     Client(next(iter(world.nodes.values()))).ask("SET", "{q}", 1)
     waiting = away_from(world, "{q}")
@@ -76,9 +76,7 @@ def test_a_client_that_waits_at_another_keeper_is_answered_once(world: World) ->
     assert waiting.ask("PING") == b"PONG"
 
 
-def test_what_a_leader_that_stood_still_is_asked_twice_is_run_once(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_request_resent_to_stalled_leader_is_executed_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     """It finds the request and its repetition at the same time."""
     waiting, writing, leader = away_from(world, "a"), away_from(world, "a"), world.leader_of("a")
     waiting.send(["BLPOP", "jobs", 0])
@@ -100,7 +98,7 @@ def test_what_a_leader_that_stood_still_is_asked_twice_is_run_once(
 
 
 @pytest.mark.parametrize("element", [b"job", b""])
-def test_an_element_that_its_client_did_not_get_is_put_back(world: World, element: bytes) -> None:
+def test_popped_element_is_restored_if_client_did_not_receive_it(world: World, element: bytes) -> None:
     for client in one_of_each(world):
         other = Client(client.node)
         assert other.ask("RPUSH", "jobs", element, "next") == 2
@@ -121,7 +119,7 @@ def test_a_pipeline_is_answered_in_order(world: World) -> None:
     assert [two.ask("GET", f"line{number}") for number in (0, 7, 99)] == [b"0", b"8", b"99"]
 
 
-def test_a_client_that_comes_before_its_keeper_has_a_part_waits_for_it() -> None:
+def test_request_waits_until_new_keeper_has_joined() -> None:
     world = World(hosts=2)
     client = Client(world.start())
     assert client.ask("SET", "a", 1) == b"OK"
@@ -140,7 +138,7 @@ def test_the_first_transactions_of_a_new_mesh_are_carried_out() -> None:
         assert client.replies[-1] == [b"OK", number + 1]
 
 
-def test_a_transaction_is_done_as_one(world: World) -> None:
+def test_transactions_through_different_keepers_are_atomic(world: World) -> None:
     one, two = one_of_each(world)
     one.ask("MSET", "a", 1, "b", 0)
     one.send(["MULTI"], ["INCR", "a"], ["INCR", "b"], ["GET", "c"], ["EXEC"])
@@ -149,7 +147,7 @@ def test_a_transaction_is_done_as_one(world: World) -> None:
     assert [one.replies[-1], two.replies[-1]] in ([[2, 1, None], [2, 3]], [[3, 2, None], [1, 2]])
 
 
-def test_databases_are_swapped_wherever_their_keys_are(world: World) -> None:
+def test_swapdb_works_through_non_leader_keeper(world: World) -> None:
     client = away_from(world, "a")
     assert client.ask("SWAPDB", 0, 1) == b"OK"
     assert client.ask("GET", "a") is None
@@ -169,7 +167,7 @@ def test_a_function_can_be_called_through_every_keeper(world: World) -> None:
 # --- users ---
 
 
-def test_a_script_may_do_no_more_at_another_keeper_than_its_user(world: World) -> None:
+def test_script_obeys_user_acl_through_non_leader_keeper(world: World) -> None:
     client = away_from(world, "a")
     assert client.ask("ACL", "SETUSER", "u", "on", "nopass", "~a*", "+get", "+eval", "+set") == b"OK"
     assert client.ask("AUTH", "u", "") == b"OK"
@@ -184,7 +182,7 @@ def test_a_script_may_do_no_more_at_another_keeper_than_its_user(world: World) -
     assert client.ask("EVAL", "return redis.call('GET', 'b')", 0) == b"2"
 
 
-def test_a_user_without_the_right_to_say_unwatch_can_go_on_after_discard(world: World) -> None:
+def test_user_without_unwatch_permission_can_continue_after_discard(world: World) -> None:
     Client(next(iter(world.nodes.values()))).ask("SET", "a", 1)
     client = away_from(world, "a")
     rights = ("+watch", "+multi", "+exec", "+discard", "+set")
@@ -198,7 +196,7 @@ def test_a_user_without_the_right_to_say_unwatch_can_go_on_after_discard(world: 
 # --- WATCH ---
 
 
-def test_a_watched_key_at_another_keeper_stops_the_transaction_if_it_was_written(world: World) -> None:
+def test_write_to_watched_key_aborts_transaction_through_non_leader_keeper(world: World) -> None:
     other = Client(next(iter(world.nodes.values())))
     other.ask("SET", "a", 1)
     client = away_from(world, "a")

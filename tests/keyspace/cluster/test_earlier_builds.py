@@ -42,7 +42,7 @@ class Newcomer:
         return [(node, message) for node, message in self.said if isinstance(message, kinds)]
 
 
-def test_keys_that_are_spread_are_brought_together_first() -> None:
+def test_new_keeper_has_sharded_keys_consolidated_before_joining() -> None:
     """A keeper that took part before would be given some of the shards."""
     newcomer = Newcomer(SPREAD)
     assert newcomer.says(10.0, AskTogether, AskToKeep, AskVote) == [(OLD[0].node, AskTogether())]
@@ -54,7 +54,7 @@ def test_keys_that_are_spread_are_brought_together_first() -> None:
     ]
 
 
-def test_who_comes_to_a_single_keeper_proposes_itself() -> None:
+def test_new_keeper_proposes_itself_when_joining_single_old_keeper() -> None:
     """When asked, that one would spread the keys before it took in anybody."""
     lone = Layout(6, OLD[:1], (ShardHolders(3, (OLD[0].node,)),))
     newcomer = Newcomer(lone)
@@ -72,7 +72,7 @@ def test_who_comes_to_a_single_keeper_proposes_itself() -> None:
     assert (accept.layout.keepers, accept.layout.shards) == ((OLD[0], newcomer.me), lone.shards)
 
 
-def test_once_all_are_gone_the_keys_are_led_by_one_who_is_there() -> None:
+def test_new_keeper_starts_ballot_once_all_old_keepers_are_gone() -> None:
     newcomer = Newcomer(SPREAD, host="host0")
     newcomer.council.flush(0.0)
     newcomer.council.update_alive([])

@@ -44,25 +44,25 @@ def test_the_keys_stay_where_they_are_until_their_leader_leaves(leader: int) -> 
     assert layouts.wanted(layout, 1, [keeper.node for keeper in layout.keepers]) == nodes
 
 
-def test_where_the_leader_has_died_the_one_with_a_copy_leads() -> None:
+def test_replica_becomes_leader_when_leader_dies() -> None:
     layout = held_by(0, 2, of=keepers(3))
     after = layouts.changed(layout, {NodeId("node0")}, [])
     assert after == Layout(8, layout.keepers[1:], (ShardHolders(8, (NodeId("node2"),)),))
     assert layouts.changed(layout, {NodeId("node2")}, []).shards == (ShardHolders(3, (NodeId("node0"),)),)
 
 
-def test_what_nobody_has_any_more_begins_anew_with_somebody_who_is_there() -> None:
+def test_remaining_keeper_becomes_leader_when_all_holders_are_gone() -> None:
     for layout in (held_by(0, 1, of=keepers(2)), SPREAD):
         after = layouts.changed(layout, {NodeId("node0"), NodeId("node1")}, keepers(3)[2:])
         assert after == Layout(8, keepers(3)[2:], (ShardHolders(8, (NodeId("node2"),)),))
 
 
-def test_who_comes_holds_nothing_yet_and_is_there_once() -> None:
+def test_joining_keeper_is_listed_once_and_holds_no_keys() -> None:
     layout = held_by(0, 1, of=keepers(2))
     assert layouts.changed(layout, (), keepers(3)[1:]) == replace(layout, number=8, keepers=keepers(3))
 
 
-def test_a_term_ends_when_another_one_leads_and_not_when_copies_move() -> None:
+def test_term_changes_with_leader_but_not_with_replicas() -> None:
     one, two, three = (keeper.node for keeper in keepers(3))
     layout = held_by(0, 1, of=keepers(3))
     assert layouts.moved(layout, (one, three)).shards == (ShardHolders(3, (one, three)),)

@@ -10,7 +10,7 @@ from tests.keyspace.cluster.world import Client, World
 LONG = "redis.call('incr', 'runs') for i = 1, 1e6 do end return 'done'"
 
 
-def test_the_next_leader_does_not_run_it_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_script_is_not_rerun_by_next_leader_after_leader_dies(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would die of it, too, and so would all others."""
     world = World(hosts=3)
     clients = [Client(node) for node in world.nodes.values()]

@@ -9,7 +9,7 @@ def is_refused(answer: object) -> bool:
     return isinstance(answer, hiredis.ReplyError) and str(answer).startswith("CLUSTERDOWN")
 
 
-def test_a_host_that_is_cut_off_refuses_what_the_others_go_on_with() -> None:
+def test_partitioned_host_rejects_requests_while_majority_continues() -> None:
     world = World(hosts=3)
     world.run(3.0)
     lone, *others = world.nodes.values()
@@ -36,7 +36,7 @@ def test_a_host_that_is_cut_off_refuses_what_the_others_go_on_with() -> None:
     assert Client(others[1]).ask("GET", names[0]) == b"newer"
 
 
-def test_a_write_from_before_a_split_does_not_replace_what_was_written_meanwhile() -> None:
+def test_delayed_write_from_before_partition_does_not_overwrite_newer_value() -> None:
     """TCP delivers it when the network is back."""
     world = World(hosts=3)
     world.run(3.0)
@@ -61,7 +61,7 @@ def test_a_write_from_before_a_split_does_not_replace_what_was_written_meanwhile
     assert Client(lone).ask("GET", "key") == b"new"
 
 
-def test_a_keeper_rests_when_the_reason_for_its_proposal_is_gone() -> None:
+def test_keeper_goes_idle_when_its_proposal_becomes_obsolete() -> None:
     world = World(hosts=3)
     world.run(3.0)
     leader = next(node for node in world.nodes.values() if node.member.replica.sessions)
@@ -73,7 +73,7 @@ def test_a_keeper_rests_when_the_reason_for_its_proposal_is_gone() -> None:
     assert leader.member.deadline() > world.now
 
 
-def test_of_two_hosts_that_lose_each_other_only_the_first_goes_on() -> None:
+def test_only_first_of_two_partitioned_hosts_keeps_serving() -> None:
     world = World(hosts=2)
     world.run(0.5)
     Client(next(iter(world.nodes.values()))).ask("MSET", "a", 1, "b", 2)
@@ -116,7 +116,7 @@ def test_a_transaction_on_keys_whose_leader_has_died_is_refused() -> None:
         assert client.replies[-6:] == [value, b"OK", b"OK", b"QUEUED", [b"OK"], b"3"]
 
 
-def test_a_leader_that_others_have_given_up_refuses_transactions_on_keys_watched_there() -> None:
+def test_deposed_leader_aborts_transactions_on_watched_keys() -> None:
     """Whether they come before it knows that, or after."""
     world = World(hosts=3)
     world.run(3.0)

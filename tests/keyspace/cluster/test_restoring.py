@@ -44,7 +44,7 @@ def begun(saved: Saved) -> tuple[World, Node]:
     return world, node
 
 
-def test_requests_wait_until_all_that_was_saved_is_there(saved: Saved) -> None:
+def test_requests_wait_until_saved_keys_are_restored(saved: Saved) -> None:
     world, node = begun(saved)
     reader, writer = Client(node), Client(node)
     reader.send(["GET", "foo"], ["LRANGE", "bar", 0, -1], ["SELECT", 3], ["TTL", "foo"])
@@ -58,7 +58,7 @@ def test_requests_wait_until_all_that_was_saved_is_there(saved: Saved) -> None:
     assert writer.replies == [2]
 
 
-def test_what_is_given_again_does_not_undo_what_was_written_since(saved: Saved) -> None:
+def test_second_restore_does_not_undo_later_writes(saved: Saved) -> None:
     world, node = begun(saved)
     saved.give(node)
     assert Client(node).ask("INCR", "foo") == 2
@@ -67,7 +67,7 @@ def test_what_is_given_again_does_not_undo_what_was_written_since(saved: Saved) 
     assert Client(node).ask("GET", "foo") == b"2"
 
 
-def test_keys_that_were_saved_are_there_through_keepers_that_come_later(saved: Saved) -> None:
+def test_restored_keys_are_readable_through_keeper_that_joined_later(saved: Saved) -> None:
     world, node = begun(saved)
     other = world.start()
     world.run(1.0)
@@ -83,7 +83,7 @@ def test_keys_that_were_saved_are_there_through_keepers_that_come_later(saved: S
     assert client.ask("LRANGE", "bar", 0, -1) == [b"1", b"2"]
 
 
-def test_the_keys_begin_with_what_was_saved_when_all_who_had_them_are_dead(saved: Saved) -> None:
+def test_keys_are_restored_from_save_when_all_holders_died(saved: Saved) -> None:
     world = World(hosts=1)
     world.run(1.0)
     (first,) = world.nodes.values()
@@ -103,7 +103,7 @@ def test_the_keys_begin_with_what_was_saved_when_all_who_had_them_are_dead(saved
 
 
 @pytest.mark.parametrize("is_one_host", [True, False])
-def test_they_wait_while_those_who_have_them_only_stand_still(saved: Saved, is_one_host: bool) -> None:
+def test_keys_are_not_restored_from_save_while_holders_are_only_paused(saved: Saved, is_one_host: bool) -> None:
     """For as long as their processes are there, and on other hosts for a while."""
     world = World(hosts=1)
     world.run(1.0)
@@ -151,7 +151,7 @@ def stop(world: World, node: Node, saves: list[dict[bytes, object]]) -> None:
 
 @pytest.mark.parametrize(("count", "is_one_host", "copies"), [(2, True, 0), (2, True, 1), (3, False, 1), (4, True, 0)])
 @pytest.mark.parametrize("later_ms", range(0, 24, 2))
-def test_the_last_answered_write_is_saved_however_close_the_keepers_stop(
+def test_last_acknowledged_write_is_saved_when_keepers_stop_almost_together(
     count: int, is_one_host: bool, copies: int, later_ms: int
 ) -> None:
     """The leader may be handing the keys to a keeper at the moment when this one is stopped, too."""

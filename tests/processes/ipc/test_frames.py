@@ -58,12 +58,12 @@ def reader() -> FrameReader:
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)
-def test_a_frame_comes_back_equal(frame: Frame) -> None:
+def test_frame_round_trips(frame: Frame) -> None:
     assert list(reader().feed(pack(frame))) == [frame]
 
 
 @given(st.lists(st.integers(1, 50)))
-def test_a_stream_may_be_cut_anywhere(sizes: list[int]) -> None:
+def test_frames_parse_the_same_for_any_chunking(sizes: list[int]) -> None:
     stream, feeder = b"".join(map(pack, FRAMES)), reader()
     received: list[Frame] = []
     for size in [*sizes, len(stream)]:
@@ -74,7 +74,7 @@ def test_a_stream_may_be_cut_anywhere(sizes: list[int]) -> None:
 
 
 @pytest.mark.parametrize("frame", FRAMES, ids=lambda frame: type(frame).__name__)
-def test_a_reader_that_has_had_much_may_be_cut_anywhere_too(frame: Frame) -> None:
+def test_frame_after_large_frame_parses_for_any_chunking(frame: Frame) -> None:
     """Between two fields nothing of a frame is left to read, and yet it is not complete."""
     much, data = Reply(1, bytes(2 * 1024 * 1024)), pack(frame)
     for cut in range(len(data)):
@@ -83,7 +83,7 @@ def test_a_reader_that_has_had_much_may_be_cut_anywhere_too(frame: Frame) -> Non
         assert list(feeder.feed(data[cut:])) == [frame]
 
 
-def test_lone_surrogates_are_spelled_out() -> None:
+def test_lone_surrogates_are_escaped() -> None:
     (frame,) = reader().feed(pack(TaskEnded(1, State.FAILED, b"", None, "no file '\udc80'", 1.0, 2.0, False)))
 
     assert isinstance(frame, TaskEnded)
@@ -109,7 +109,7 @@ def test_lone_surrogates_are_spelled_out() -> None:
         [4, [1, 2, "stop_dag", {}, None]],
     ],
 )
-def test_what_is_no_frame_is_refused(plain: Any) -> None:
+def test_malformed_frame_is_rejected(plain: Any) -> None:
     with pytest.raises(PeerError, match="not a frame"):
         list(reader().feed(msgpack.packb(plain)))
 
@@ -133,7 +133,7 @@ def test_a_frame_that_is_too_large_is_refused_before_it_is_complete() -> None:
         list(feeder.feed(bytes(600)))
 
 
-def test_a_reader_does_not_keep_the_room_that_a_large_frame_took() -> None:
+def test_reader_releases_buffer_after_large_frame() -> None:
     """Each task process has one: 20 MB each would add up."""
     frames, large = (
         FrameReader(100_000_000),

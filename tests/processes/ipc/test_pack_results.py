@@ -27,7 +27,7 @@ def noted(progress: Progress, first: int = 7) -> ResultBuffer:
     return notes
 
 
-def test_the_node_sees_what_is_noted_as_it_will_be_said(progress: Progress) -> None:
+def test_results_in_shared_memory_equal_the_frame_to_be_sent(progress: Progress) -> None:
     notes = noted(progress)
 
     seen = read_buffered(progress)
@@ -37,7 +37,7 @@ def test_the_node_sees_what_is_noted_as_it_will_be_said(progress: Progress) -> N
     assert (seen.number, parse_ends(seen)) == (7, ENDS)
 
 
-def test_what_was_said_is_seen_no_more_and_the_next_take_its_place(progress: Progress) -> None:
+def test_cleared_results_are_replaced_by_new_ones(progress: Progress) -> None:
     notes = noted(progress)
     notes.clear()
     assert (read_buffered(progress), notes.frame()) == (None, None)
@@ -49,7 +49,7 @@ def test_what_was_said_is_seen_no_more_and_the_next_take_its_place(progress: Pro
     assert (seen.number, parse_ends(seen)) == (20, ENDS[:1])
 
 
-def test_it_is_time_to_tell_after_a_tenth_of_a_second_or_when_there_is_no_room(progress: Progress) -> None:
+def test_results_are_due_for_sending_after_100_ms_or_when_buffer_is_full(progress: Progress) -> None:
     notes = ResultBuffer(progress)
     assert notes.add(1, b"", 100.0, 100.11)
     notes.clear()
@@ -63,7 +63,7 @@ def test_it_is_time_to_tell_after_a_tenth_of_a_second_or_when_there_is_no_room(p
     assert len(parse_ends(seen)) == count > 1
 
 
-def test_nothing_is_seen_once_the_memory_is_gone(progress: Progress) -> None:
+def test_no_results_are_read_after_shared_memory_is_closed(progress: Progress) -> None:
     noted(progress)
     progress.close()
 
@@ -71,12 +71,12 @@ def test_nothing_is_seen_once_the_memory_is_gone(progress: Progress) -> None:
 
 
 @pytest.mark.parametrize("data", [b"x", bytes(20)[:-1], bytes(16) + b"\xff\xff\xff\xff", bytes(21)])
-def test_ends_that_make_no_sense_are_refused(data: bytes) -> None:
+def test_malformed_pack_results_are_rejected(data: bytes) -> None:
     with pytest.raises(PeerError, match="no ends of tasks"):
         parse_ends(TasksCompleted(1, data))
 
 
-def test_a_size_that_a_task_made_up_reads_no_further_than_the_memory_goes(progress: Progress) -> None:
+def test_corrupt_size_does_not_read_beyond_shared_memory(progress: Progress) -> None:
     progress.cells[BUFFERED] = (1 << BITS) + (1 << BITS) - 1
 
     seen = read_buffered(progress)

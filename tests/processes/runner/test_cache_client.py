@@ -75,7 +75,7 @@ def first(bench: SupervisorBench, task: PythonTask, **options: Any) -> tuple[Fin
     return ended, looked.key, more
 
 
-def test_what_was_not_there_runs_and_is_kept_under_the_key_that_was_looked_for(bench: SupervisorBench) -> None:
+def test_cache_miss_runs_task_and_stores_result_under_lookup_key(bench: SupervisorBench) -> None:
     ended, key, [kept] = first(bench, cached(), inputs=INPUTS)
     assert data_of(ended) == {"x": 8}
     assert isinstance(kept, PutBlob)
@@ -84,7 +84,7 @@ def test_what_was_not_there_runs_and_is_kept_under_the_key_that_was_looked_for(b
     assert (found.state, found.value.inline, found.limit) == (State.COMPLETED, ended.value.inline, ("next",))
 
 
-def test_what_is_there_is_taken_with_its_action_and_nothing_runs(bench: SupervisorBench) -> None:
+def test_cache_hit_returns_result_and_action_without_running_task(bench: SupervisorBench) -> None:
     attempt = bench.start(cached(), inputs=INPUTS)
     call, _ = asked(bench, attempt)
     value = datasets.dump_inline(MultiTaskData())
@@ -99,17 +99,17 @@ def test_what_is_there_is_taken_with_its_action_and_nothing_runs(bench: Supervis
     assert not bench.requests
 
 
-def test_the_key_is_that_of_the_inputs(bench: SupervisorBench) -> None:
+def test_cache_key_depends_on_inputs(bench: SupervisorBench) -> None:
     keys = [first(bench, cached(), inputs=[("parent", None, {"x": x})])[1] for x in (4, 4, 5)]
     assert keys[0] == keys[1] != keys[2]
 
 
-def test_a_task_without_cache_asks_nothing(bench: SupervisorBench) -> None:
+def test_task_without_cache_sends_no_request(bench: SupervisorBench) -> None:
     bench.run(PythonTask("work", work))
     assert not bench.requests
 
 
-def test_failures_and_stops_are_not_kept(bench: SupervisorBench) -> None:
+def test_failed_and_stopped_results_are_not_cached(bench: SupervisorBench) -> None:
     def fail(*_: Given) -> None:
         raise ValueError("broken")
 
@@ -121,7 +121,7 @@ def test_failures_and_stops_are_not_kept(bench: SupervisorBench) -> None:
         assert (ended.state, more) == (state, [])
 
 
-def test_the_result_of_a_task_that_writes_to_the_data_store_is_not_kept(bench: SupervisorBench) -> None:
+def test_result_of_task_that_writes_to_document_is_not_cached(bench: SupervisorBench) -> None:
     def write(data: Given, store: Given, *_: Given) -> None:
         data["x"] = store.set("path", "here")
 
@@ -135,7 +135,7 @@ def test_the_result_of_a_task_that_writes_to_the_data_store_is_not_kept(bench: S
     assert not bench.requests
 
 
-def test_a_node_that_does_not_answer_is_not_waited_for() -> None:
+def test_cache_lookup_times_out_and_late_answer_is_ignored() -> None:
     """Its late answer is not taken for one to the next task either."""
     with waiting(0.1) as bench:
         attempt = bench.start(cached())
@@ -145,7 +145,7 @@ def test_a_node_that_does_not_answer_is_not_waited_for() -> None:
         assert data_of(bench.run(cached())) == {"x": 1}
 
 
-def test_what_is_no_result_is_not_taken_for_one(bench: SupervisorBench) -> None:
+def test_invalid_cache_answer_counts_as_miss(bench: SupervisorBench) -> None:
     for answer, error in ((b"nonsense", ""), (wire.encode(GetBlob(RunId("x"), "y")), ""), (None, "the store is away")):
         attempt = bench.start(cached())
         call, _ = asked(bench, attempt)
@@ -154,7 +154,7 @@ def test_what_is_no_result_is_not_taken_for_one(bench: SupervisorBench) -> None:
         bench.requests.clear()
 
 
-def test_a_large_result_comes_whole(bench: SupervisorBench) -> None:
+def test_large_cached_result_is_returned_intact(bench: SupervisorBench) -> None:
     attempt = bench.start(cached())
     call, _ = asked(bench, attempt)
     value = bytes(5_000_000)
@@ -164,7 +164,7 @@ def test_a_large_result_comes_whole(bench: SupervisorBench) -> None:
     assert bench.end(attempt).value.inline == value
 
 
-def test_a_task_is_told_to_stop_while_its_result_is_looked_for(bench: SupervisorBench) -> None:
+def test_stop_during_cache_lookup_reaches_task_and_result_is_not_cached(bench: SupervisorBench) -> None:
     def wait(data: Given, _store: Given, signal: Given, _context: Given) -> None:
         import select
 
@@ -178,7 +178,7 @@ def test_a_task_is_told_to_stop_while_its_result_is_looked_for(bench: Supervisor
     assert not bench.requests, "what a task makes of being stopped is not what it makes of its inputs"
 
 
-def test_a_task_runs_in_a_process_of_one_thread_also_if_its_result_was_looked_for(single: SupervisorBench) -> None:
+def test_task_process_is_single_threaded_after_cache_lookup(single: SupervisorBench) -> None:
     def threads(data: Given, *_: Given) -> None:
         import threading
 

@@ -31,7 +31,7 @@ def called(callees: Callees, route: Callable[[str, bytes | None], object], diges
     return value
 
 
-def test_a_function_keeps_its_globals_whichever_way_its_calls_come() -> None:
+def test_function_keeps_its_globals_across_lease_and_node_calls() -> None:
     callees, (digest, code) = Callees(), counter()
     assert called(callees, callees.of_client, digest, code) == 1
     callees.begin_lease()
@@ -42,7 +42,7 @@ def test_a_function_keeps_its_globals_whichever_way_its_calls_come() -> None:
     assert called(callees, callees.of_client, digest, code) == 5
 
 
-def test_what_was_leased_first_goes_first_but_not_what_the_node_has_sent_too() -> None:
+def test_oldest_leased_function_is_evicted_unless_node_also_sent_it() -> None:
     codes = [counter(bytes([number]) * 1000) for number in range(4)]
     callees = Callees(max_leased_bytes=sum(len(code) for _, code in codes[2:]))
     for digest, code in codes:
@@ -56,14 +56,14 @@ def test_what_was_leased_first_goes_first_but_not_what_the_node_has_sent_too() -
     assert counts == [3, 1, 2, 2]
 
 
-def test_what_is_cleared_is_made_anew() -> None:
+def test_cleared_function_is_loaded_afresh() -> None:
     callees, (digest, code) = Callees(), counter()
     assert called(callees, callees.of_node, digest, code) == 1
     callees.clear()
     assert called(callees, callees.of_node, digest, code) == 1
 
 
-def test_calls_that_share_a_file_get_it_as_it_was_and_their_function_is_one() -> None:
+def test_calls_sharing_a_file_get_it_unmodified_and_share_one_function() -> None:
     """As a node of another host hands them over: the file comes with the code, once."""
     callees, (digest, code) = Callees(), dump_function(add_to_first)
     array = numpy.zeros(20_000)

@@ -41,7 +41,7 @@ def test_a_task_that_uses_nothing_has_no_record(single: SupervisorBench) -> None
         ("echo raw; mkdir -p out.d", []),
     ],
 )
-def test_a_command_depends_on_what_it_names(single: SupervisorBench, tmp_path: Path, command, expected) -> None:
+def test_command_depends_on_files_it_names(single: SupervisorBench, tmp_path: Path, command, expected) -> None:
     for name in ("raw", "out"):
         (tmp_path / name).write_text(name)
     found = recorded(single, lambda: subprocess.run(command, shell=True, cwd=tmp_path, check=True))
@@ -50,7 +50,7 @@ def test_a_command_depends_on_what_it_names(single: SupervisorBench, tmp_path: P
 
 
 @pytest.mark.parametrize(("command", "written"), [("cat raw/1", "raw/1"), ("ls raw", "raw/2"), ("cat raw/*", "raw/2")])
-def test_a_result_does_not_hold_if_another_program_has_written_to_its_input_meanwhile(
+def test_result_is_invalid_if_its_input_was_modified_during_task(
     single: SupervisorBench, tmp_path: Path, command, written
 ) -> None:
     (tmp_path / "raw").mkdir()
@@ -63,7 +63,7 @@ def test_a_result_does_not_hold_if_another_program_has_written_to_its_input_mean
     assert not are_valid_locally(recorded(single, work), CodeVersion())
 
 
-def test_errors_and_tracebacks_are_as_without_the_observer(single: SupervisorBench) -> None:
+def test_dependency_recording_leaves_errors_and_tracebacks_unchanged(single: SupervisorBench) -> None:
     def work(data, *_):
         data["depths"] = []
         for fail in (lambda: os.stat("/no such file"), lambda: __import__("no_such_module")):
@@ -78,7 +78,7 @@ def test_errors_and_tracebacks_are_as_without_the_observer(single: SupervisorBen
     assert data_of(single.run(work)) == {"depths": [2, 2], "is_plain": True}
 
 
-def test_a_huge_folder_is_not_searched_to_its_end_and_vouches_for_nothing(tmp_path: Path, monkeypatch) -> None:
+def test_folder_over_file_limit_is_recorded_as_unknown_dependency(tmp_path: Path, monkeypatch) -> None:
     monkeypatch.setattr(recording, "_MAX_DEPENDENCIES", 10)
     for number in range(300):
         (tmp_path / str(number)).touch()

@@ -122,7 +122,7 @@ def server() -> Iterator[LateServer]:
         yield LateServer(opened, "own session")
 
 
-def test_what_a_process_left_running_is_spared_if_the_order_to_retire_it_comes_with_its_end(
+def test_leftover_child_survives_if_retire_order_coincides_with_process_exit(
     server: LateServer,
 ) -> None:
     orphan = server.orphan_of_process()
@@ -133,7 +133,7 @@ def test_what_a_process_left_running_is_spared_if_the_order_to_retire_it_comes_w
     assert is_alive(orphan)
 
 
-def test_what_a_process_left_running_is_dead_when_its_end_is_told_whatever_else_was_ordered(
+def test_leftover_child_is_killed_before_exit_is_reported_despite_unrelated_order(
     server: LateServer,
 ) -> None:
     orphan = server.orphan_of_process()
@@ -144,7 +144,7 @@ def test_what_a_process_left_running_is_dead_when_its_end_is_told_whatever_else_
     assert not is_alive(orphan)
 
 
-def test_what_a_process_left_running_is_spared_if_another_is_killed_as_soon_as_it_is_gone(
+def test_leftover_child_of_retired_process_survives_kill_of_another_process(
     server: LateServer,
 ) -> None:
     of_killed, until = server.spawn(2)
@@ -159,7 +159,7 @@ def test_what_a_process_left_running_is_spared_if_another_is_killed_as_soon_as_i
 
 
 @pytest.mark.parametrize("flags", [(), ("own session", "marks")], ids=["its session", "its mark"])
-def test_by_session_or_mark_what_a_retired_process_left_is_told_from_what_another_left_that_ends_at_the_same_time(
+def test_leftover_children_of_simultaneous_exits_are_attributed_by_session_or_mark(
     flags: tuple[str, ...],
 ) -> None:
     with ExitStack() as opened:

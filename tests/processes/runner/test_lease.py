@@ -126,7 +126,7 @@ def test_calls_are_made_in_order_and_answered_by_packet(client: Client) -> None:
     assert all(0 <= answer.seconds < PATIENCE_S for answer in answers)
 
 
-def test_the_process_is_put_in_order_after_each_packet(client: Client) -> None:
+def test_process_state_is_restored_after_each_packet(client: Client) -> None:
     client.admit()
     client.feed(1, len, ("a",), ("b",))
     client.feed(2, len, ("c",))
@@ -134,7 +134,7 @@ def test_the_process_is_put_in_order_after_each_packet(client: Client) -> None:
     client.until(lambda: client.restored == 2)
 
 
-def test_an_error_is_that_of_its_call_alone(client: Client) -> None:
+def test_error_affects_only_its_own_call(client: Client) -> None:
     client.admit()
     client.feed(1, int, ("1",), ("x",), ("3",))
     first, (is_result, error), third = load_results(client.heard(1)[0].results)
@@ -152,7 +152,7 @@ def test_large_values_go_both_ways_in_files(client: Client) -> None:
     assert results(answer) == [large[::-1]]
 
 
-def test_many_large_values_in_one_packet(client: Client) -> None:
+def test_packet_with_many_large_values_is_processed(client: Client) -> None:
     client.admit()
     rows = [(bytearray([number]) * 70_000,) for number in range(100)]
     client.feed(1, first_of, *rows)
@@ -160,13 +160,13 @@ def test_many_large_values_in_one_packet(client: Client) -> None:
     assert results(answer) == list(range(100))
 
 
-def test_many_small_values_that_are_large_together(client: Client) -> None:
+def test_packet_of_many_small_values_with_large_total_is_processed(client: Client) -> None:
     client.admit()
     client.feed(1, len, *[("x" * 1000,) for _ in range(500)])
     assert results(client.heard(1)[0]) == [1000] * 500
 
 
-def test_what_was_not_begun_can_be_taken_back_and_the_rest_is_done(client: Client) -> None:
+def test_unstarted_packets_can_be_taken_back_and_the_rest_completes(client: Client) -> None:
     client.admit()
     started, may_end = threading.Event(), threading.Event()
     _gates[LEASE] = (started, may_end)
@@ -180,7 +180,7 @@ def test_what_was_not_begun_can_be_taken_back_and_the_rest_is_done(client: Clien
     assert [(answer.packet, results(answer)) for answer in client.heard(2)] == [(1, [None]), (4, [3])]
 
 
-def test_a_lease_ends_well_if_the_code_of_a_packet_was_with_one_taken_back_at_the_last_moment(client: Client) -> None:
+def test_lease_ends_cleanly_if_packet_with_needed_code_was_taken_back(client: Client) -> None:
     client.admit()
     started, may_end = threading.Event(), threading.Event()
     _gates[LEASE] = (started, may_end)
@@ -197,7 +197,7 @@ def test_a_lease_ends_well_if_the_code_of_a_packet_was_with_one_taken_back_at_th
     assert client.problems == []
 
 
-def test_when_the_client_hangs_up_the_process_ends_what_it_was_fed_and_goes(client: Client) -> None:
+def test_lease_ends_cleanly_when_client_hangs_up(client: Client) -> None:
     client.admit()
     client.feed(1, len, ("a",))
     client.heard(1)
@@ -217,20 +217,18 @@ def test_a_lease_that_is_not_wanted_any_more_ends(client: Client) -> None:
     assert isinstance(client.problems[0], NotThere)
 
 
-def test_where_nobody_is_a_lease_ends_with_a_reason() -> None:
+def test_lease_raises_when_client_is_unreachable() -> None:
     with pytest.raises(NotThere, match="cannot be reached"):
         serve("\0meshflow-nobody", LEASE, Callees(), lambda: None)
 
 
-def test_who_belongs_to_another_user_is_neither_served_nor_let_in(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lease_refuses_client_of_another_user(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "is_own", lambda peer: False)
     with pytest.raises(NotThere, match="another user"):
         serve(client.lease_socket.name, LEASE, Callees(), lambda: None)
 
 
-def test_nothing_is_left_open(client: Client) -> None:
+def test_ended_lease_leaks_no_descriptors(client: Client) -> None:
     before = len(os.listdir("/proc/self/fd"))
     client.admit()
     client.feed(1, reversed_copy, (bytearray(100_000),))
@@ -265,7 +263,7 @@ def wait_at_gate(number: int) -> None:
 @pytest.mark.parametrize(
     "said", [b"", b"\x00" * 9, b"\x05" + b"\x00" * 8 + b"\xc1", b"\x05" + b"\x00" * 7 + b"\x01"], ids=repr
 )
-def test_who_answers_what_makes_no_sense_is_let_go_of(client: Client, said: bytes) -> None:
+def test_process_sending_malformed_answer_is_dropped(client: Client, said: bytes) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as channel:
         channel.connect(client.lease_socket.name)
         packet_queue.send(channel, LEASE, b"")
@@ -280,7 +278,7 @@ def test_who_answers_what_makes_no_sense_is_let_go_of(client: Client, said: byte
         client.lease_socket.disconnect(LEASE)
 
 
-def test_who_introduces_itself_with_what_makes_no_sense_is_not_let_in(client: Client) -> None:
+def test_malformed_greeting_closes_connection(client: Client) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as channel:
         channel.connect(client.lease_socket.name)
         channel.send(b"x")
@@ -288,7 +286,7 @@ def test_who_introduces_itself_with_what_makes_no_sense_is_not_let_in(client: Cl
         client.until(lambda: client.lease_socket.accept(client.ready()) == [] and _is_closed(channel))
 
 
-def test_without_descriptors_nobody_is_let_in(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_lease_connection_is_refused_when_out_of_descriptors(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse() -> None:
         raise OSError(24, "Too many open files")
 
@@ -307,7 +305,7 @@ def _is_closed(peer: socket.socket) -> bool:
         return True
 
 
-def test_the_client_sees_how_far_a_packet_is_and_has_the_process_begin_no_more_of_it(client: Client) -> None:
+def test_client_reads_packet_progress_and_can_halt_remaining_calls(client: Client) -> None:
     pending, started = threading.Event(), threading.Event()
     _GATES[:] = [started, pending]
     client.admit()

@@ -23,9 +23,7 @@ def is_free(path: Path) -> bool:
 
 
 @pytest.mark.parametrize("holder", ["garbage", "module"])
-def test_a_file_is_written_and_free_when_its_task_has_ended(
-    bench: SupervisorBench, tmp_path: Path, holder: str
-) -> None:
+def test_open_file_is_flushed_and_unlocked_when_task_ends(bench: SupervisorBench, tmp_path: Path, holder: str) -> None:
     def work(*_: Given) -> None:
         file = (tmp_path / "counts").open("w")
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -40,7 +38,7 @@ def test_a_file_is_written_and_free_when_its_task_has_ended(
     assert ((tmp_path / "counts").read_text(), is_free(tmp_path / "counts")) == ("123", True)
 
 
-def test_a_log_that_a_module_keeps_is_written_and_costs_no_process(bench: SupervisorBench, tmp_path: Path) -> None:
+def test_file_kept_open_by_module_is_flushed_and_process_is_reused(bench: SupervisorBench, tmp_path: Path) -> None:
     def work(data: Given, *_: Given) -> None:
         if "log" not in vars(time):
             vars(time)["log"] = (tmp_path / "log").open("w")
@@ -53,7 +51,7 @@ def test_a_log_that_a_module_keeps_is_written_and_costs_no_process(bench: Superv
 
 
 @pytest.mark.parametrize("mode", ["a", "r"])
-def test_hdf5_that_a_module_keeps_does_not_lock_others_out(bench: SupervisorBench, tmp_path: Path, mode: str) -> None:
+def test_hdf5_file_kept_open_by_module_does_not_stay_locked(bench: SupervisorBench, tmp_path: Path, mode: str) -> None:
     h5py = pytest.importorskip("h5py")
     with h5py.File(tmp_path / "scan.h5", "w") as file:
         file["counts"] = [1, 2]

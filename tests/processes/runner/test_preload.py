@@ -21,7 +21,7 @@ def found_in(bench: SupervisorBench, *names: str) -> list[str]:
 
 
 @pytest.mark.system
-def test_the_setting_reaches_the_task_processes_of_a_mesh() -> None:
+def test_preload_setting_reaches_task_processes() -> None:
     config = Config()
     config.load_from_dict({"node": {"preload": ["yaml", "xml.dom"]}})
     names = ("yaml", "xml.dom", "networkx")
@@ -29,7 +29,7 @@ def test_the_setting_reaches_the_task_processes_of_a_mesh() -> None:
         assert client.submit(lambda: [name in sys.modules for name in names]).result() == [True, True, False]
 
 
-def test_runs_draw_different_numbers_and_share_no_changes(make_bench: MakeBench) -> None:
+def test_runs_share_no_random_state_or_changes_of_preloaded_modules(make_bench: MakeBench) -> None:
     pytest.importorskip("numpy")
 
     def draw(data, *_):
@@ -43,7 +43,7 @@ def test_runs_draw_different_numbers_and_share_no_changes(make_bench: MakeBench)
     assert not is_marked
 
 
-def test_what_is_missing_or_may_be_edited_is_named_and_left_out(
+def test_missing_or_non_installed_preload_module_is_reported_and_skipped(
     make_bench: MakeBench, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "beam.py").touch()

@@ -35,7 +35,7 @@ def run(program: str, *, is_read: bool = True) -> tuple[str, str]:
     return stdout, stderr
 
 
-def test_whatever_a_task_changes_is_put_back() -> None:
+def test_process_state_changed_by_task_is_restored() -> None:
     run("""
 changes = [
     lambda: os.chdir("/"),
@@ -56,7 +56,7 @@ for number, change in enumerate(changes):
 """)
 
 
-def test_a_folder_that_is_gone_is_left_without_an_error() -> None:
+def test_restore_tolerates_deleted_working_directory() -> None:
     run("""
 import tempfile
 home = tempfile.mkdtemp()
@@ -77,7 +77,7 @@ assert os.getcwd() == "/"
         "sys.stdout = open(os.devnull, 'w'); sys.stderr = sys.stdout",
     ],
 )
-def test_the_next_task_prints_as_the_first_did(harm: str) -> None:
+def test_stdout_and_stderr_are_restored_for_next_task(harm: str) -> None:
     printed = run(f"""
 print("one", end=" ")
 print("first", end=" ", file=sys.stderr)
@@ -109,14 +109,14 @@ assert ours.wait_for_output()
         "os.dup2(1, 2)",
     ],
 )
-def test_it_is_told_when_the_node_cannot_have_read_all(harm: str) -> None:
+def test_output_counts_as_undelivered_if_node_cannot_have_read_it(harm: str) -> None:
     run(
         f"reset._DRAIN_S = 0.01\n{harm}\nours.flush()\nassert not ours.wait_for_output()\nos._exit(0)",
         is_read=False,
     )
 
 
-def test_names_of_files_that_are_no_text_are_printed_as_they_are() -> None:
+def test_undecodable_file_names_are_printed_as_raw_bytes() -> None:
     program = r"""
 import logging
 logging.basicConfig(format="%(message)s")

@@ -28,7 +28,7 @@ def test_an_error_without_message_is_its_type() -> None:
     assert describe(raised(ValueError())).splitlines()[0] == "ValueError"
 
 
-def test_the_traceback_follows() -> None:
+def test_traceback_follows_first_line_of_reason() -> None:
     first, *rest = describe(raised(ValueError("no"))).splitlines()
 
     assert rest[0] == "Traceback (most recent call last):"
@@ -39,11 +39,11 @@ def test_the_traceback_follows() -> None:
 @pytest.mark.parametrize(
     "module", ["meshflow.processes.runner.runner", "meshflow.models.task", "meshflow.tasks.bash_task"]
 )
-def test_an_error_of_ours_has_no_traceback(module: str) -> None:
+def test_meshflow_error_has_no_traceback(module: str) -> None:
     assert describe(raised(WorkflowError("bad option"), module)) == "WorkflowError: bad option"
 
 
-def test_the_cause_is_told_too() -> None:
+def test_reason_includes_chained_cause() -> None:
     try:
         try:
             raise KeyError("inner")
@@ -57,7 +57,7 @@ def test_the_cause_is_told_too() -> None:
     assert str(ROOT / "tests") in reason
 
 
-def test_an_error_that_cannot_be_shown_is_told_all_the_same() -> None:
+def test_error_with_broken_str_is_still_described() -> None:
     class Broken(Exception):
         def __str__(self) -> str:
             raise RuntimeError("broken too")

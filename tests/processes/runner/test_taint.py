@@ -58,7 +58,7 @@ def changes() -> dict[str, Callable[[], object]]:
 
 
 @pytest.mark.parametrize("name", changes())
-def test_a_process_that_a_task_has_changed_runs_no_further_one(bench: SupervisorBench, name: str) -> None:
+def test_process_irreversibly_changed_by_task_is_not_reused(bench: SupervisorBench, name: str) -> None:
     change = changes()[name]
 
     def work(data: Given, *_: Given) -> None:
@@ -83,7 +83,7 @@ def test_a_process_that_a_task_has_changed_runs_no_further_one(bench: Supervisor
         ("sys.getrecursionlimit()", "sys.setrecursionlimit(5000)"),
     ],
 )
-def test_a_setting_is_undone_and_costs_no_process(bench: SupervisorBench, look: str, change: str) -> None:
+def test_changed_setting_is_restored_and_process_is_reused(bench: SupervisorBench, look: str, change: str) -> None:
     def work(data: Given, *_: Given) -> None:
         names: dict[str, object] = {}
         exec("import decimal, logging, multiprocessing, socket, sys", names)
@@ -93,14 +93,14 @@ def test_a_setting_is_undone_and_costs_no_process(bench: SupervisorBench, look: 
     assert data_of(bench.run(work)) == data_of(bench.run(work))
 
 
-def test_tasks_that_leave_files_open_do_not_run_out_of_them(bench: SupervisorBench) -> None:
+def test_tasks_that_leak_descriptors_do_not_exhaust_them(bench: SupervisorBench) -> None:
     def work(data: Given, *_: Given) -> None:
         data["file"] = [os.open("/dev/null", os.O_RDONLY) for _ in range(20)][-1]
 
     assert max(data_of(bench.run(work))["file"] for _ in range(60)) < 1000
 
 
-def test_what_is_usual_costs_no_process(single: SupervisorBench) -> None:
+def test_common_library_use_keeps_process_reusable(single: SupervisorBench) -> None:
     def work(data: Given, _store: Given, signal: Given, _context: Given) -> None:
         import decimal
         import logging
@@ -124,7 +124,7 @@ def test_what_is_usual_costs_no_process(single: SupervisorBench) -> None:
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 14), reason="asyncio gives no loop to who has none")
-def test_nobody_has_the_event_loop_of_the_task_before(bench: SupervisorBench) -> None:
+def test_event_loop_policy_does_not_leak_to_next_task(bench: SupervisorBench) -> None:
     def work(data: Given, *_: Given) -> None:
         import asyncio
 
@@ -143,7 +143,7 @@ def test_nobody_has_the_event_loop_of_the_task_before(bench: SupervisorBench) ->
 
 
 @pytest.mark.parametrize("ending", ["run", "close"])
-def test_nobody_has_the_closed_event_loop_of_the_task_before(bench: SupervisorBench, ending: str) -> None:
+def test_closed_event_loop_does_not_leak_to_next_task(bench: SupervisorBench, ending: str) -> None:
     def work(data: Given, *_: Given) -> None:
         import asyncio
         import warnings
@@ -165,7 +165,7 @@ def test_nobody_has_the_closed_event_loop_of_the_task_before(bench: SupervisorBe
     assert first == second
 
 
-def test_nobody_has_the_seed_or_settings_of_the_task_before(bench: SupervisorBench) -> None:
+def test_random_seed_and_numpy_settings_do_not_leak_to_next_task(bench: SupervisorBench) -> None:
     pytest.importorskip("numpy")
 
     def work(data: Given, *_: Given) -> None:
@@ -192,7 +192,7 @@ def test_nobody_has_the_seed_or_settings_of_the_task_before(bench: SupervisorBen
     assert first["before"] == second["before"] == ("warn", 8, logging.INFO)
 
 
-def test_what_a_task_has_set_in_modules_and_classes_is_put_back(bench: SupervisorBench, tmp_path: Path) -> None:
+def test_module_and_class_attributes_set_by_task_are_restored(bench: SupervisorBench, tmp_path: Path) -> None:
     (tmp_path / "beamline").mkdir()
     (tmp_path / "beamline" / "settings.py").write_text("energy = 7\nclass Camera:\n    gain = 1\n")
 
@@ -219,7 +219,7 @@ def test_what_a_task_has_set_in_modules_and_classes_is_put_back(bench: Superviso
     assert (first["found"], first["set"]) == ((7, 1, "1"), (12, 2, "patched"))
 
 
-def test_filters_of_warnings_are_put_back_but_for_those_of_modules(bench: SupervisorBench, tmp_path: Path) -> None:
+def test_warning_filters_are_restored_except_those_set_on_import(bench: SupervisorBench, tmp_path: Path) -> None:
     (tmp_path / "strict_library.py").write_text(
         "import warnings\n"
         "with warnings.catch_warnings():\n"
@@ -268,7 +268,7 @@ def test_a_thread_that_is_no_daemon_may_finish_its_work(bench: SupervisorBench, 
 # --- shared memory ---
 
 
-def test_a_segment_that_a_task_reads_outlives_its_process(make_bench: MakeBench) -> None:
+def test_shared_memory_segment_read_by_task_outlives_its_process(make_bench: MakeBench) -> None:
     """One that it makes and leaves does not, as in any program."""
     bench = make_bench(idle_s=0.01)
 
@@ -302,7 +302,7 @@ def test_a_segment_that_a_task_reads_outlives_its_process(make_bench: MakeBench)
 
 
 @pytest.mark.parametrize(("given", "expected"), [(None, str(len(os.sched_getaffinity(0)))), ("7", "7")])
-def test_libraries_share_the_cores_unless_the_user_has_said_how_many(
+def test_omp_num_threads_defaults_to_share_of_cores_unless_set(
     make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch, given: str | None, expected: str
 ) -> None:
     monkeypatch.delenv("OMP_NUM_THREADS", raising=False)

@@ -50,14 +50,14 @@ def find(world: World, *answers: Any) -> None:
     reply(list(answers))
 
 
-def test_a_result_is_looked_for_in_this_generation_and_the_one_before(world: World) -> None:
+def test_cache_lookup_checks_current_and_previous_generation(world: World) -> None:
     find(world, b"now", b"before")
     find(world, None, None)
     assert world.answers == [(ATTEMPT, 5, b"now"), (ATTEMPT, 5, None)]
     assert not world.asked
 
 
-def test_what_is_used_stays(world: World) -> None:
+def test_hit_in_previous_generation_is_copied_to_current(world: World) -> None:
     find(world, None, b"before")
     assert world.answers == [(ATTEMPT, 5, b"before")]
     [(requests, _, refuse)] = world.asked
@@ -65,7 +65,7 @@ def test_what_is_used_stays(world: World) -> None:
     assert refuse is not None, "it is not repeated until the store is back"
 
 
-def test_a_store_that_is_away_is_an_empty_one(world: World) -> None:
+def test_unavailable_store_counts_as_cache_miss(world: World) -> None:
     world.cache.perform(ATTEMPT, 5, GetBlob(NONE, "k"))
     _, _, refuse = world.asked[0]
     assert refuse is not None
@@ -73,7 +73,7 @@ def test_a_store_that_is_away_is_an_empty_one(world: World) -> None:
     assert world.answers == [(ATTEMPT, 5, None)]
 
 
-def test_what_waits_to_be_kept_is_bounded(world: World) -> None:
+def test_pending_cache_writes_are_bounded(world: World) -> None:
     half = bytes(MAX_RESULT_BYTES // 2)
     for key in ("a", "b", "c"):
         world.cache.perform(ATTEMPT, 1, PutBlob(NONE, key, half))

@@ -77,7 +77,7 @@ def printer() -> Iterator[Printer]:
     made.close()
 
 
-def test_the_end_of_a_job_hands_on_what_is_in_the_pipes(printer: Printer) -> None:
+def test_job_end_flushes_output_left_in_pipes(printer: Printer) -> None:
     printer.capture.begin(attempt(1), "work")
     printer.write(b"out")
     printer.write(b"err", 2)
@@ -86,7 +86,7 @@ def test_the_end_of_a_job_hands_on_what_is_in_the_pipes(printer: Printer) -> Non
     assert (printer.text(1), printer.text(1, "stderr")) == (b"out", b"err")
 
 
-def test_output_is_handed_on_after_a_moment_in_one_chunk(printer: Printer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_is_sent_as_one_chunk_after_short_delay(printer: Printer, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:  # However long this takes, no time passes.
         now = printer.loop.time()
         patched.setattr(printer.loop, "time", lambda: now)
@@ -120,7 +120,7 @@ def test_offsets_begin_anew_with_each_job(printer: Printer) -> None:
     assert printer.text(1) == printer.text(2) == b"first second"
 
 
-def test_what_is_printed_between_jobs_is_dropped(printer: Printer) -> None:
+def test_output_between_jobs_is_dropped(printer: Printer) -> None:
     printer.capture.begin(attempt(1), "work")
     printer.capture.end()
     printer.write(b"late")
@@ -179,7 +179,7 @@ def test_a_job_may_print_as_much_as_the_limit() -> None:
     printer.close()
 
 
-def test_the_end_of_a_job_does_not_wait_for_others_that_print_on(printer: Printer) -> None:
+def test_job_end_does_not_wait_for_background_writers(printer: Printer) -> None:
     is_over = threading.Event()
 
     def print_on() -> None:
@@ -215,7 +215,7 @@ def test_a_closed_stream_is_noticed_and_its_last_output_kept(printer: Printer) -
     printer.capture.end()
 
 
-def test_what_is_printed_before_a_job_that_was_cancelled_is_dropped(printer: Printer) -> None:
+def test_output_captured_for_cancelled_job_is_dropped(printer: Printer) -> None:
     printer.capture.begin(attempt(1), "work")
     printer.write(b"of a thread that was left")
     printer.turn()

@@ -26,7 +26,7 @@ def probe(data: Any, store: Any, signal: Any, context: Any) -> None:
     data["path"] = sys.path[-1]
 
 
-def test_tasks_are_forked_from_it_and_find_what_their_node_has_now(
+def test_tasks_from_early_fork_server_see_current_environment_of_node(
     make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("FORMER", "gone")
@@ -41,14 +41,14 @@ def test_tasks_are_forked_from_it_and_find_what_their_node_has_now(
     assert found["changed"] == [os.environ["SOCKET"], None, None]
 
 
-def test_one_that_has_ended_is_replaced(make_bench: MakeBench) -> None:
+def test_dead_early_fork_server_is_replaced(make_bench: MakeBench) -> None:
     with started_early():
         launcher._early[0].process.kill()
         launcher._early[0].process.wait()
         assert make_bench().run(probe).state is State.COMPLETED
 
 
-def test_one_that_no_node_needs_ends_at_once() -> None:
+def test_unused_early_fork_server_exits_immediately() -> None:
     with started_early():
         (server,) = launcher._early
     assert server.process.returncode is not None

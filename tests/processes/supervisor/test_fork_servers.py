@@ -26,7 +26,7 @@ def with_module(name, **more):
     return Profile((name,), **more)
 
 
-def test_an_idle_template_ends_and_spares_what_its_tasks_left_running(make_bench):
+def test_idle_fork_server_exits_and_spares_background_programs(make_bench):
     def leave(data, *_):
         data["pids"] = os.getppid(), subprocess.Popen(["sleep", "60"]).pid
 
@@ -40,7 +40,7 @@ def test_an_idle_template_ends_and_spares_what_its_tasks_left_running(make_bench
     assert not is_alive(program)
 
 
-def test_only_a_few_are_kept_and_the_one_that_was_used_last_stays(make_bench):
+def test_least_recently_used_fork_server_is_evicted_over_limit(make_bench):
     bench = make_bench(templates=2, idle_s=0.01)
     first, second = (parent_in(bench, name, with_module(name)) for name in ("yaml", "click"))
     assert parent_in(bench, "again", with_module("yaml")) == first
@@ -49,7 +49,7 @@ def test_only_a_few_are_kept_and_the_one_that_was_used_last_stays(make_bench):
     assert parent_in(bench, "once more", with_module("yaml")) == first
 
 
-def test_templates_and_warm_processes_end_when_memory_is_short(make_bench, monkeypatch):
+def test_fork_servers_with_warm_processes_exit_when_memory_is_short(make_bench, monkeypatch):
     bench = make_bench()
     server = parent_in(bench, "run", with_module("yaml", warm="code"))
     monkeypatch.setattr(out_of_memory, "is_short", lambda: True)
@@ -57,12 +57,12 @@ def test_templates_and_warm_processes_end_when_memory_is_short(make_bench, monke
     assert bench.still_works()
 
 
-def test_none_is_made_if_the_setting_says_so(make_bench):
+def test_no_extra_fork_server_is_started_when_setting_is_zero(make_bench):
     bench = make_bench(templates=0)
     assert parent_in(bench, "one", with_module("yaml")) == parent_in(bench, "other", Profile())
 
 
-def test_the_task_of_a_killed_template_fails_and_the_next_one_gets_another(make_bench):
+def test_task_of_killed_fork_server_fails_and_next_task_gets_new_one(make_bench):
     def wait(*_):
         print(os.getppid(), os.getpid(), sep="\n")
         signal.pause()

@@ -19,7 +19,7 @@ class Pack:
     timeout: asyncio.TimerHandle | None = None
 
 
-def test_a_pack_that_has_ended_does_not_wait_for_the_collector() -> None:
+def test_ended_pack_is_freed_without_gc() -> None:
     loop = asyncio.new_event_loop()
     process = cast(
         TaskProcess, SimpleNamespace(progress=SimpleNamespace(started_count=lambda _: 1, halt=lambda _: None))

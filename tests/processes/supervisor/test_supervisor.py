@@ -35,7 +35,7 @@ def pid_of(bench: SupervisorBench, **options: Any) -> int:
 # --- input and result ---
 
 
-def test_a_task_hands_on_its_data_with_its_name_in_the_history(bench: SupervisorBench) -> None:
+def test_task_returns_its_modified_data_with_size_and_times(bench: SupervisorBench) -> None:
     def double(data: Given, *_: Given) -> None:
         data["x"] *= 2
 
@@ -76,7 +76,7 @@ def test_the_first_task_of_a_sub_dag_gets_the_data_it_was_started_with(bench: Su
     assert data_of(bench.run(read, initial=initial))["seen"] == 7
 
 
-def test_a_task_without_input_gets_one_empty_dataset_and_its_surroundings(bench: SupervisorBench) -> None:
+def test_task_without_input_gets_empty_dataset_and_context(bench: SupervisorBench) -> None:
     def probe(data: Given, _store: Given, _signal: Given, context: Given) -> None:
         data["context"] = context.to_dict()
         data["own name"] = "work" in data._aliases
@@ -93,7 +93,7 @@ def test_a_task_without_input_gets_one_empty_dataset_and_its_surroundings(bench:
     }
 
 
-def test_megabytes_go_there_and_back(bench: SupervisorBench) -> None:
+def test_multi_megabyte_input_and_result_round_trip(bench: SupervisorBench) -> None:
     def turn(data: Given, *_: Given) -> None:
         data["blob"] = data["blob"][::-1]
 
@@ -137,7 +137,7 @@ def test_tasks_at_the_same_time_have_processes_of_their_own(bench: SupervisorBen
     assert pids <= set(bench.supervisor.process_ids)
 
 
-def test_processes_are_ready_before_the_first_task_and_replaced_when_used_or_lost(make_bench: MakeBench) -> None:
+def test_warm_processes_are_prestarted_and_replenished(make_bench: MakeBench) -> None:
     bench = make_bench(idle_s=3600.0)
 
     def die(*_: Given) -> None:
@@ -153,7 +153,7 @@ def test_processes_are_ready_before_the_first_task_and_replaced_when_used_or_los
     bench.until_seen(lambda: len(bench.supervisor.process_ids) == 3)
 
 
-def test_idle_processes_end_but_for_those_that_are_ready(make_bench: MakeBench) -> None:
+def test_used_processes_exit_after_idle_timeout(make_bench: MakeBench) -> None:
     bench = make_bench(idle_s=0.01)
     bench.supervisor.warm(1)
 
@@ -178,7 +178,7 @@ def test_no_process_serves_two_runs(make_bench: MakeBench) -> None:
     assert first == second != others[0] == others[1] != last
 
 
-def test_a_process_that_waits_for_its_run_ends_when_others_have_the_slots(make_bench: MakeBench) -> None:
+def test_idle_process_of_one_run_exits_when_another_run_needs_the_slot(make_bench: MakeBench) -> None:
     bench = make_bench(idle_s=3600.0)
     bench.supervisor.resize(1)
     bench.supervisor.warm(1)
@@ -189,7 +189,7 @@ def test_a_process_that_waits_for_its_run_ends_when_others_have_the_slots(make_b
     bench.until_gone(pid)
 
 
-def test_what_a_run_has_left_open_is_written_and_finalized_at_its_end(make_bench: MakeBench, tmp_path: Path) -> None:
+def test_exiting_task_process_flushes_files_and_runs_finalizers(make_bench: MakeBench, tmp_path: Path) -> None:
     """As at the end of a program."""
     bench = make_bench(idle_s=0.01)
 
@@ -211,7 +211,7 @@ def test_what_a_run_has_left_open_is_written_and_finalized_at_its_end(make_bench
     assert (tmp_path / "lines").read_text() == "one"
 
 
-def test_a_process_is_replaced_after_so_many_tasks(make_bench: MakeBench) -> None:
+def test_process_is_replaced_after_max_tasks(make_bench: MakeBench) -> None:
     bench = make_bench(max_tasks_per_process=2)
 
     pids = [pid_of(bench) for _ in range(4)]
@@ -243,7 +243,7 @@ def test_a_task_process_takes_less_than_30_megabytes(make_bench: MakeBench) -> N
     assert int(resident.split()[1]) < 30 * 1024
 
 
-def test_a_task_process_has_nothing_of_its_node_or_of_other_tasks(make_bench: MakeBench) -> None:
+def test_task_process_inherits_no_descriptors_arguments_or_handlers(make_bench: MakeBench) -> None:
     def probe(data: Given, *_: Given) -> None:
         import signal
 
@@ -282,7 +282,7 @@ def test_a_process_that_can_never_be_started_fails_its_task_with_the_reason(
 # --- one task and the next ---
 
 
-def test_the_next_task_finds_the_surroundings_as_they_were(bench: SupervisorBench) -> None:
+def test_next_task_sees_restored_process_state(bench: SupervisorBench) -> None:
     def probe(data: Given, *_: Given) -> None:
         import signal
 
@@ -333,7 +333,7 @@ def test_a_folder_that_was_removed_does_not_hurt_the_next_task(bench: Supervisor
     assert bench.run(lambda *_: None).reason == ""
 
 
-def test_what_a_task_left_running_goes_on_and_its_process_is_not_used_again(bench: SupervisorBench) -> None:
+def test_background_program_survives_task_and_its_process_is_not_reused(bench: SupervisorBench) -> None:
     attempt = bench.start(BashTask("serve", "sleep 60 >/dev/null 2>&1 & echo $!; echo $PPID"))
     assert bench.end(attempt).state is State.COMPLETED
     left, task_process = map(int, bench.printed(attempt).split())
@@ -345,7 +345,7 @@ def test_what_a_task_left_running_goes_on_and_its_process_is_not_used_again(benc
     assert is_alive(left)
 
 
-def test_what_tasks_left_running_ends_with_the_executor(make_bench: MakeBench) -> None:
+def test_background_programs_are_killed_when_supervisor_closes(make_bench: MakeBench) -> None:
     bench = make_bench()
     attempt = bench.start(BashTask("serve", "setsid sleep 60 >/dev/null 2>&1 & echo $!"))
     bench.end(attempt)
@@ -357,7 +357,7 @@ def test_what_tasks_left_running_ends_with_the_executor(make_bench: MakeBench) -
     assert not is_alive(left)
 
 
-def test_a_closed_stream_costs_the_process_but_not_the_next_task_its_output(bench: SupervisorBench) -> None:
+def test_next_task_output_is_captured_after_a_task_closes_stdout(bench: SupervisorBench) -> None:
     def hush(*_: Given) -> None:
         os.close(1)
 
@@ -369,7 +369,7 @@ def test_a_closed_stream_costs_the_process_but_not_the_next_task_its_output(benc
 
 
 @pytest.mark.parametrize("grace_s", [0.0, 5.0])
-def test_close_finishes_what_runs(make_bench: MakeBench, grace_s: float) -> None:
+def test_close_kills_and_reports_running_tasks(make_bench: MakeBench, grace_s: float) -> None:
     bench = make_bench()
 
     def wait(*_: Given) -> None:

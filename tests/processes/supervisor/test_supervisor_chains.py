@@ -40,7 +40,7 @@ def in_peace(monkeypatch: pytest.MonkeyPatch, single: SupervisorBench) -> None:
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_each_gets_what_the_one_before_it_gave_in_one_process(single: SupervisorBench) -> None:
+def test_chained_tasks_pass_results_along_in_one_process(single: SupervisorBench) -> None:
     def other(data: Given, *rest: Given) -> None:
         """Other code than that of the rest."""
         print("other")
@@ -83,7 +83,7 @@ def leave(*_: Given) -> None:
     ("second", "state"),
     [(choose, State.COMPLETED), (fail, State.FAILED), (grow, State.COMPLETED), (leave, State.COMPLETED)],
 )
-def test_behind_one_that_does_more_than_hand_on_a_small_value_none_begins(
+def test_rest_of_chain_is_returned_unless_task_completes_plainly_with_small_value(
     single: SupervisorBench, second: Callable[..., object], state: State
 ) -> None:
     attempts = start(single, add, second, add, add)
@@ -96,7 +96,7 @@ def test_behind_one_that_does_more_than_hand_on_a_small_value_none_begins(
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_behind_one_that_asks_its_run_none_begins(single: SupervisorBench) -> None:
+def test_rest_of_chain_is_returned_after_task_sends_signal(single: SupervisorBench) -> None:
     def stop(_data: Given, _store: Given, signal: Given, _context: Given) -> None:
         signal.stop_workflow()
 
@@ -107,7 +107,7 @@ def test_behind_one_that_asks_its_run_none_begins(single: SupervisorBench) -> No
     assert single.parts == [(attempts[1], 0)]
 
 
-def test_those_behind_one_that_takes_long_are_given_back_while_it_runs(single: SupervisorBench, tmp_path: Path) -> None:
+def test_rest_of_chain_is_returned_while_long_task_runs(single: SupervisorBench, tmp_path: Path) -> None:
     def wait(_data: Given, *_: Given) -> None:
         while not os.path.exists(gate):
             pass
@@ -123,7 +123,7 @@ def test_those_behind_one_that_takes_long_are_given_back_while_it_runs(single: S
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_behind_one_that_was_stopped_for_long_none_begins(single: SupervisorBench) -> None:
+def test_rest_of_chain_is_returned_after_task_stalls_over_a_second(single: SupervisorBench) -> None:
     """Its node may have been taken for dead, and others run these tasks by now."""
     attempts = start(single, lambda *_: time.sleep(1.01), add)
     assert single.end(attempts[0]).state is State.COMPLETED
@@ -145,13 +145,13 @@ def test_a_chain_that_has_not_begun_can_be_recalled_as_a_whole(single: Superviso
     assert not single.ends.keys() & set(attempts)
 
 
-def test_when_the_process_dies_only_the_one_that_ran_has_failed(single: SupervisorBench) -> None:
+def test_process_death_fails_running_task_and_returns_rest_of_chain(single: SupervisorBench) -> None:
     attempts = start(single, lambda *_: os._exit(3), add)
     assert single.end(attempts[0]).state is State.FAILED
     assert single.parts == [(attempts[1], 0)]
 
 
-def test_one_that_is_killed_takes_none_with_it(single: SupervisorBench, tmp_path: Path) -> None:
+def test_killing_chained_task_returns_rest_of_chain(single: SupervisorBench, tmp_path: Path) -> None:
     def wait(*_: Given) -> None:
         print("here", flush=True)
         while True:

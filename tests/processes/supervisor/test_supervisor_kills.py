@@ -18,7 +18,7 @@ Given = Any
 MakeBench = Callable[..., SupervisorBench]
 
 
-def test_a_task_that_takes_too_long_is_ended(bench: SupervisorBench) -> None:
+def test_task_over_its_timeout_is_killed(bench: SupervisorBench) -> None:
     def hang(*_: Given) -> None:
         import threading
 
@@ -52,9 +52,7 @@ def test_a_killed_task_can_clean_up_and_its_output_is_kept(bench: SupervisorBenc
 
 
 @pytest.mark.parametrize("stubbornness", ["except", "handler", "ignore"])
-def test_a_task_that_goes_on_after_being_told_to_end_is_failed_all_the_same(
-    bench: SupervisorBench, stubbornness: str
-) -> None:
+def test_task_that_survives_sigterm_still_fails(bench: SupervisorBench, stubbornness: str) -> None:
     def stubborn(data: Given, *_: Given) -> None:
         import threading
 
@@ -79,7 +77,7 @@ def test_a_task_that_goes_on_after_being_told_to_end_is_failed_all_the_same(
     assert bench.still_works()
 
 
-def test_a_kill_reaches_all_that_a_task_has_started_in_whatever_session(bench: SupervisorBench) -> None:
+def test_kill_reaches_all_descendants_in_any_session(bench: SupervisorBench) -> None:
     command = "trap '' TERM; sleep 60 & echo $!; setsid sleep 60 & echo $!; (setsid sleep 60 & echo $!); echo $$; wait"
     attempt = bench.start(BashTask("tree", command))
     pids = [int(line) for line in bench.until_printed(attempt, 4)]
@@ -91,7 +89,7 @@ def test_a_kill_reaches_all_that_a_task_has_started_in_whatever_session(bench: S
     assert not any(map(is_alive, pids))
 
 
-def test_what_a_task_has_started_is_given_the_time_to_clean_up_too(bench: SupervisorBench) -> None:
+def test_children_of_killed_task_get_grace_period(bench: SupervisorBench) -> None:
     def leave_alone(*_: Given) -> None:
         import subprocess
         import threading
@@ -133,7 +131,7 @@ def test_a_task_can_be_killed_before_its_process_is_forked(make_bench: MakeBench
     assert bench.end(attempt).reason == "cancelled"
 
 
-def test_orders_for_an_attempt_that_has_ended_do_nothing(bench: SupervisorBench) -> None:
+def test_kill_stop_and_answer_for_ended_attempt_are_ignored(bench: SupervisorBench) -> None:
     attempt = bench.start(lambda *_: None)
     bench.end(attempt)
 
@@ -144,9 +142,7 @@ def test_orders_for_an_attempt_that_has_ended_do_nothing(bench: SupervisorBench)
     assert bench.still_works()
 
 
-def test_what_is_to_run_afterwards_has_run_when_a_killed_task_is_reported(
-    bench: SupervisorBench, tmp_path: Path
-) -> None:
+def test_cleanup_command_finishes_before_killed_task_is_reported(bench: SupervisorBench, tmp_path: Path) -> None:
     """Else the next attempt could begin in the midst of it."""
     done = str(tmp_path / "done")
 

@@ -12,7 +12,7 @@ from meshflow.protocol.records import State
 from meshflow.system import linux
 from meshflow.system.memory_file import MemoryFile, write_memory_file
 from meshflow.system.packet_queue import MAX_FILES
-from tests.processes.supervisor.test_supervisor_queue_harm import hostile
+from tests.processes.supervisor.test_supervisor_queue_failures import hostile
 from tests.processes.supervisor_bench import SupervisorBench, data_of
 
 Given = Any
@@ -26,7 +26,7 @@ def handed_on(number: int) -> MemoryFile:
     return made
 
 
-def test_a_large_result_comes_as_a_file_that_nobody_can_change_any_more(bench: SupervisorBench) -> None:
+def test_large_result_arrives_as_sealed_file(bench: SupervisorBench) -> None:
     def make(data: Given, *_: Given) -> None:
         data["made"] = b"m" * SIZE
 
@@ -39,7 +39,7 @@ def test_a_large_result_comes_as_a_file_that_nobody_can_change_any_more(bench: S
         os.pwrite(file.fileno, b"x", 0)
 
 
-def test_more_values_than_go_with_one_packet_some_of_them_in_one_file(bench: SupervisorBench) -> None:
+def test_task_gets_more_input_files_than_fit_in_one_packet(bench: SupervisorBench) -> None:
     def add(data: Given, *_: Given) -> None:
         total = sum(each["made"][-1] for each in data)
         data["seen"], data["made"] = total, b""
@@ -53,7 +53,7 @@ def test_more_values_than_go_with_one_packet_some_of_them_in_one_file(bench: Sup
     assert data_of(bench.run(add, files=many))["seen"] == sum(range(2 * MAX_FILES)) + 403
 
 
-def test_who_speaks_of_a_file_that_it_has_not_sent_ends(single: SupervisorBench) -> None:
+def test_process_referring_to_unsent_file_fails_its_task(single: SupervisorBench) -> None:
     claim = hostile()["claim"]
     ended = single.run(lambda *_: claim())
     assert (ended.state, ended.reason) == (State.FAILED, "the task process sent invalid data: no file of 7 bytes")

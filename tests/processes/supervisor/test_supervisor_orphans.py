@@ -109,7 +109,7 @@ def test_all_processes_are_gone_when_the_node_is_killed(behaviour: str) -> None:
 
 
 @pytest.mark.system
-def test_tasks_end_even_if_node_and_template_are_killed_at_once() -> None:
+def test_tasks_end_even_if_node_and_fork_server_are_killed_together() -> None:
     with node("wait") as (process, pids):
         task_process = pids[1]
         server = parent_of(task_process)

@@ -12,7 +12,7 @@ Given = Any
 MakeBench = Callable[..., SupervisorBench]
 
 
-def test_all_that_a_task_causes_to_be_printed_is_captured_by_stream(bench: SupervisorBench) -> None:
+def test_output_of_task_and_its_subprocesses_is_captured_per_stream(bench: SupervisorBench) -> None:
     def channel(*_: Given) -> None:
         print("by print")
         os.write(1, b"by the descriptor\n")
@@ -32,7 +32,7 @@ def test_all_that_a_task_causes_to_be_printed_is_captured_by_stream(bench: Super
     assert bench.printed(attempt, "stderr").splitlines() == ["its trouble", "trouble"]
 
 
-def test_what_a_task_logs_is_output_too_from_level_info_on(bench: SupervisorBench) -> None:
+def test_task_logging_is_captured_from_level_info(bench: SupervisorBench) -> None:
     def log(*_: Given) -> None:
         import logging
 
@@ -89,7 +89,7 @@ def test_much_output_is_complete_and_comes_in_chunks(bench: SupervisorBench) -> 
     assert max(sizes) <= 64 * 1024
 
 
-def test_output_beyond_the_limit_is_cut_in_the_middle_and_the_task_goes_on(make_bench: MakeBench) -> None:
+def test_output_over_limit_is_truncated_in_the_middle_and_task_continues(make_bench: MakeBench) -> None:
     bench = make_bench(max_output_bytes=1000)
 
     def spam(data: Given, *_: Given) -> None:
@@ -107,7 +107,7 @@ def test_output_beyond_the_limit_is_cut_in_the_middle_and_the_task_goes_on(make_
     )
 
 
-def test_what_a_task_reads_from_its_input_is_nothing(bench: SupervisorBench) -> None:
+def test_task_stdin_is_empty(bench: SupervisorBench) -> None:
     def read(data: Given, *_: Given) -> None:
         data["read"] = sys.stdin.read()
 

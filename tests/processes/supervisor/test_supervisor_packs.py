@@ -72,7 +72,7 @@ def test_the_tasks_of_a_pack_run_in_order_in_one_process_each_with_its_own_outpu
     assert [single.printed(each, "stderr") for each in attempts] == [f"err {n}\n" if n % 3 else "" for n in range(300)]
 
 
-def test_each_task_of_a_pack_finds_all_as_the_first_one_did(single: SupervisorBench) -> None:
+def test_process_state_is_restored_between_tasks_of_pack(single: SupervisorBench) -> None:
     def work(data: Given, *_: Given) -> None:
         data["found"] = os.getcwd(), os.environ.get("LEFT"), list(sys.path), os.umask(0o77), signal.getitimer(0)[0]
         os.chdir("/")
@@ -86,7 +86,7 @@ def test_each_task_of_a_pack_finds_all_as_the_first_one_did(single: SupervisorBe
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_each_task_of_a_pack_may_ask_and_gets_its_own_answers(single: SupervisorBench) -> None:
+def test_each_task_of_pack_gets_answers_to_its_own_signals(single: SupervisorBench) -> None:
     def ask(data: Given, _store: Given, signal: Given, context: Given) -> None:
         if int(context.task_name) % 2:
             data["name"] = signal.start_dag(context.task_name)
@@ -102,7 +102,7 @@ def test_each_task_of_a_pack_may_ask_and_gets_its_own_answers(single: Supervisor
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_a_stop_told_to_a_task_of_a_pack_is_seen_by_that_task_alone(single: SupervisorBench) -> None:
+def test_stop_for_one_task_of_pack_is_seen_only_by_that_task(single: SupervisorBench) -> None:
     def probe(data: Given, _store: Given, signal: Given, context: Given) -> None:
         import select
 
@@ -124,7 +124,7 @@ def test_a_stop_told_to_a_task_of_a_pack_is_seen_by_that_task_alone(single: Supe
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_a_task_that_fails_or_has_more_to_tell_is_heard_in_its_place(single: SupervisorBench) -> None:
+def test_failures_limits_and_large_results_in_pack_are_reported_in_order(single: SupervisorBench) -> None:
     def work(data: Given, _store: Given, _signal: Given, context: Given) -> Action | None:
         match int(context.task_name):
             case 3:
@@ -149,7 +149,7 @@ def test_a_task_that_fails_or_has_more_to_tell_is_heard_in_its_place(single: Sup
 
 @pytest.mark.usefixtures("in_peace")
 @pytest.mark.parametrize("death", [lambda: os._exit(3), lambda: os.kill(os.getpid(), signal.SIGKILL)])
-def test_when_a_task_kills_its_process_those_before_it_do_not_run_again(
+def test_process_death_in_pack_does_not_rerun_earlier_tasks(
     single: SupervisorBench, death: Callable[[], None], tmp_path: Path
 ) -> None:
     path = tmp_path / "runs"
@@ -167,7 +167,7 @@ def test_when_a_task_kills_its_process_those_before_it_do_not_run_again(
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_behind_a_task_that_leaves_a_program_running_the_others_run_elsewhere(single: SupervisorBench) -> None:
+def test_rest_of_pack_moves_to_new_process_after_task_leaves_background_program(single: SupervisorBench) -> None:
     def work(data: Given, _store: Given, _signal: Given, context: Given) -> None:
         import subprocess
 
@@ -182,7 +182,7 @@ def test_behind_a_task_that_leaves_a_program_running_the_others_run_elsewhere(si
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_a_task_that_writes_nonsense_where_ends_are_noted_fails_and_the_others_of_its_pack_complete(
+def test_task_corrupting_shared_results_fails_and_rest_of_pack_completes(
     single: SupervisorBench,
 ) -> None:
     def work(_data: Given, _store: Given, _signal: Given, context: Given) -> None:
@@ -217,7 +217,7 @@ def wait_for(path: Path) -> Callable[..., None]:
     return work
 
 
-def test_nothing_waits_for_a_task_of_its_pack_that_takes_long(make_bench: MakeBench, tmp_path: Path) -> None:
+def test_long_task_does_not_delay_rest_of_its_pack(make_bench: MakeBench, tmp_path: Path) -> None:
     bench, path = make_bench(), tmp_path / "runs"
     attempts = start(bench, wait_for(path))
 
@@ -230,7 +230,7 @@ def test_nothing_waits_for_a_task_of_its_pack_that_takes_long(make_bench: MakeBe
     assert sorted(runs(path)) == list(range(COUNT))
 
 
-def test_a_pack_of_which_each_task_takes_a_while_ends_exactly_once(make_bench: MakeBench, tmp_path: Path) -> None:
+def test_each_task_of_slow_packs_runs_exactly_once(make_bench: MakeBench, tmp_path: Path) -> None:
     bench, path = make_bench(), tmp_path / "runs"
     bench.supervisor.resize(3)
 
@@ -252,7 +252,7 @@ def test_a_pack_of_which_each_task_takes_a_while_ends_exactly_once(make_bench: M
 
 @pytest.mark.usefixtures("in_peace")
 @pytest.mark.parametrize("victim", [0, ODD, ODD + 2, COUNT - 1])
-def test_of_a_pack_only_the_task_that_is_killed_fails(single: SupervisorBench, victim: int, tmp_path: Path) -> None:
+def test_kill_fails_only_targeted_task_of_pack(single: SupervisorBench, victim: int, tmp_path: Path) -> None:
     path = tmp_path / "runs"
     attempts = start(single, wait_for(path))
     single.until(lambda: single.signals)
@@ -285,7 +285,7 @@ def test_a_pack_that_waits_is_recalled_as_a_whole_and_one_that_runs_is_not(singl
 
 
 @pytest.mark.usefixtures("in_peace")
-def test_a_task_of_a_pack_that_waits_is_killed_before_it_begins(single: SupervisorBench, tmp_path: Path) -> None:
+def test_killed_task_of_queued_pack_never_starts(single: SupervisorBench, tmp_path: Path) -> None:
     path = tmp_path / "runs"
 
     def work(_data: Given, _store: Given, _signal: Given, context: Given) -> None:

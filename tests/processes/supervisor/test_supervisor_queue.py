@@ -88,7 +88,7 @@ def test_all_output_belongs_to_the_attempt_that_printed_it(single: SupervisorBen
     assert [sorted(each) for each in heard] == [sorted(stderr) for _, _, stderr in given]
 
 
-def test_output_that_is_read_just_before_the_end_of_its_task_takes_none_of_the_next(single: SupervisorBench) -> None:
+def test_output_of_consecutive_short_tasks_is_not_mixed(single: SupervisorBench) -> None:
     """Many short tasks that all print: the node reads at every moment of their lives."""
     attempts = []
     for number in range(600):
@@ -103,7 +103,7 @@ def test_output_that_is_read_just_before_the_end_of_its_task_takes_none_of_the_n
     assert [single.printed(attempt) for attempt in attempts] == [f"{number}\n" for number in range(600)]
 
 
-def test_a_thread_that_prints_for_ever_does_not_keep_the_next_tasks_from_their_turn(single: SupervisorBench) -> None:
+def test_endlessly_printing_thread_does_not_block_next_tasks(single: SupervisorBench) -> None:
     def leave(*_: Given) -> None:
         import threading
 
@@ -138,7 +138,7 @@ def test_a_process_whose_pipes_never_are_empty_is_replaced(single: SupervisorBen
     assert single.printed(first) == "heard\n"
 
 
-def test_what_a_task_asks_while_jobs_wait_behind_it_is_heard_at_once(
+def test_signals_are_delivered_immediately_while_jobs_are_queued(
     single: SupervisorBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Only the ends of tasks may wait to be heard together."""
@@ -161,7 +161,7 @@ def test_what_a_task_asks_while_jobs_wait_behind_it_is_heard_at_once(
 # --- recall ---
 
 
-def test_a_recall_returns_what_has_not_begun_and_nothing_is_heard_of_it(single: SupervisorBench) -> None:
+def test_recall_returns_unstarted_jobs_and_they_never_run(single: SupervisorBench) -> None:
     holder = held(single)
     attempts = [single.start(lambda *_: print("ran")) for _ in range(60)]
     unknown = Attempt(holder.attempt.run, 9, 1, 1)
@@ -202,7 +202,7 @@ def recall_first_of(bench: SupervisorBench, attempts: list[Attempt], monkeypatch
         assert bench.supervisor.recall(attempts) == attempts[:1]
 
 
-def test_jobs_that_a_process_takes_while_that_with_their_code_is_taken_back_run(
+def test_jobs_run_although_job_carrying_their_code_was_recalled(
     single: SupervisorBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tasks = [PythonTask(f"task_{number}", tell) for number in range(4)]
@@ -215,7 +215,7 @@ def test_jobs_that_a_process_takes_while_that_with_their_code_is_taken_back_run(
     assert len(set(pids_of(single, single.start_alike(tasks)))) == 1
 
 
-def test_what_a_job_prints_is_its_own_if_that_before_it_is_taken_back_at_the_last_moment(
+def test_output_is_attributed_correctly_after_last_moment_recall(
     single: SupervisorBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def say(data: Given, *_: Given) -> None:
@@ -270,7 +270,7 @@ def test_while_tasks_run_each_is_either_finished_or_recalled(single: SupervisorB
     assert not set(recalled) & set(single.ends)
 
 
-def test_jobs_with_megabytes_are_given_ahead_and_taken_back(single: SupervisorBench) -> None:
+def test_jobs_with_large_inputs_can_be_queued_and_recalled(single: SupervisorBench) -> None:
     def measure(data: Given, *_: Given) -> None:
         data["is same"] = data["blob"] == LARGE
         del data["blob"]
@@ -289,7 +289,7 @@ def test_jobs_with_megabytes_are_given_ahead_and_taken_back(single: SupervisorBe
 # --- tasks that wear out their process ---
 
 
-def test_behind_a_task_that_leaves_a_process_the_queued_run_elsewhere(single: SupervisorBench) -> None:
+def test_queued_jobs_move_to_new_process_after_task_leaves_background_program(single: SupervisorBench) -> None:
     serve = BashTask("serve", "(while :; do echo still here; sleep 0.001; done) & echo $PPID")
     first = single.start(serve)
     attempts = []
@@ -311,7 +311,7 @@ def test_behind_a_task_that_leaves_a_process_the_queued_run_elsewhere(single: Su
 
 
 @pytest.mark.parametrize("harm", ["closes", "redirects"])
-def test_behind_a_task_that_takes_away_a_pipe_all_is_captured(
+def test_output_is_still_captured_after_task_closes_or_redirects_stdout(
     single: SupervisorBench, harm: str, tmp_path: Path
 ) -> None:
     path = str(tmp_path / "own.log")
@@ -333,7 +333,7 @@ def test_behind_a_task_that_takes_away_a_pipe_all_is_captured(
     assert [single.printed(attempt) for attempt in attempts] == ["heard\n"] * 5
 
 
-def test_a_process_gets_no_more_jobs_than_it_may_do(make_bench: MakeBench) -> None:
+def test_queued_jobs_respect_max_tasks_per_process(make_bench: MakeBench) -> None:
     bench = make_bench(max_tasks_per_process=2)
     bench.supervisor.resize(1)
     attempts = [bench.start(tell) for _ in range(10)]

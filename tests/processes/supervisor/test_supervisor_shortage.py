@@ -74,7 +74,7 @@ def host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Host:
 @pytest.mark.parametrize(
     "number", [errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EAGAIN, errno.ENOBUFS, errno.ETOOMANYREFS]
 )
-def test_a_task_waits_for_what_the_host_lacks(
+def test_task_waits_and_logs_during_host_resource_shortage(
     make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     bench = make_bench()
@@ -96,7 +96,7 @@ def test_a_task_waits_for_what_the_host_lacks(
 
 
 @pytest.mark.parametrize("number", [errno.EAGAIN, errno.ENOMEM])
-def test_tasks_wait_until_the_template_can_fork_again(
+def test_tasks_wait_until_fork_server_can_fork_again(
     make_bench: MakeBench, host: Host, caplog: pytest.LogCaptureFixture, number: int
 ) -> None:
     bench = make_bench()
@@ -113,7 +113,7 @@ def test_tasks_wait_until_the_template_can_fork_again(
     assert len(bench.supervisor.process_ids) <= 2
 
 
-def test_forks_that_are_refused_do_not_follow_each_other_without_a_pause(
+def test_failed_forks_are_retried_only_after_a_pause(
     make_bench: MakeBench, host: Host, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(allocation, "_PAUSE_S", 3600.0)
@@ -130,7 +130,7 @@ def test_forks_that_are_refused_do_not_follow_each_other_without_a_pause(
     assert bench.ends == {}
 
 
-def test_what_processes_there_are_do_the_work_meanwhile(make_bench: MakeBench, host: Host) -> None:
+def test_existing_processes_run_tasks_while_forks_fail(make_bench: MakeBench, host: Host) -> None:
     bench = make_bench()
     bench.supervisor.resize(1)
     host.run_short()
@@ -144,9 +144,7 @@ def test_what_processes_there_are_do_the_work_meanwhile(make_bench: MakeBench, h
     assert host.fork_count > 1
 
 
-def test_a_template_that_cannot_be_started_for_want_of_processes_is_waited_for(
-    make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_fork_server_start_is_retried_on_eagain(make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch) -> None:
     start, left = subprocess.Popen, [1] * 5
 
     def refuse(*arguments: Any, **more: Any) -> Any:
@@ -162,7 +160,7 @@ def test_a_template_that_cannot_be_started_for_want_of_processes_is_waited_for(
     assert left == []
 
 
-def test_a_fork_that_is_refused_for_good_fails_the_task_with_the_reason(make_bench: MakeBench, host: Host) -> None:
+def test_permanent_fork_error_fails_task_with_reason(make_bench: MakeBench, host: Host) -> None:
     bench = make_bench()
     bench.supervisor.resize(1)
     host.run_short(errno.EPERM)

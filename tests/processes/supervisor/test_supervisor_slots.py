@@ -14,7 +14,7 @@ from tests.processes.supervisor_bench import SupervisorBench
 MakeBench = Callable[..., SupervisorBench]
 
 
-def test_an_idle_process_takes_over_what_is_queued_behind_a_long_task(make_bench: MakeBench) -> None:
+def test_idle_process_takes_jobs_queued_behind_long_task(make_bench: MakeBench) -> None:
     bench = make_bench()
     bench.supervisor.resize(2)
     holder = held(bench)
@@ -24,7 +24,7 @@ def test_an_idle_process_takes_over_what_is_queued_behind_a_long_task(make_bench
     assert holder.attempt not in bench.ends
 
 
-def test_when_one_of_two_processes_dies_its_successor_takes_over_too(make_bench: MakeBench) -> None:
+def test_replacement_of_killed_process_takes_all_queued_jobs(make_bench: MakeBench) -> None:
     bench = make_bench()
     bench.supervisor.resize(2)
     first, second = held(bench), held(bench)
@@ -36,7 +36,7 @@ def test_when_one_of_two_processes_dies_its_successor_takes_over_too(make_bench:
     assert second.attempt not in bench.ends
 
 
-def test_a_slot_that_a_waiting_task_lends_starts_what_is_queued_behind_it(single: SupervisorBench) -> None:
+def test_lent_slot_starts_jobs_queued_behind_waiting_task(single: SupervisorBench) -> None:
     holder = held(single)
     attempts = [single.start(tell) for _ in range(5)]
 
@@ -46,7 +46,7 @@ def test_a_slot_that_a_waiting_task_lends_starts_what_is_queued_behind_it(single
     assert holder.attempt not in single.ends
 
 
-def test_slots_that_several_waiting_tasks_lend_at_once_start_what_is_queued_behind_each(make_bench: MakeBench) -> None:
+def test_several_lent_slots_start_jobs_queued_behind_each_waiting_task(make_bench: MakeBench) -> None:
     bench = make_bench()
     bench.supervisor.resize(2)
     for _number in range(2):
@@ -58,9 +58,7 @@ def test_slots_that_several_waiting_tasks_lend_at_once_start_what_is_queued_behi
     bench.until(lambda: {each.attempt for each in bench.signals} >= set(attempts))
 
 
-def test_no_more_is_taken_back_than_there_are_free_slots_for(
-    make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_resize_recalls_jobs_only_for_free_slots(make_bench: MakeBench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each call of a task that waits for others changes the slots; to take back a full queue costs 0.3 ms."""
     bench = make_bench()
     bench.supervisor.resize(3)
@@ -87,7 +85,7 @@ def test_no_more_is_taken_back_than_there_are_free_slots_for(
     assert sum(taken_back) == 3 + 8, "those that are too many get nothing more"
 
 
-def test_with_fewer_slots_what_runs_goes_on_and_the_queued_wait_for_their_turn(make_bench: MakeBench) -> None:
+def test_shrinking_slots_keeps_running_tasks_and_delays_queued_ones(make_bench: MakeBench) -> None:
     bench = make_bench()
     bench.supervisor.resize(3)
     holders = [held(bench) for _ in range(3)]

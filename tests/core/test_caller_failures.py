@@ -1,0 +1,275 @@
+"""A client whose nodes go and whose messages get lost, and one that cancels its calls or leaves."""
+
+import pytest
+
+from meshflow.core.caller.call_batches import Call, Function
+from meshflow.core.caller.outcomes import CallResults, LargeResult
+from meshflow.ids import NodeId
+from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.blob_messages import BlobsDone
+from meshflow.protocol.effects import Send
+from meshflow.protocol.messages import Cancel, Holding, Offer, Owned, ReportsAck, Returned
+from meshflow.protocol.records import State, Value
+from meshflow.protocol.structs import replace
+from tests.core.builders import ANN, BOB, RUN
+from tests.core.calling import CALLS, GPU, ONCE, SQUARE, Calling, batch, done, failed, out
+
+# --- nodes that go, and what gets lost ---
+
+
+def test_call_is_retried_on_another_node_when_its_node_dies() -> None:
+    calling, (call,), _ = out(b"7")
+    calling.meet(BOB)
+    calling.grant(BOB, 1)
+    (job,) = calling.jobs(BOB)
+    assert (job.calls, call.loss_count) == ((b"7",), 1)
+    assert calling.pop_ended() == []
+
+
+def test_at_most_once_call_fails_when_its_node_dies() -> None:
+    calling, (call,), _ = out(b"7", function=ONCE)
+    calling.meet(BOB)
+    assert calling.pop_ended() == [CallResults((call,), reason="its node is gone, and it may be made at most once")]
+    assert calling.caller.is_idle
+
+
+def test_at_most_once_call_returned_unstarted_is_redispatched() -> None:
+    calling, _, attempt = out(b"7", function=ONCE)
+    calling.report(ANN, Returned(attempt))
+    calling.grant(ANN, 101, 1)
+    assert calling.jobs(ANN)[0].calls == (b"7",)
+
+
+def test_call_fails_after_losing_three_nodes() -> None:
+    calling = Calling(ANN)
+    (call,) = calling.add(b"7")
+    for round_number in range(3):
+        node = NodeId(f"node {round_number}")
+        calling.meet(node)
+        calling.grant(node, 1)
+        assert len(calling.jobs(node)) == 1
+    calling.meet(ANN)
+    assert calling.pop_ended() == [CallResults((call,), reason="its node is gone, which has happened to it 3 times")]
+
+
+def test_broken_connection_triggers_query_only_to_node_in_use() -> None:
+    calling, _, _ = out(b"7")
+    assert calling.caller.disconnected(ANN) == [Send(ANN, Owned(CALLS, 1))]
+    assert calling.caller.disconnected(NodeId("stranger")) == []
+
+
+def test_rejoined_node_gets_cancel_for_reassigned_calls() -> None:
+    calling, _, attempt = out(b"7")
+    calling.meet(BOB)
+    calling.meet(ANN, BOB)
+    calling.pop(ANN)
+    calling.hear(ANN, Holding((attempt, Attempt(RUN, 1, 1, 1)), 0, 0))
+    assert calling.pop(ANN, ReportsAck, Cancel) == [ReportsAck(CALLS, 1), Cancel((attempt,))]
+
+
+def test_holding_message_is_acknowledged() -> None:
+    calling, _, attempt = out(b"7")
+    calling.hear(ANN, Holding((attempt,), 0, 0), 1.0)
+    assert calling.pop(ANN) == [ReportsAck(CALLS, 1)]
+
+
+def test_batch_not_listed_by_its_node_is_lost_after_grace_period() -> None:
+    calling, (call,), _ = out(b"7")
+    calling.hear(ANN, Holding((), 0, 0), 1.9)
+    assert call.loss_count == 0
+    calling.hear(ANN, Holding((), 0, 0), 2.1)
+    assert call.loss_count == 1
+    calling.grant(ANN, 101, 1, now=2.2)
+    assert calling.jobs(ANN)[0].calls == (b"7",)
+
+
+def test_silent_node_is_queried_once_per_interval() -> None:
+    calling, _, attempt = out(b"7")
+    assert calling.caller.deadline() == 3.0
+    calling.flush(3.0)
+    assert calling.pop(ANN) == [Owned(CALLS, 1)]
+    calling.flush(3.1)
+    assert calling.pop(ANN) == []
+    assert calling.caller.deadline() == 6.0
+    calling.hear(ANN, Holding((attempt,), 0, 0, CALLS), 4.0)
+    assert calling.caller.deadline() == 7.0
+
+
+# --- cancelling and leaving ---
+
+
+def test_cancelled_queued_call_is_not_dispatched() -> None:
+    calling = Calling(ANN)
+    first, second = calling.add(b"1", b"2")
+    assert calling.caller.cancel([first]) == []
+    calling.grant(ANN, 5)
+    assert [job.calls for job in calling.jobs(ANN)] == [(second.data,)]
+    assert calling.pop_ended() == []
+
+
+def test_caller_is_idle_after_all_queued_calls_are_cancelled() -> None:
+    calling = Calling(ANN)
+    calling.caller.cancel(calling.add(b"1", b"2"))
+    calling.flush()
+    assert calling.caller.is_idle
+
+
+def test_cancelled_queued_calls_cost_no_credit() -> None:
+    """Their futures may be cancelled by another thread at any moment."""
+    calling = Calling(ANN)
+    calling.add(b"1")[0].is_cancelled = True
+    calling.grant(ANN, 1)
+    assert calling.jobs(ANN) == []
+    assert calling.caller.is_idle
+    calling.add(b"2")
+    assert calling.jobs(ANN)[0].calls == (b"2",)
+
+
+def test_cancelling_unbatched_running_call_cancels_its_attempt() -> None:
+    calling, (call,), attempt = out(b"7")
+    assert calling.caller.cancel([call]) == [Send(ANN, Cancel((attempt,)))]
+    assert calling.caller.is_idle
+    calling.report(ANN, failed(attempt, state=State.CANCELLED))
+    assert calling.pop_ended() == []
+
+
+def test_cancels_for_one_node_are_sent_in_one_message() -> None:
+    calling = Calling(ANN)
+    calling.grant(ANN, 3)
+    calls = calling.add(b"1", b"2", b"3")
+    attempts = tuple(job.attempt for job in calling.jobs(ANN))
+    assert calling.caller.cancel(calls) == [Send(ANN, Cancel(attempts))]
+
+
+def test_cancelling_one_call_does_not_cancel_its_batch() -> None:
+    calling, calls, attempt = batch()
+    assert calling.caller.cancel(calls[:1]) == []
+    calling.report(ANN, done(attempt, b"results"))
+    assert calling.pop_ended() == [CallResults(tuple(calls[:2]), b"results")]
+
+
+@pytest.mark.parametrize("is_death", [True, False])
+def test_cancelled_call_is_not_retried(is_death: bool) -> None:
+    calling, calls, attempt = batch()
+    calling.caller.cancel(calls[:1])
+    if is_death:
+        calling.meet(BOB)
+        calling.grant(BOB, 9)
+    else:
+        calling.report(ANN, failed(attempt))
+        calling.grant(ANN, 9, 2)
+    made = [data for node in (ANN, BOB) for job in calling.jobs(node) for data in job.calls]
+    assert sorted(made) == [b"b", b"c", b"d"]
+
+
+def test_cancelling_finished_or_cancelled_call_is_noop() -> None:
+    calling, calls, attempt = out(b"7")
+    calling.report(ANN, done(attempt))
+    assert calling.caller.cancel(calls) == []
+    calling, calls, attempt = out(b"7")
+    assert calling.caller.cancel(calls) != []
+    assert calling.caller.cancel(calls) == []
+
+
+def test_close_fails_open_calls_and_withdraws_offers() -> None:
+    calling, calls, _ = batch()
+    calling.caller.cancel(calls[1:2])
+    assert calling.caller.close() == [Send(ANN, Offer({}, is_caller=True))]
+    (ended,) = calling.pop_ended()
+    assert ended == CallResults((calls[0], calls[2], calls[3]), reason="its client was closed")
+    calling.flush()
+    assert calling.caller.is_idle
+    assert (calling.caller.close(), calling.pop_ended()) == ([], [])
+
+
+def test_close_notifies_only_nodes_that_know_the_client() -> None:
+    calling = Calling(ANN, BOB)
+    calling.add(b"1", function=GPU)
+    assert calling.caller.close() == []
+    calling.add(b"2")
+    assert {effect.to for effect in calling.caller.close() if isinstance(effect, Send)} == {ANN, BOB}
+
+
+# --- what is kept ---
+
+
+def test_queues_of_single_use_functions_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("meshflow.core.caller.waiting_calls._MAX_IDLE_LINES", 10)
+    calling = Calling(ANN)
+    calling.caller._waiting._max_lines = 10
+    calling.add(b"waits", function=GPU)
+    for number in range(100):
+        calling.grant(ANN, number + 1, number)
+        calling.add(b"1", function=Function(str(number), "lambda"))
+        (job,) = calling.jobs(ANN)
+        calling.report(ANN, done(job.attempt))
+        assert len(calling.caller._waiting._lines) <= 22
+    assert GPU in calling.caller._waiting._lines
+
+
+def test_state_of_dead_nodes_is_released() -> None:
+    calling, _, attempt = out(b"7")
+    calling.report(ANN, done(attempt))
+    calling.meet(BOB)
+    assert calling.caller._seen == {}
+    assert len(calling.caller._active) == 0
+
+
+def test_node_death_does_not_affect_calls_on_other_nodes() -> None:
+    calling = Calling(ANN, BOB)
+    calling.grant(ANN, 1)
+    calling.grant(BOB, 1)
+    calls = calling.add(b"1", b"2")
+    calling.meet(ANN)
+    assert sorted(call.loss_count for call in calls) == [0, 1]
+
+
+def test_cancelled_call_returned_unstarted_is_dropped() -> None:
+    calling, calls, attempt = out(b"7")
+    calling.caller.cancel(calls)
+    calling.report(ANN, Returned(attempt))
+    assert calling.caller.is_idle
+
+
+def test_code_of_idle_functions_is_evicted() -> None:
+    calling = Calling(ANN)
+    for number in range(20):
+        calling.grant(ANN, number + 1, number)
+        calling.caller.add([Call(Function(f"code {number}", "closure"), b"")], bytes(500_000))
+        calling.flush()
+        calling.report(ANN, *(done(job.attempt) for job in calling.jobs(ANN)))
+        assert len(calling.pop_ended()) == 1
+    assert len(calling.caller._waiting._lines) <= 3
+
+
+# --- results that stay on their node ---
+
+
+def held(function: Function = SQUARE) -> tuple[Calling, LargeResult]:
+    """A call whose result the shell must fetch from ANN."""
+    calling, _, attempt = out(b"7", function)
+    calling.report(ANN, replace(done(attempt), value=Value(b"", "key", 10**9, ANN)))
+    assert (calling.pop_ended(), calling.caller.is_idle) == ([], False)
+    return calling, calling.caller.to_fetch.pop()
+
+
+def test_a_result_that_was_fetched_ends_its_call_and_is_dropped_by_its_node() -> None:
+    calling, large = held()
+    assert calling.caller.fetched(large, ["file"]) == [Send(ANN, BlobsDone(CALLS, ("key",)))]
+    assert (calling.pop_ended(), calling.caller.is_idle) == ([CallResults(large.calls, results=("file",))], True)
+
+
+def test_call_with_lost_result_is_retried_unless_at_most_once() -> None:
+    (again, first), (once, second) = held(), held(ONCE)
+    again.caller.fetched(first, [])
+    again.grant(ANN, 100, 1)
+    assert [job.calls for job in again.jobs(ANN)] == [(b"7",)]
+    once.caller.fetched(second, [])
+    assert ["at most once" in each.reason for each in once.pop_ended()] == [True]
+
+
+def test_close_during_result_fetch_ends_call_once() -> None:
+    calling, large = held()
+    assert Send(ANN, BlobsDone(CALLS, ())) in calling.caller.close()
+    assert calling.caller.fetched(large, ["file"]) == []
+    assert calling.pop_ended() == [CallResults(large.calls, reason="its client was closed")]

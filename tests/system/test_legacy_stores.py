@@ -1,0 +1,67 @@
+"""What a released MeshFlow has stored is there for today's."""
+
+import gzip
+import sys
+from pathlib import Path
+
+import pytest
+
+from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
+from tests.system.conftest import MakeMesh
+from tests.system.real_mesh import RealMesh, finish, printed
+
+pytestmark = pytest.mark.system
+
+SUMS, SCAN, CLASSIC, LATER, SCHEDULE = (
+    *("623227d25d02249ffe6acb22", "b01269f0ba33a47c0f9b9114", "e9a2d41325451de1ae5221f1"),
+    *("670c93388a841c5d936a4d42", "bf26b0ad9f98031676f24853"),
+)
+"""A decorated workflow; one that failed for want of a file `lamp`; one of Lightflow's kind, whose data was kept; one
+that starts in 2029; and a schedule."""
+
+
+def mesh_with(make_mesh: MakeMesh, store: str) -> RealMesh:
+    """A node on what was stored by that commit."""
+    mesh = make_mesh()
+    place = mesh.folder / "state" / "default" / "store.sqlite"
+    place.parent.mkdir(mode=0o700)
+    place.write_bytes(gzip.decompress(Path(__file__).with_name(f"store-{store}.sqlite.gz").read_bytes()))
+    mesh.start("a")
+    mesh.await_ready()
+    return mesh
+
+
+def check_retry(again: RunHandle) -> None:
+    """The stores contain byte code of Python 3.11."""
+    if sys.version_info[:2] == (3, 11):
+        assert (finish(again), again.result()) == (State.COMPLETED, [-1, 1, 3])
+    else:
+        assert finish(again) is State.FAILED
+        assert "it was submitted from Python 3.11" in again.reason
+    assert printed(again) == []  # What had completed did not run again.
+
+
+def test_store_of_format_1_is_fully_readable(make_mesh: MakeMesh) -> None:
+    mesh = mesh_with(make_mesh, "0cdfa20")
+    client = mesh.client()
+
+    states = {record.run: record.state for record in client.runs()}
+    assert (states[SUMS], states[SCAN], states[CLASSIC]) == (State.COMPLETED, State.FAILED, State.COMPLETED)
+    assert LATER in states
+    sums, scan, classic = map(client.run, (SUMS, SCAN, CLASSIC))
+    assert (sums.result(), printed(sums)) == (6, ["sum 6"])
+    assert printed(classic) == ["value 5 silver"]
+    assert [schedule.id for schedule in client.schedules.all()] == [SCHEDULE]
+
+    mesh.write("lamp", "on")
+    check_retry(scan.retry())
+
+
+def test_store_from_before_msgspec_is_fully_readable(make_mesh: MakeMesh) -> None:
+    mesh = mesh_with(make_mesh, "2e8227f")
+    sums, scan = map(mesh.client().run, ("9d0eb28fa936c3c94d817d72", "472e76ebea688548b32d1913"))
+    assert (sums.result(), printed(sums)) == (6, ["sum 3", "sum 6"])
+
+    mesh.write("lamp", "on")
+    check_retry(scan.retry())
