@@ -252,3 +252,9 @@ def test_the_tests_that_pages_name_exist() -> None:
     named = re.findall(r"`(?:tests/)?((?:\w+/)*test_\w+\.py)`", document("docs/failures.md") + document("SECURITY.md"))
     assert named
     require([name for name in named if not (ROOT / "tests" / name).is_file()], "tests/")
+
+
+def test_architecture_names_only_files_that_exist() -> None:
+    files = [path.as_posix() for folder in ("meshflow", "tests") for path in (ROOT / folder).rglob("*.py")]
+    named = set(re.findall(r"`([\w/]+\.py)`", (ROOT / "ARCHITECTURE.md").read_text()))
+    assert [name for name in named if not any(file.endswith(f"/{name}") for file in files)] == []

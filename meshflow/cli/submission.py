@@ -34,12 +34,15 @@ def load_submission(
         import_module(name)
     rarely_collected.settle()
     connect = partial(open_client, config) if may_connect else None
-    return prepare(config, workflow, arguments, on_load=_warn_of_undeclared, connect=connect, **options)
+    return prepare(config, workflow, arguments, on_load=_warn_of_mistakes, connect=connect, **options)
 
 
-def _warn_of_undeclared(workflow: "Workflow") -> None:
-    """Warn of arguments that a workflow does not declare, because they may be typing mistakes. Functions accept only
-    their own arguments. Dags that are built by hand find all arguments in their document."""
+def _warn_of_mistakes(workflow: "Workflow") -> None:
+    """Warn of a script without a workflow, and of arguments that a workflow does not declare, because they may be
+    typing mistakes. Functions accept only their own arguments. Dags that are built by hand find all arguments in their
+    document."""
+    if not workflow.dag_names:
+        hint(f"note: {workflow.name!r} defines no workflow, so its run does nothing; is `@workflow` missing?")
     declared = [option.name for option in workflow.parameters]
     for name in workflow.provided_arguments if workflow.dags else ():
         if name not in declared:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeAlias
 
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import YamlFile, path_of, read_document
-from meshflow.errors import UsageError, WorkflowError, WorkflowNotFound
+from meshflow.errors import UsageError, WorkflowError, WorkflowImportError, WorkflowNotFound
 from meshflow.models.workflow import Workflow
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.relative_paths import rebase_for_retry, relative_path_arguments, working_in
@@ -79,6 +79,15 @@ class Registered(Struct):
     """None: the newest."""
     not_found_message: str
     """The message that says where a script was searched."""
+
+    def not_a_file(self) -> WorkflowNotFound:
+        """The error for a command that takes only files."""
+        if self.version is None:
+            return WorkflowNotFound(self.not_found_message)
+        return WorkflowNotFound(
+            f"'{self.name}@{self.version}' names a registered workflow, which only `meshflow submit`, `schedule add` "
+            "and `workflows --registered` take"
+        )
 
 
 Resolved: TypeAlias = Script | Function | Loaded | Composition | Template | Registered
@@ -224,7 +233,7 @@ def load_flow(source: Resolved, config: Config) -> "Flow | FlowOfFlows":
         case Loaded(loaded):
             workflow = loaded
         case Registered():
-            raise WorkflowNotFound(source.not_found_message)
+            raise source.not_a_file()
     return Flow(workflow.name, shipped=ShippedFlow.of(workflow))
 
 
@@ -274,7 +283,7 @@ def _fetch_registered(source: Registered, connect: "Connect | None") -> "Flow | 
     from meshflow.session.connection.mesh import NoMesh
 
     if connect is None:
-        raise WorkflowNotFound(source.not_found_message)
+        raise source.not_a_file()
     with ExitStack() as stack:
         try:
             client = stack.enter_context(connect())
@@ -299,20 +308,18 @@ def find_workflows(config: Config) -> tuple[list[tuple[Workflow, Path]], list[Wo
     Scripts must be imported for this, but only if they mention one of the ways to create a workflow: the current folder
     may contain other programs, which a list must not run. If two scripts have the same name, the first is used.
     """
-    found: dict[str, tuple[Workflow, Path]] = {}
+    paths = {path.stem: path for path in reversed([*list_scripts(workflow_folders(config.settings))])}
+    found: list[tuple[Workflow, Path]] = []
     problems: list[WorkflowError] = []
-    for path in list_scripts(workflow_folders(config.settings)):
-        text = path.read_bytes().replace(b"\0", b"").decode(errors="replace").lower()  # UTF-16 contains zeros.
-        is_workflow = "dag" in text or ("meshflow" in text and _WORKFLOW_MARKER.search(text))
-        if path.stem in found or not is_workflow:
-            continue
-        workflow = Workflow()
+    for _, path in sorted(paths.items()):
         try:
-            with inspecting():
-                workflow.load(str(path), validate_arguments=False)
+            text = path.read_bytes().replace(b"\0", b"").decode(errors="replace").lower()  # UTF-16 contains zeros.
+            if "dag" in text or ("meshflow" in text and _WORKFLOW_MARKER.search(text)):
+                with inspecting():
+                    workflow = load_script(Script(path), config)
+                found += [(workflow, path)] if workflow.dag_names else []
+        except OSError as problem:
+            problems.append(WorkflowImportError(f"workflow {path.stem!r} cannot be read: {problem}"))
         except WorkflowError as problem:
             problems.append(problem)
-        else:
-            if workflow.dag_names:
-                found[path.stem] = (workflow, path)
-    return [found[name] for name in sorted(found)], problems
+    return found, problems

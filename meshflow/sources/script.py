@@ -83,6 +83,8 @@ def find_script(name: str, directories: Sequence[str | Path] | None) -> Path:
         for path in list_scripts([folder]):  # Windows may have called it `SCAN.PY`.
             if path.stem == name:
                 return path
+    if path_of(name):
+        raise WorkflowNotFound(f"{name!r} is a YAML file, where a Python script is needed")
     known = {path.stem: path.name for path in Path().glob("*") if path_of(path.name)}
     known |= {path.stem: path.stem for path in list_scripts(folders)}
     similar = [f"did you mean {known[match]!r}?" for match in difflib.get_close_matches(name, known, n=1)]
@@ -94,7 +96,7 @@ def find_script(name: str, directories: Sequence[str | Path] | None) -> Path:
 def list_scripts(directories: Sequence[str | Path]) -> Iterator[Path]:
     """The Python files directly in the folders, folder by folder in order of name; missing folders count as empty."""
     for folder in map(Path, directories):
-        yield from sorted(folder.glob("*.[pP][yY]"))
+        yield from sorted(filter(Path.is_file, folder.glob("*.[pP][yY]")))
 
 
 @former_names(at_home="import_context")

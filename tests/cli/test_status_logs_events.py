@@ -376,3 +376,38 @@ def test_result_prints_task_data_by_key(run: Run, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr("meshflow.session.runs.handle.RunHandle.result", lambda *_: data)
     assert run("result", "simple", "put").stdout == "peak  7.1\n"
     assert document(run("result", "simple", "put", "-o", "json"))["value"] == {"peak": 7.1}
+
+
+def test_workflows_skips_broken_links_and_folders(run: Run) -> None:
+    Path("old.py").symlink_to("gone")
+    Path(".#fit.py").symlink_to("editor@host.123")
+    Path("folder.py").mkdir()
+    result = run("workflows")
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert "simple" in result.stdout
+
+
+@pytest.mark.parametrize("text", ["from meshflow.models import Dag\noops\n", "print('no workflow')\n"])
+def test_workflows_does_not_list_an_example_that_a_script_shadows(run: Run, text: str) -> None:
+    Path("simple.py").write_text(text)
+    assert "simple" not in [each["name"] for each in document(run("workflows", "-o", "json"))["items"]]
+
+
+def test_workflows_shows_the_parameters_of_a_yaml_file(run: Run) -> None:
+    Path("survey.yaml").write_text("name: survey\ncomposing_flows: [{name: parameters}]")
+    content = document(run("workflows", "survey.yaml", "-o", "json"))
+    assert (content["name"], content["path"]) == ("survey", "survey.yaml")
+    assert "parameters-filepath" in [each["name"] for each in content["parameters"]]
+    assert "parameters-filepath" in run("workflows", "survey.yaml").stdout
+
+
+@pytest.mark.parametrize("command", ["graph", "workflows", "register"])
+def test_version_of_a_registered_workflow_is_refused_where_only_files_count(run: Run, command: str) -> None:
+    result = run(command, "simple@1")
+    assert result.exit_code == 4
+    assert "names a registered workflow" in result.stderr
+
+
+def test_script_without_a_workflow_is_submitted_with_a_note(run: Run) -> None:
+    Path("empty.py").write_text("")
+    assert "note: 'empty' defines no workflow" in run("submit", "empty").stderr

@@ -1,5 +1,6 @@
 """What a reference to a workflow means."""
 
+import pickle
 from pathlib import Path
 
 import pytest
@@ -54,7 +55,7 @@ def test_name_without_script_resolves_to_registered_flow(reference, name, versio
     found = resolve(reference, Config())
     assert isinstance(found, Registered)
     assert (found.name, found.version) == (name, version)
-    with pytest.raises(WorkflowNotFound, match="did you mean 'scan'"):
+    with pytest.raises(WorkflowNotFound, match="names a registered workflow" if version else "did you mean 'scan'"):
         prepare(Config(), reference, {})
 
 
@@ -79,3 +80,16 @@ def test_yaml_file_is_parsed_once(name, kind, monkeypatch):
     monkeypatch.setattr(document, "load_yaml", lambda text, *more: parsed.append(text) or load(text, *more))
     assert prepare(config, name, {}).spec.name == Path(name).stem
     assert parsed == [FILES[name]]
+
+
+def test_flow_that_names_a_yaml_file_is_refused_as_such():
+    Path("outer.yaml").write_text("name: outer\ncomposing_flows: [{name: survey.yaml}]")
+    with pytest.raises(WorkflowNotFound, match=r"'survey\.yaml' is a YAML file, where a Python script is needed"):
+        prepare(Config(), "outer.yaml", {})
+
+
+def test_unchanged_local_module_has_values_that_a_node_of_0_1_0_can_unpickle():
+    Path("lab_tools.py").write_text("gain = 2")
+    Path("uses.py").write_text("import lab_tools")
+    by_module = pickle.loads(prepare(Config(), "uses", {}).origin.changes)
+    assert {name: pickle.loads(each) for name, each in by_module.items()} == {"lab_tools": {}}

@@ -14,6 +14,7 @@ from meshflow.labels import without_secrets
 from meshflow.passwords import hide_passwords
 
 if TYPE_CHECKING:
+    from meshflow.config.config import Config
     from meshflow.models.parameters import Parameters
     from meshflow.models.workflow import Workflow
 
@@ -29,21 +30,10 @@ def workflows(name: str | None, registered: bool, output: str) -> None:
         _show_registered(name, output)
         return
     from meshflow.client.resolver import find_workflows
-    from meshflow.config.config import workflow_folders
-    from meshflow.models.workflow import Workflow
-    from meshflow.sources.import_guard import inspecting
-    from meshflow.sources.script import find_script
 
     config = load_config()
     if name is not None:
-        path = find_script(name, workflow_folders(config.settings))
-        one = Workflow()
-        with inspecting():
-            one.load(str(path), validate_arguments=False)
-        if output == "json":
-            print_json(_document(one, path))
-        else:
-            _show_one(one, path)
+        _show_one(config, name, output)
         return
     found, problems = find_workflows(config)
     if output == "json":
@@ -85,11 +75,28 @@ def _show_registered(reference: str | None, output: str) -> None:
         hint("nothing is registered      register a workflow: meshflow register NAME")
 
 
-def _show_one(workflow: "Workflow", path: Path) -> None:
-    echo(f"{workflow.name}  ({path})")
-    if workflow.docstring:
-        echo(f"\n{hide_passwords(workflow.docstring)}")
-    _show_parameters(workflow.parameters)
+def _show_one(config: "Config", name: str, output: str) -> None:
+    from meshflow.client.resolver import Composition, Script, Template, load_flow, load_script, resolve
+    from meshflow.sources.import_guard import inspecting
+
+    source = resolve(name, config)
+    with inspecting():
+        if isinstance(source, Script):
+            workflow = load_script(source, config)
+            content, parameters = _document(workflow, source.path), workflow.parameters
+        else:
+            flow = load_flow(source, config)
+            assert isinstance(source, Composition | Template)
+            facts = {"name": flow.name, "path": str(source.file.path), "help": None, "dags": [flow.name]}
+            parameters = flow.parameters
+            content = document("workflow", flow.name, **facts, parameters=_parameter_documents(parameters))
+    if output == "json":
+        print_json(content)
+        return
+    echo(f"{content['name']}  ({content['path']})")
+    if content["help"]:
+        echo(f"\n{content['help']}")
+    _show_parameters(parameters)
 
 
 def _show_parameters(parameters: "Parameters") -> None:

@@ -182,7 +182,7 @@ def _dump_values(module: ModuleType, found: dict[str, Value | None]) -> bytes:
     if _is_for_effects(module):
         found[EAGER_IMPORT] = _pickle_value(())
     values = {name: value for name, value in found.items() if value is not None}
-    return pickler.dumps(Values(values)) if values else b""
+    return pickler.dumps(Values(values) if values else {})  # A node of version 0.1.0 has no `Values`.
 
 
 def _is_for_effects(module: ModuleType) -> bool:
