@@ -9,6 +9,8 @@ import re
 from importlib import import_module
 from pathlib import Path
 
+from docutils import nodes
+from sphinx import addnodes
 from sphinx.ext.napoleon import GoogleDocstring
 
 from meshflow import __version__
@@ -40,13 +42,13 @@ html_copy_source = False
 
 # Members that other parts of MeshFlow call, and users do not.
 INTERNAL = """
-    KINDS abandon add_packed apply_to ask cache_inputs call calling check_order connections declared_inputs describe
-    document_form ended ended_as ending fingerprint_parts flow_env flow_image follows from_json give_to give_up gives
-    has_files has_free_name is_redacted_default kinds label_parts listen load_script loop made_of make_dag make_dags
-    mark_shared mesh narrow of_function options_here owner pack parts perform record_end reduce_in_payload renamed
-    resolved_options result_names returns_result save_notebook session set_cached set_exception set_result ship shipped
-    spec splits staged_bytes submit_packed submitted_as told value_names warn_of_others warn_of_unknown_tasks
-    with_current_counts wrap
+    KINDS abandon add_packed apply_to ask cache_inputs call calling check_known check_order connections declared_inputs
+    describe document_form ended ended_as ending epoch fingerprint_parts flow_env flow_image follows from_json give_to
+    give_up gives has_files has_free_name has_parts is_observed is_of is_redacted_default kinds label_parts labelled
+    listen listeners load_script loop made_of make_dag make_dags mark_shared mesh narrow of_function options_here owner
+    pack parts perform record_end reduce_in_payload renamed resolved_options result_names returns_result save_notebook
+    session set_cached set_exception set_result ship shipped shown snapshot spec splits staged_bytes submit_packed
+    submitted_as told value_names warn_of_others warn_of_unknown_tasks with_current_counts wrap
 """
 autodoc_default_options = {"exclude-members": ", ".join(INTERNAL.split())}
 
@@ -55,6 +57,8 @@ PAGE = re.compile(r"^\| \[(.*?)\]\((.*?)\.md\)", re.MULTILINE)
 NAMES = re.compile(r"(?<=\| )`[\w`, ]+(?= \|$)", re.MULTILINE)
 EXAMPLE = re.compile(r"(^\S.*\n\n)(?=    \S)", re.MULTILINE)
 """The end of a paragraph of a docstring that an indented example follows."""
+RAW_TYPES = {r"\[~P\]": "P", r"~typing\.~P": "...", r"~(\w+\.)+": ""}
+"""Replacements in the signatures that Sphinx cannot parse: those with a `ParamSpec` or a default factory."""
 
 
 def with_navigation(section: re.Match[str]) -> str:
@@ -80,6 +84,8 @@ def directive(module: str, name: str, page: str) -> str:
     # Members of foreign base classes, and of those on this page, are described there.
     bases = [base for base in value.__mro__[1:] if f"`{base.__name__}`" in page or not is_ours(base)]
     options = ["members:", "undoc-members:", f"inherited-members: {', '.join(base.__name__ for base in bases)}"]
+    if name == "AsyncFuture":  # Other classes have a public `source`.
+        options.append("exclude-members: +source")
     if bases[0] is value.__base__ and (is_ours(bases[0]) or bases[0].__module__.startswith("concurrent.")):
         options.append("show-inheritance:")
     return f".. autoclass:: {module}.{name}\n" + "".join(f"   :{option}\n" for option in options)
@@ -100,6 +106,22 @@ def convert_docstring(app, kind, name, value, options, lines: list[str]) -> None
     lines[:] = GoogleDocstring(text, what="function").lines()
 
 
+def correct_return_type(app, kind, name, value, options, parameters, returned) -> tuple[str, str] | None:
+    """Sphinx reads the signature of the blocking method that an async one wraps."""
+    if name.startswith("meshflow.Async") and (returned or "").endswith(".RunHandle"):
+        return parameters, "~meshflow.AsyncRunHandle"
+    return None
+
+
+def shorten_types(app, document: nodes.document) -> None:
+    for signature in document.findall(addnodes.desc_signature):
+        for node in list(signature.findall(nodes.Text)):
+            text = node.astext()
+            for pattern, replacement in RAW_TYPES.items():
+                text = re.sub(pattern, replacement, text)
+            node.parent.replace(node, nodes.Text(text))
+
+
 def add_front_page(app, error: Exception | None) -> None:
     Path(app.outdir, "index.html").write_text(f'<meta http-equiv="refresh" content="0; url={root_doc}.html">\n')
 
@@ -107,4 +129,6 @@ def add_front_page(app, error: Exception | None) -> None:
 def setup(app) -> None:
     app.connect("source-read", add_directives)
     app.connect("autodoc-process-docstring", convert_docstring)
+    app.connect("autodoc-process-signature", correct_return_type)
+    app.connect("doctree-read", shorten_types)
     app.connect("build-finished", add_front_page)

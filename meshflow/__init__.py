@@ -25,9 +25,13 @@ if TYPE_CHECKING:
     from meshflow.executor import Executor
     from meshflow.models.wiring import Handle
     from meshflow.models.workflow_function import WorkflowFunction, workflow
+    from meshflow.network.problems import WrongKey
     from meshflow.packing.calls import RemoteError
     from meshflow.pickling.kept_value import KeptValue
-    from meshflow.protocol.records import State
+    from meshflow.pickling.pickler import ValueRefused
+    from meshflow.protocol.records import RunRecord, State
+    from meshflow.session.calls.async_calls import AsyncCallScope, AsyncFuture
+    from meshflow.session.calls.calls import CallScope
     from meshflow.session.calls.future import CallFuture
     from meshflow.session.calls.progress import progress
     from meshflow.session.connection.call_results import CallFailed
@@ -35,19 +39,25 @@ if TYPE_CHECKING:
     from meshflow.session.runs.handle import RunHandle
     from meshflow.session.runs.results import RunFailed
     from meshflow.tasks.function_task import TaskFunction, task
-    from meshflow.views.references import NotFound, WaitTimeout
+    from meshflow.views.output import Line
+    from meshflow.views.references import Ambiguous, NotFound, WaitTimeout
 
 __all__ = [
     "Alert",
+    "Ambiguous",
+    "AsyncCallScope",
     "AsyncClient",
+    "AsyncFuture",
     "AsyncRunHandle",
     "CallFailed",
     "CallFuture",
+    "CallScope",
     "Client",
     "Config",
     "Executor",
     "Handle",
     "KeptValue",
+    "Line",
     "MeshflowError",
     "NoMesh",
     "NotFound",
@@ -57,11 +67,14 @@ __all__ = [
     "RemoteError",
     "RunFailed",
     "RunHandle",
+    "RunRecord",
     "Schedules",
     "State",
     "TaskFunction",
+    "ValueRefused",
     "WaitTimeout",
     "WorkflowFunction",
+    "WrongKey",
     "__version__",
     "default_config",
     "local",
@@ -102,6 +115,14 @@ _HOMES = {
     "TaskFunction": ("meshflow.tasks.function_task", "TaskFunction"),
     "WaitTimeout": ("meshflow.views.references", "WaitTimeout"),
     "WorkflowFunction": ("meshflow.models.workflow_function", "WorkflowFunction"),
+    "Ambiguous": ("meshflow.views.references", "Ambiguous"),
+    "AsyncCallScope": ("meshflow.session.calls.async_calls", "AsyncCallScope"),
+    "AsyncFuture": ("meshflow.session.calls.async_calls", "AsyncFuture"),
+    "CallScope": ("meshflow.session.calls.calls", "CallScope"),
+    "Line": ("meshflow.views.output", "Line"),
+    "RunRecord": ("meshflow.protocol.records", "RunRecord"),
+    "ValueRefused": ("meshflow.pickling.pickler", "ValueRefused"),
+    "WrongKey": ("meshflow.network.problems", "WrongKey"),
 }
 """The module of each public name. `default_config` is Lightflow's name for the default YAML text."""
 

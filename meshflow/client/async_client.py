@@ -1,4 +1,4 @@
-"""The client for programs that run in an event loop. It has all that `Client` has, and no method blocks the loop.
+"""The client for programs that run in an event loop. It has all that `Client` has, and no method waits in the loop.
 
     async with AsyncClient() as client:
         print(await client.submit(math.factorial, 20))
@@ -10,13 +10,24 @@ Invariants:
    (`session/connection/loop.py`) makes calls, waits for runs and follows them, so thousands of these are possible at
    the same time.
 2. A run continues if nobody waits for it; a call does not (`session/calls/async_calls.py`).
+3. Arguments count as they are at the call, whenever it is awaited (`session/calls/argument_copies.py`).
 """
 
 import asyncio
 import contextvars
 import inspect
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Coroutine,
+    Generator,
+    Iterable,
+    Mapping,
+    Sequence,
+)
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import aclosing
 from datetime import datetime
 from functools import partial
@@ -26,7 +37,7 @@ from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Self, TypeVar, Unpack
 
 from meshflow.client.async_run_handle import AsyncPageRun, AsyncRetryPlan, AsyncRunHandle, awaitable_run
 from meshflow.client.async_wrappers import AsyncSchedules, awaitable
-from meshflow.client.client import Client, PageClient, is_page_address
+from meshflow.client.client import Client, PageClient, page_address
 from meshflow.config.config import Config
 from meshflow.ids import RunId
 from meshflow.models.workflow import Workflow
@@ -34,8 +45,10 @@ from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling.kept_value import ArgumentProxy, KeptValue
 from meshflow.protocol.records import RunRecord
 from meshflow.queue.models import JobEvent
-from meshflow.session.calls.async_calls import AsyncCalls, AsyncCallScope, AsyncFuture, as_completed, gather
-from meshflow.session.calls.calls import CallOptions, Options, program_code
+from meshflow.session.calls.argument_copies import copies_arguments, mark_async
+from meshflow.session.calls.async_calls import AsyncCalls, AsyncCallScope, AsyncFuture, as_completed, gather, map_calls
+from meshflow.session.calls.calls import CallOptions, Options, cancel_all, program_code
+from meshflow.session.calls.future import CallFuture
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.pool import Connections
 from meshflow.session.connection.subscriptions import MeshSubscription, Subscription
@@ -76,7 +89,8 @@ class AsyncClient:
     def __new__(cls, config: Any = None, *arguments: Any, **keywords: Any) -> Any:
         """The arguments are those of `Client`. `client` is an existing client whose mesh is used. It stays open, and
         may be used in the meantime."""
-        return super().__new__(AsyncPageClient if cls is AsyncClient and is_page_address(config) else cls)
+        is_page = page_address(config, *arguments, keywords.get("connect"))
+        return super().__new__(AsyncPageClient if cls is AsyncClient and is_page else cls)
 
     if not TYPE_CHECKING:  # Type checkers read `__new__`.
 
@@ -207,21 +221,22 @@ class AsyncClient:
         """Send a workflow or a function to the mesh; see `Client.submit`.
 
         A workflow is sent when you await this, and the result is the handle of its run. A function is called at once,
-        whether or not you await its future.
+        whether or not you await its future. In both cases, later changes of the arguments have no effect.
         """
         if isinstance(workflow, str | Path | Workflow | WorkflowFunction):
             return self._submit_workflow(workflow, *arguments, **keywords)
         return self.calling.submit(workflow, *arguments, **keywords)
 
-    _submit_workflow = awaitable_run(cast(Callable[..., RunHandle], Client.submit))
+    _submit_workflow = copies_arguments(awaitable_run(cast(Callable[..., RunHandle], Client.submit)))
 
+    @copies_arguments
     async def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[AsyncFuture[T]]:
         """Call a function for each element, or for each row of several iterables; the shortest iterable counts. Returns
         the futures of the calls, in order, after all calls were submitted. Other code in the loop can run in the
         meantime."""
-        return await self.calling.map(function, *iterables)
+        return await map_calls(self.calling, function, iterables)
 
-    map_durable = awaitable_run(Client.map_durable)
+    map_durable = copies_arguments(awaitable_run(Client.map_durable))
 
     @overload
     async def gather(  # type: ignore[overload-overlap]  # A future can be iterated over.
@@ -257,18 +272,22 @@ class AsyncClient:
         """The futures in the order in which they end; as `Client.as_completed`."""
         return as_completed(futures, timeout_s)
 
-    async def keep(self, value: T) -> KeptValue[T]:
-        """A value for use in many calls; as `Client.keep`."""
-        return await self.perform(partial(KeptValue, value))
+    @mark_async
+    def keep(self, value: T) -> Coroutine[Any, Any, KeptValue[T]]:
+        """A value for use in many calls; as `Client.keep`. It is pickled at the call."""
+        return asyncio.sleep(0, KeptValue(value))
 
     def cancel(self, futures: AsyncFuture[Any] | Iterable[AsyncFuture[Any]]) -> None:
         """End one call or several, even if they are running."""
-        for future in [futures] if isinstance(futures, AsyncFuture) else futures:
-            future.cancel()
+        for future in [futures] if isinstance(futures, asyncio.Future | Future) else futures:
+            if isinstance(future, CallFuture):
+                cancel_all([future])
+            else:
+                future.cancel()
 
     # --- runs and nodes ---
 
-    ask = awaitable(Client.ask)
+    ask = copies_arguments(awaitable(Client.ask))
     load = awaitable(Client.load)
     nodes = awaitable(Client.nodes)
     open_jobs = awaitable(Client.open_jobs)
@@ -291,9 +310,10 @@ class AsyncClient:
         """A run of a `Client`, for use in this event loop."""
         return AsyncRunHandle(self, run)
 
+    @copies_arguments
     async def retry(
         self,
-        run: str | AsyncRunHandle,
+        run: str | RunHandle | AsyncRunHandle,
         arguments: Mapping[str, Any] | None = None,
         *,
         same_code: bool = False,
@@ -301,14 +321,19 @@ class AsyncClient:
         again: str | Sequence[str] = (),
     ) -> AsyncRunHandle:
         """Run incomplete and changed tasks of a run again, as a new run; as `RunHandle.retry`."""
-        handle = run if isinstance(run, AsyncRunHandle) else await self.run(run)
+        handle = await self.run(run) if isinstance(run, str) else self.wrap(run) if isinstance(run, RunHandle) else run
         return await handle.retry(arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again)
 
+    @copies_arguments
     async def plan_retry(
-        self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any
+        self,
+        run: str | RunHandle | AsyncRunHandle | RunRecord,
+        arguments: Mapping[str, Any] | None = None,
+        **options: Any,
     ) -> AsyncRetryPlan:
         """The tasks that a retry of the run would run again; as `Client.plan_retry`."""
-        return AsyncRetryPlan(self, await self.perform(partial(self._blocking.plan_retry, run, arguments, **options)))
+        given = run._blocking if isinstance(run, AsyncRunHandle) else run
+        return AsyncRetryPlan(self, await self.perform(partial(self._blocking.plan_retry, given, arguments, **options)))
 
     async def on(
         self,
@@ -406,8 +431,16 @@ class AsyncClient:
 class AsyncPageClient(AsyncClient):
     """What `AsyncClient(address)` returns: the client of a page; see `PageClient`."""
 
-    def __init__(self, address: str, *, token: str = "", certificate: str | PathLike[str] | None = None) -> None:
-        self._open_client = partial(PageClient, address, token=token, certificate=certificate)
+    def __init__(
+        self,
+        address: str | Config | None = None,
+        connect: str | None = None,
+        *,
+        config: str | Config | None = None,
+        token: str = "",
+        certificate: str | PathLike[str] | None = None,
+    ) -> None:
+        self._open_client = partial(PageClient, config or address, connect, token=token, certificate=certificate)
 
     def _ipython_display_(self) -> None:
         print(repr(self))

@@ -19,6 +19,7 @@ from meshflow.ids import RunId
 from meshflow.moved import former_names
 from meshflow.protocol.records import RunRecord, State
 from meshflow.queue.models import JobEvent
+from meshflow.session.calls.argument_copies import copies_arguments
 from meshflow.session.connection.mesh import Mesh
 from meshflow.session.connection.subscriptions import RunSubscription
 from meshflow.session.runs.handle import RetryPlan, RunHandle
@@ -79,7 +80,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
     pause = awaitable(RunHandle.pause)
     record_end = awaitable(RunHandle.record_end)
     resume = awaitable(RunHandle.resume)
-    retry = awaitable_run(RunHandle.retry)
+    retry = copies_arguments(awaitable_run(RunHandle.retry))
     stop = awaitable(RunHandle.stop)
     task_names = awaitable(RunHandle.task_names)
     view = awaitable(RunHandle.view)
@@ -197,6 +198,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         async for name, run in self._read(self._blocking.flows):
             yield name, self._client.wrap(run)
 
+    @copies_arguments
     async def plan_retry(
         self,
         arguments: Mapping[str, Any] | None = None,
@@ -207,7 +209,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
     ) -> "AsyncRetryPlan":
         """The plan of a `retry`; as `RunHandle.plan_retry`."""
         return await self._client.plan_retry(
-            await self._client.load(self.id),
+            self,
             arguments,
             same_code=same_code,
             rerun_at_most_once=rerun_at_most_once,

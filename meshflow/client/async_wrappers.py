@@ -4,7 +4,7 @@
         remove = awaitable(Schedules.remove)
 
 The coroutine has the signature and docstring of the method, also for type checkers. The method runs in the thread of
-the client.
+the client. Methods that take mutable data are also wrapped in `copies_arguments`.
 """
 
 from collections.abc import Awaitable, Callable, Coroutine
@@ -13,6 +13,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, Protocol, TypeVar
 
 from meshflow.client.schedules import Schedules
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.session.calls.argument_copies import copies_arguments
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,8 +47,8 @@ class AsyncWrapper(Generic[T]):
 class AsyncSchedules(AsyncWrapper[Schedules]):
     """All schedules of a mesh; see `Schedules`."""
 
-    add = awaitable(Schedules.add)
-    add_packed = awaitable(Schedules.add_packed)
+    add = copies_arguments(awaitable(Schedules.add))
+    add_packed = copies_arguments(awaitable(Schedules.add_packed))
     all = awaitable(Schedules.all)
     explain = awaitable(Schedules.explain)
     pause = awaitable(Schedules.pause)
@@ -58,8 +59,8 @@ class AsyncSchedules(AsyncWrapper[Schedules]):
 class AsyncDocument(AsyncWrapper[DataStoreDocument]):
     """The document of a run; see `DataStoreDocument`."""
 
-    extend = awaitable(DataStoreDocument.extend)
+    extend = copies_arguments(awaitable(DataStoreDocument.extend))
     get = awaitable(DataStoreDocument.get)
     save_notebook = awaitable(DataStoreDocument.save_notebook)
-    push = awaitable(DataStoreDocument.push)
-    set = awaitable(DataStoreDocument.set)
+    push = copies_arguments(awaitable(DataStoreDocument.push))
+    set = copies_arguments(awaitable(DataStoreDocument.set))

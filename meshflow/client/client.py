@@ -69,7 +69,7 @@ class Client(Session):
 
     def __new__(cls, config: Any = None, *arguments: Any, **keywords: Any) -> Any:
         """A client; for the address of a page, of the subclass `PageClient`."""
-        if not is_page_address(config) or issubclass(cls, PageClient):
+        if not page_address(config, *arguments, keywords.get("connect")) or issubclass(cls, PageClient):
             return super().__new__(cls)
         # Python calls `__init__` only for an instance of `cls`.
         return super().__new__(PageClient) if cls is Client else PageClient(config, *arguments, **keywords)
@@ -335,11 +335,15 @@ class Client(Session):
         handle = run if isinstance(run, RunHandle) else self.run(run)
         return handle.retry(arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again)
 
-    def plan_retry(self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any) -> "PlannedRetry":
+    def plan_retry(
+        self, run: str | RunHandle | RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any
+    ) -> "PlannedRetry":
         """The tasks that a retry of the run would run again; see `RunHandle.plan_retry`."""
         from meshflow.client.retry import PlannedRetry
 
-        return PlannedRetry(self, run, arguments, **options)
+        if isinstance(run, str):
+            run = self.run(run)
+        return PlannedRetry(self, run if isinstance(run, RunRecord) else self.load(run.id), arguments, **options)
 
 
 class PageClient(Client):
@@ -358,15 +362,25 @@ class PageClient(Client):
         "meshflow.Client(connect='host:port')"
     )
 
-    def __init__(self, address: str, *, token: str = "", certificate: str | PathLike[str] | None = None) -> None:
-        """Raises:
-        UsageError: the address is not complete, the certificate cannot be read, or a token would go over the network
-            without encryption.
+    def __init__(
+        self,
+        address: str | Config | None = None,
+        connect: str | None = None,
+        *,
+        config: str | Config | None = None,
+        token: str = "",
+        certificate: str | PathLike[str] | None = None,
+    ) -> None:
+        """The address may also be given as `connect` or `config`, the parameters of `Client`.
+
+        Raises:
+            UsageError: the address is not complete, the certificate cannot be read, or a token would go over the
+                network without encryption.
         """
         from meshflow.client.http_client import PageConnection
 
         self.config = Config()
-        self._page = PageConnection(address, token, certificate)
+        self._page = PageConnection(page_address(address, config, connect) or str(address), token, certificate)
         self._is_closed = False
 
     def __repr__(self) -> str:
@@ -437,6 +451,6 @@ class PageClient(Client):
         return self._page.stream(path) if path else super().events()
 
 
-def is_page_address(value: object) -> bool:
-    """Whether the first argument of a client is the address of a page."""
-    return isinstance(value, str) and value.startswith(("https://", "http://"))
+def page_address(*arguments: object) -> str:
+    """The address of a page among these arguments of a client; empty if there is none."""
+    return next((each for each in arguments if isinstance(each, str) and each.startswith(("https://", "http://"))), "")

@@ -26,6 +26,7 @@ from meshflow.moved import names_of
 from meshflow.passwords import hide_passwords
 from meshflow.protocol.records import RunRecord, State, Stop
 from meshflow.session.runs.handle import RunHandle
+from meshflow.session.runs.results import RunFailed
 from meshflow.session.runs.session import Session
 from meshflow.strict_json import MEDIA_TYPE, dumps, loads
 from meshflow.views.output import Line
@@ -205,12 +206,13 @@ class PageRun(RunHandle):
 
         Raises:
             NotFound: there is no such result.
-            MeshflowError: the run did not complete.
+            RunFailed: no task is named, and the run did not complete.
         """
         if task is None and dag is not None:
             return super().result(task, dag)
-        if task is None:
-            self.wait()
+        if task is None and (state := self.wait()) is not State.COMPLETED:
+            why = (self._document["reason"] or "").partition("\n")[0]
+            raise RunFailed(f"run {self.id} ended {state.value}" + (why and f": {why}"))
         query = "" if task is None else "?" + urlencode({"task": task if dag is None else f"{dag}/{task}"})
         return self._page.request(f"/runs/{self.id}/result{query}")["value"]
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Self
 
 from meshflow.config.config import Config, workflow_folders
+from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowInvalid, ParameterNotInFlowError
 from meshflow.flows.fields import check_keys, optional_text, read_labels, text, texts
 from meshflow.flows.flow_config import FlowConfig
@@ -110,6 +111,7 @@ class Flow:
 
         Raises: as `ship` and `registry.register`.
         """
+        check_blocking(client)
         return register(client, self.as_dict(), {self.name: self.ship(client.config)})
 
     @classmethod
@@ -163,6 +165,7 @@ class Flow:
         Raises: as `pack`, and:
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
         """
+        check_blocking(client)
         submission = self.pack(parameters, run_config, config=client.config)
         return client.submit_packed(submission, at=run_config.scheduled_start_time if run_config else None)
 
@@ -181,6 +184,7 @@ class Flow:
 
         Raises: as `run`, `await_success` and `task_value`; TaskNotInFlowError before it starts, if that is known.
         """
+        check_blocking(client)
         check_task([self.ship(client.config).outline()], task_name, self.name)
         run = self.run(parameters, client=client, run_config=run_config)
         await_success(run, self.name, timeout_s, cancel_on_timeout=cancel_on_timeout)

@@ -13,6 +13,7 @@ from typing import Any, Self
 from meshflow.config.config import Config, workflow_folders
 from meshflow.config.document import Source, errors_in_file, path_of, read_document
 from meshflow.errors import UsageError, WorkflowArgumentError, WorkflowNotFound
+from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowError, FlowInvalid, TaskNotInFlowError
 from meshflow.flows.fields import check_keys, optional_text, read_labels, text
 from meshflow.flows.flow import Flow
@@ -127,6 +128,7 @@ class FlowOfFlows:
 
         Raises: as `registry.register`.
         """
+        check_blocking(client)
         return register(client, self.as_dict(), self._shipped)
 
     @classmethod
@@ -217,6 +219,7 @@ class FlowOfFlows:
         Raises: as `pack`, and:
             NoMesh, StoreUnavailable: the mesh or its store did not answer.
         """
+        check_blocking(client)
         start = None if run_config is None else run_config.scheduled_start_time
         return client.submit_packed(self.pack(parameters, run_config), at=start)
 
@@ -237,6 +240,7 @@ class FlowOfFlows:
             TaskNotInFlowError: no flow has such a task. If this is known before, nothing is started.
             EmptyResultError: the task has returned nothing.
         """
+        check_blocking(client)
         check_task([*self._outlines.values()], task_name, self.name, self.project_name)
         run = self.run(parameters, client=client, run_config=run_config)
         await_success(run, self.name, timeout_s, cancel_on_timeout=cancel_on_timeout)

@@ -23,6 +23,7 @@ from typing import Any
 
 from meshflow.errors import UsageError
 from meshflow.fingerprints.digest import digest_of
+from meshflow.flows.clients import check_blocking
 from meshflow.flows.errors import FlowNotRegistered, RegisteredFlowUnreadable
 from meshflow.flows.shipped_flow import ShippedFlow
 from meshflow.ids import RunId
@@ -105,6 +106,7 @@ def registrations(client: Session, name: str | None = None) -> list[Registration
     Raises:
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
+    check_blocking(client)
     present = [_registration(record) for record in _records(client, name) if record.state is State.COMPLETED]
     return sorted(present, key=lambda each: (each.name, each.version))
 

@@ -12,6 +12,7 @@ from datetime import timedelta
 
 from meshflow.core.upkeep.cleaner import ORPHAN_S
 from meshflow.errors import UsageError
+from meshflow.flows.clients import check_blocking
 from meshflow.flows.saved_result import CONTENTS, RESULTS, ResultRef, content_of
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, RemoveRun, Request
@@ -32,6 +33,7 @@ def remove_results(
         UsageError: neither `older_than` nor `keep` is given.
         NoMesh, StoreUnavailable: the mesh or its store did not answer. Some results may have been removed.
     """
+    check_blocking(client)
     if older_than is None and keep is None:
         raise UsageError("say which results: older_than=timedelta(...), keep=N, or both; keep=0 removes all")
     now = time.time()

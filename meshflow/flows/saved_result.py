@@ -26,6 +26,7 @@ from hashlib import blake2b
 from typing import Any
 
 from meshflow.errors import UsageError
+from meshflow.flows.clients import check_blocking
 from meshflow.flows.plain_values import from_plain, to_plain
 from meshflow.ids import RunId, new_run_id
 from meshflow.protocol import wire
@@ -113,6 +114,7 @@ def saved_results(flow: str | None = None, *, client: Session, limit: int | None
     Raises:
         NoMesh, StoreUnavailable: the mesh or its store did not answer.
     """
+    check_blocking(client)
     records = client.ask(ListRuns(parent=RESULTS, workflow=flow, limit=limit))
     assert isinstance(records, tuple)
     return [ResultRef(record.name, record.run) for record in records]
@@ -120,6 +122,7 @@ def saved_results(flow: str | None = None, *, client: Session, limit: int | None
 
 @contextmanager
 def _session(client: Session | None) -> Iterator[Session]:
+    check_blocking(client)
     if client is not None:
         yield client
         return

@@ -7,6 +7,7 @@ Definitions of a script are sent by value, and installed ones by name. This is c
 tasks are pickled.
 """
 
+import copyreg
 import functools
 import inspect
 import io
@@ -14,8 +15,8 @@ import pickle
 import sys
 import typing
 from collections import ChainMap
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from importlib.util import find_spec
 from operator import attrgetter, itemgetter
@@ -496,8 +497,8 @@ class _RestrictedUnpickler(pickle.Unpickler):
 class TaskUnpickler(pickle.Unpickler):
     """Creates a task from the bytes of `TaskPickler`, with the given `code`."""
 
-    def __init__(self, data: bytes, code: list[object]) -> None:
-        super().__init__(io.BytesIO(data))
+    def __init__(self, data: bytes, code: list[object], buffers: Iterable[bytearray] | None = None) -> None:
+        super().__init__(io.BytesIO(data), buffers=buffers)
         self._code = code
 
     def find_class(self, module: str, name: str) -> Any:
@@ -505,6 +506,32 @@ class TaskUnpickler(pickle.Unpickler):
         if name == _shared.__name__ and module == _shared.__module__:
             return self._code.__getitem__
         return super().find_class(module, name)
+
+
+def deep_copy(value: object, is_shared: Callable[[object], bool]) -> Any:
+    """A copy for this process. It shares the parts that `is_shared` selects, and those that cannot be pickled."""
+    file, buffers = io.BytesIO(), list[bytearray]()
+    copier = _CopyPickler(file, PROTOCOL, buffer_callback=lambda each: buffers.append(bytearray(each.raw())))
+    copier.is_shared, copier.shared = is_shared, []
+    copier.dump(value)
+    return TaskUnpickler(file.getvalue(), copier.shared, buffers).load()
+
+
+class _CopyPickler(pickle.Pickler):
+    is_shared: Callable[[object], bool]
+    shared: list[object]
+
+    def reducer_override(self, obj: Any) -> Any:
+        """The recipe for a copy of the object, or else a reference to it."""
+        if obj is _shared:
+            return NotImplemented
+        if not self.is_shared(obj):
+            with suppress(Exception):  # A user's __reduce__ may raise anything.
+                reduce = copyreg.dispatch_table.get(type(obj))
+                if not isinstance(reduced := reduce(obj) if reduce else obj.__reduce_ex__(PROTOCOL), str):
+                    return reduced
+        self.shared.append(obj)
+        return _shared, (len(self.shared) - 1,)
 
 
 def shipped_class(module: str, name: str) -> Any:

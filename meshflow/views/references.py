@@ -32,7 +32,7 @@ class Ambiguous(UsageError):
     """A reference matches several runs or nodes."""
 
 
-class WaitTimeout(UsageError):
+class WaitTimeout(UsageError, TimeoutError):
     """The waiting time is over. The run or call continues."""
 
 

@@ -22,13 +22,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from meshflow import AsyncClient, Client, RunHandle
+from meshflow import AsyncClient, Client, Config, RunFailed, RunHandle
 from meshflow.client.client import PageClient
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.protocol.records import State
 from meshflow.views.references import NotFound, WaitTimeout
 from meshflow.web.server import application
+from tests.client.fake_mesh import FakeMesh
 from tests.client.run_stories import RUN
+from tests.client.test_retry import failed_run
 from tests.web.test_api import OPEN, client
 
 __all__ = ["client"]
@@ -53,13 +55,21 @@ with Client(sys.argv[1]) as client:
 @pytest.fixture
 def address(client: Client) -> Iterator[str]:
     """Of a page with a run that has completed, and one that waits."""
+    with serving(client) as address:
+        yield address
+
+
+@contextmanager
+def serving(client: Client) -> Iterator[str]:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = uvicorn.Server(uvicorn.Config(application(client), log_level="warning"))
         thread = threading.Thread(target=server.run, kwargs={"sockets": [listener]})
         thread.start()
-        yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-        server.should_exit = True
-        thread.join()
+        try:
+            yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+        finally:
+            server.should_exit = True
+            thread.join()
 
 
 def test_page_client_waits_for_reads_and_cancels_runs(address: str) -> None:
@@ -187,3 +197,23 @@ def test_server_or_ca_certificate_is_trusted_when_given(address: str, tmp_path: 
             PageClient(f"https://127.0.0.1:{port}/lab", certificate=tmp_path / "other").nodes()
     with pytest.raises(UsageError, match="no certificate"):
         PageClient("https://127.0.0.1", certificate=tmp_path / "missing")
+
+
+@pytest.mark.parametrize("keyword", ["config", "connect"])
+def test_the_address_may_be_given_by_keyword(address: str, keyword: str) -> None:
+    async def find() -> str:
+        async with AsyncClient(**{keyword: address}, token="secret") as remote:
+            return (await remote.run("simple")).id
+
+    with Client(**{keyword: address}, token="secret") as remote:
+        assert remote.run("simple").id == asyncio.run(find()) == RUN
+
+
+def test_the_result_of_a_run_that_did_not_complete_raises_run_failed() -> None:
+    mesh = FakeMesh()
+    mesh.store.perform(failed_run())
+    with Client(Config(), mesh=mesh.connect()) as client, serving(client) as address, Client(address) as remote:
+        run = remote.run(RUN)
+        assert run.state is State.FAILED
+        with pytest.raises(RunFailed, match="ended failed: boom$"):
+            run.result()

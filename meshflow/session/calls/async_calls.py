@@ -19,8 +19,10 @@ from inspect import isawaitable
 from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, overload
 
 from meshflow.core.caller.call_batches import Call
-from meshflow.packing.placeholders import extract_futures
+from meshflow.errors import UsageError
+from meshflow.packing.placeholders import extract_futures, is_future
 from meshflow.pickling.kept_value import ArgumentProxy
+from meshflow.session.calls.argument_copies import copies_arguments
 from meshflow.session.calls.calls import BaseCallScope, Calls, CallSender, results_of, trace_calls, traced_since
 from meshflow.session.calls.future import CallFuture, CallStatus
 from meshflow.sources.program import ProgramCode
@@ -108,7 +110,7 @@ class _Source(CallFuture[Any]):
 
 
 class AsyncCalls(Calls):
-    """Submits calls from the running event loop, which it never blocks."""
+    """Submits calls from the running event loop, in which it never waits."""
 
     def __init__(self, sender: CallSender, program: ProgramCode | None = None) -> None:
         super().__init__(lambda: sender, program)
@@ -201,21 +203,30 @@ class AsyncCallScope(BaseCallScope):
         """Call a function on the mesh; as `AsyncClient.submit`."""
         return self._submit(function, arguments, keywords)
 
+    @copies_arguments
     async def map(self, function: Callable[..., T], /, *iterables: Iterable[Any]) -> list[AsyncFuture[T]]:
         """Call a function for each element, or for each row of several iterables; as `AsyncClient.map`."""
-        since_ns, submitted = traced_since(), list[AsyncFuture[T]]()
-        with closing(self._calls.map_steps(self._options, function, zip(*iterables, strict=False), submitted)) as steps:
-            for pending in steps:
-                await (asyncio.sleep(0) if pending is None else asyncio.wrap_future(pending))
-        if since_ns:
-            trace_calls("map", submitted, since_ns)
-        return submitted
+        return await map_calls(self, function, iterables)
+
+
+async def map_calls(
+    scope: AsyncCallScope, function: Callable[..., T], iterables: Iterable[Iterable[Any]]
+) -> list[AsyncFuture[T]]:
+    """`AsyncClient.map`, after its arguments were copied."""
+    since_ns, submitted = traced_since(), list[AsyncFuture[T]]()
+    with closing(scope._calls.map_steps(scope._options, function, zip(*iterables, strict=False), submitted)) as steps:
+        for pending in steps:
+            await (asyncio.sleep(0) if pending is None else asyncio.wrap_future(pending))
+    if since_ns:
+        trace_calls("map", submitted, since_ns)
+    return submitted
 
 
 async def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     """`AsyncClient.gather`."""
-    awaited, rebuild = extract_futures(awaited, isawaitable)
+    awaited, rebuild = extract_futures(awaited, lambda part: isawaitable(part) or isinstance(part, Future))
     if not all(isinstance(future, AsyncFuture) for future in awaited):
+        awaited = [asyncio.wrap_future(each) if isinstance(each, Future) else each for each in awaited]
         return rebuild(list(await asyncio.gather(*awaited, return_exceptions=return_exceptions)))
     _observe(awaited)
     try:
@@ -236,7 +247,8 @@ async def as_completed(
 ) -> AsyncGenerator[AsyncFuture[T], None]:
     """`AsyncClient.as_completed`."""
     ended: deque[AsyncFuture[T]] = deque()
-    until = None if timeout_s is None else asyncio.get_running_loop().time() + timeout_s
+    loop = asyncio.get_running_loop()
+    until = None if timeout_s is None else loop.time() + timeout_s
     has_ended = asyncio.Event()
 
     def on_end(future: AsyncFuture[T]) -> None:
@@ -244,12 +256,21 @@ async def as_completed(
             has_ended.set()
         ended.append(future)
 
-    distinct, listeners = dict.fromkeys(awaited), (on_end,)
+    def on_end_in_thread(future: Any) -> None:
+        with suppress(RuntimeError):  # The loop is closed: nobody waits any more.
+            loop.call_soon_threadsafe(on_end, future)
+
+    distinct: dict[Any, None] = dict.fromkeys(awaited)
+    listeners = (on_end,)
     for future in distinct:
+        if not is_future(future):
+            raise UsageError(f"{future!r:.80} is no future; asyncio.create_task(...) makes one of a coroutine")
         if future.done():
             ended.append(future)
-        else:
+        elif isinstance(future, AsyncFuture):
             future.listeners += listeners
+        else:
+            future.add_done_callback(on_end_in_thread)
     for _ in range(len(distinct)):
         if not ended:
             has_ended.clear()

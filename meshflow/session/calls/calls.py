@@ -514,6 +514,7 @@ def cancel_all(cancelled: Iterable[CallFuture[Any]]) -> None:
     by_owner: dict[Calls, list[Call]] = {}
     for future in cancelled:
         if not future.done():
+            _refuse_async([future])
             by_owner.setdefault(future.owner, []).append(future.call)
     for owner, calls in by_owner.items():
         owner.cancel(calls)
@@ -523,9 +524,12 @@ def gather(awaited: Any, *, return_exceptions: bool = False) -> Any:
     """`Client.gather`."""
     __tracebackhide__ = True  # As in `CallFuture.result`.
     awaited, rebuild = extract_futures(awaited)
+    pending = awaited
+    if any(map(_is_async, set(map(type, awaited)))):
+        _refuse_async(pending := [future for future in awaited if not future.done()])
     try:
         if return_exceptions:
-            futures.wait(awaited)
+            futures.wait(pending)
         return rebuild(results_of(awaited, futures.CancelledError if return_exceptions else None))
     except KeyboardInterrupt:
         cancel_all(future for future in awaited if isinstance(future, CallFuture))
@@ -545,8 +549,18 @@ def results_of(awaited: Sequence[Any], cancelled: type[BaseException] | None) ->
 def as_completed(awaited: Iterable[futures.Future[T]], timeout_s: float | None = None) -> Iterator[futures.Future[T]]:
     """`Client.as_completed`."""
     awaited = list(awaited)
+    _refuse_async(awaited)
     # A future that was already returned can be released together with its result.
     return _cancel_on_interrupt(WeakSet(awaited), futures.as_completed(awaited, timeout_s))
+
+
+def _is_async(kind: type) -> bool:
+    return hasattr(kind, "get_loop")  # Most programs do not import asyncio.
+
+
+def _refuse_async(given: Iterable[object]) -> None:
+    if any(map(_is_async, set(map(type, given)))):
+        raise UsageError("a Client cannot take a future of an event loop; await it, or give it to an AsyncClient")
 
 
 def _cancel_on_interrupt(

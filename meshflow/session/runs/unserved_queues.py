@@ -45,13 +45,13 @@ class QueueMonitor:
         for interval_s in check_intervals():
             if (remaining_s := until - self._mesh.now()) <= interval_s:
                 break
-            with suppress(WaitTimeout, TimeoutError):
+            with suppress(TimeoutError):
                 wait(interval_s)
                 return
             self.check()
         try:
             wait(max(0.0, remaining_s))
-        except (WaitTimeout, TimeoutError):
+        except TimeoutError:
             raise WaitTimeout(f"run {self._run} did not end within {timeout_s:g} s; it continues") from None
 
     def check(self) -> None:
