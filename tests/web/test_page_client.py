@@ -215,5 +215,5 @@ def test_the_result_of_a_run_that_did_not_complete_raises_run_failed() -> None:
     with Client(Config(), mesh=mesh.connect()) as client, serving(client) as address, Client(address) as remote:
         run = remote.run(RUN)
         assert run.state is State.FAILED
-        with pytest.raises(RunFailed, match="ended failed: boom$"):
+        with pytest.raises(RunFailed, match=r"ended failed: boom$"):
             run.result()
