@@ -107,6 +107,6 @@ def test_flow_content_key_is_stable():
     workflow = Workflow()
     workflow.load(str(EXAMPLES / "simple.py"))
     assert (
-        digest_of([{"name": "simple"}, *ShippedFlow.of(workflow).told()])
+        digest_of([{"name": "simple"}, *ShippedFlow.of(workflow).fingerprint_parts()])
         == "f485178aa8fb6b694ba9cfa13e8577bedaf219958cd2f49f"
     )
