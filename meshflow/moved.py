@@ -135,7 +135,7 @@ _ROOMS = (
     ("keyspace.commands", "keyspace.commands", "dumping:dump observing:monitor scanning:scan sorting:sort"),
     ("models", "fingerprints", "description:digest"),
     ("models", "interpreter", "byte_code circumstances:process_environment when_imported:import_hooks"),
-    ("models", "models", "alike:task_series indices:utils named_fields:conversion typed_texts:conversion"),
+    ("models", "models", "alike:task_series indices:utils typed_texts:conversion"),
     ("models", "packing", "awaited:placeholders bundles calls remaking:copies rows submission"),
     (
         "models",
@@ -326,7 +326,8 @@ _DEFINITIONS = {
     "keyspace.plain_pickles": "Thing:PickledObject",
     "keyspace.saver": "Snapshots:Saver",
     "keyspace.upkeep": "make_room:evict weigh:reset_meter",
-    "models.conversion": "plain:to_builtins settle:resolve_field_types typed:convert_to",
+    "models.conversion": "plain:to_builtins typed:convert_to",
+    "models.named_fields": "settle:resolve_field_types",
     "models.job_options": "checked_options:validate_options",
     "models.task_data": (
         "add_item:append_instance_result no_items:empty_map_result put_together:from_parts taken_apart:to_parts"

@@ -22,7 +22,6 @@ from types import NoneType, UnionType
 from typing import (
     Annotated,
     Any,
-    ForwardRef,
     Literal,
     TypeVar,
     Union,
@@ -38,11 +37,8 @@ from meshflow.config.document import BadDocument, Form, parse_yaml
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.spelling import unspelled
 from meshflow.config.yes_no import parse_bool
-from meshflow.interpreter import annotations
 from meshflow.interpreter.annotations import signature
-
-_FIELD_MARKERS = ("__dataclass_fields__", "__attrs_attrs__", "__struct_fields__", "_fields", "__required_keys__")
-"""The attributes by which classes of dataclasses, attrs, msgspec, NamedTuple and TypedDict are recognized."""
+from meshflow.models.named_fields import has_fields
 
 _COLLECTIONS: dict[Any, type] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
 _COLLECTIONS |= dict.fromkeys((Sequence, Iterable, Collection, Iterator), list)
@@ -103,26 +99,6 @@ def to_builtins(value: object) -> object:
     """The form in which a document contains a result of `convert_to`."""
     found = msgspec.to_builtins(value, str_keys=True, builtin_types=(bytes,), enc_hook=_encode_custom)
     return list(found) if isinstance(found, tuple) else found
-
-
-def has_fields(kind: Any) -> bool:
-    """Whether the type is a class with named fields."""
-    return any(hasattr(kind, mark) for mark in _FIELD_MARKERS)
-
-
-def resolve_field_types(kind: Any) -> None:
-    """Store the types of the fields in such classes themselves, instead of names that are looked up where the class was
-    defined. A flow is sent to nodes that do not have its script."""
-    for part in get_args(kind):
-        resolve_field_types(part)
-    for each in getattr(kind, "__mro__", ()) if has_fields(kind) else ():
-        own = annotations.own_annotations(each)
-        if any(isinstance(field, str | ForwardRef) for field in own.values()):
-            with suppress(Exception):  # It may name types that only type checkers import.
-                found = get_type_hints(each, include_extras=True)
-                each.__annotations__ = {name: found[name] for name in own}
-                for field in found.values():
-                    resolve_field_types(field)
 
 
 def _encode_custom(value: Any) -> object:

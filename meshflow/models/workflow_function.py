@@ -21,8 +21,8 @@ from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations
-from meshflow.models.conversion import resolve_field_types
 from meshflow.models.dag import Dag
+from meshflow.models.named_fields import resolve_field_types
 from meshflow.models.parameters import Option, Parameters
 from meshflow.models.wiring import current_wiring, record_wiring
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Union, get_args, get_origin
 
-from meshflow.models.conversion import has_fields
+from meshflow.models.named_fields import has_fields
 from meshflow.models.parameters import Parameters
 from meshflow.sources.script import current_folder
 
