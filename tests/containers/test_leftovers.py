@@ -13,7 +13,7 @@ import pytest
 from meshflow.containers import ContainerTask
 from meshflow.containers.running import new_container_name, orphan_names
 from meshflow.models.task_data import MultiTaskData, TaskData
-from meshflow.system.process_tree import children_by_parent, descendants
+from meshflow.system.process_tree import children_by_parent, descendants, send_signal
 from tests.containers.conftest import Node
 from tests.patience import PATIENCE_S
 from tests.source_tree import ROOT
@@ -80,7 +80,7 @@ def test_orphaned_container_is_removed_by_next_task(node: Node, tmp_path: Path) 
         own = [pid for pid in all_below if not is_of_container(pid)]
         for number in (signal.SIGSTOP, signal.SIGKILL):
             for pid in (process.pid, *own):
-                os.kill(pid, number)
+                send_signal(pid, number)  # A short-lived one may have ended.
         while any(map(is_running, own)):
             time.sleep(0.01)
     assert node.container_count() == 1
