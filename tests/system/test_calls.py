@@ -348,6 +348,28 @@ def test_calls_wait_for_mesh_restart(
         assert future.result(PATIENCE_S) == 2
 
 
+# --- processes that a call forks ---
+
+
+def exit_codes_of_children_terminated_at_once() -> set[int | None]:
+    codes = set()
+    for _ in range(20):
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(PATIENCE_S,))
+        child.start()
+        child.terminate()
+        child.join(PATIENCE_S / 20)
+        codes.add(child.exitcode)
+        child.kill()
+        if codes != {-signal.SIGTERM}:
+            break
+    return codes
+
+
+def test_forked_child_ends_by_sigterm_from_its_first_moment(client: Client) -> None:
+    """Otherwise the end of a `with multiprocessing.Pool()` that had little to do may wait for ever."""
+    assert client.submit(exit_codes_of_children_terminated_at_once).result(PATIENCE_S) == {-signal.SIGTERM}
+
+
 # --- objects of a manager ---
 
 

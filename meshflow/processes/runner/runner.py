@@ -14,10 +14,8 @@ Invariants:
    changes of earlier calls, except those that are undone.
 """
 
-import _signal  # type: ignore[import-not-found]
 import os
 import select
-import signal
 import socket
 import sys
 import time
@@ -25,8 +23,8 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
-from types import FrameType, TracebackType
-from typing import NoReturn, assert_never
+from types import TracebackType
+from typing import assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
 # fork server.
@@ -49,7 +47,7 @@ from meshflow.pickling import buffers, class_states, random_streams
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.processes.runner import cache_client, calls, exit
+from meshflow.processes.runner import cache_client, calls, exit, termination
 from meshflow.processes.runner.cache_client import CacheEntry, Outcome
 from meshflow.processes.runner.calls import Callees, outcome_of_calls
 from meshflow.processes.runner.import_log import ImportLog
@@ -118,8 +116,7 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
     is_task_process = True
     endpoints = setup.endpoints
     try:
-        _signal.signal(_signal.SIGTERM, _raise_terminated)  # `signal.signal` checks many objects.
-        os.register_at_fork(after_in_child=_reset_sigterm)
+        termination.install()
         os.setsid()
         process_tree.exit_with_parent(setup.fork_server)
         process_tree.adopt_orphans()
@@ -142,7 +139,7 @@ def run_tasks(setup: ProcessSetup, runner: "TaskRunner", warm_up_packet: bytes, 
         runner.drop_code()
         exit.exit_quickly(module_count)
     except Terminated:
-        _exit_terminated()
+        termination.exit_terminated()
 
 
 class _NodeSocket(socket.socket):
@@ -156,33 +153,6 @@ class _NodeSocket(socket.socket):
 
 def _is_readable(jobs: socket.socket) -> bool:
     return bool(select.select([jobs], [], [], 0)[0])
-
-
-def _raise_terminated(number: int, frame: FrameType | None) -> NoReturn:
-    # One signal is enough, and a second one would interrupt the clean-up. SIG_IGN is not used, because child programs
-    # would inherit it.
-    signal.signal(signal.SIGTERM, lambda *_: None)
-    raise Terminated
-
-
-def _reset_sigterm() -> None:
-    """In a process that a task forks, SIGTERM has its default effect again, as `multiprocessing` expects."""
-    if signal.getsignal(signal.SIGTERM) is _raise_terminated:
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
-
-
-def _exit_terminated() -> NoReturn:
-    """Wait until all child processes have ended, which got the signal at the same time. Then end this process so that
-    the exit status shows the reason."""
-    for stream in (sys.stdout, sys.stderr):
-        with suppress(OSError, ValueError):
-            stream.flush()
-    with suppress(ChildProcessError):
-        while True:
-            os.wait()
-    signal.signal(signal.SIGTERM, signal.SIG_DFL)
-    os.kill(os.getpid(), signal.SIGTERM)
-    raise AssertionError("SIGTERM did not end the process")
 
 
 class TaskRunner:
