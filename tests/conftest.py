@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 
 from meshflow.pickling import pickler
+from tests.patience import HANG_S, IS_LONG
 from tests.skips import REMEDIES, SkipsPlugin
 
 # The contract of stores is imported by tests in several folders; its assertions must explain themselves in all of them.
@@ -58,7 +59,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
+    if config.option.timeout is None and not IS_LONG:
+        config.option.timeout = HANG_S
     config.pluginmanager.register(SkipsPlugin(frozenset(config.getoption("--require"))))
 
 

@@ -5,6 +5,9 @@ import os
 PATIENCE_S = 120.0
 """Nothing waits for this to pass, so it leaves the slowest machine its time."""
 
+HANG_S = 3 * PATIENCE_S
+"""A test that takes longer fails, and shows where each thread is. Otherwise it would keep the whole suite waiting."""
+
 IS_LONG = bool(os.environ.get("MESHFLOW_LONG"))
 
 
