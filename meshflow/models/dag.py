@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.task import BaseTask
-from meshflow.models.task_series import find_series, singleton_series
+from meshflow.models.task_series import find_series, singleton_series, split_series
 from meshflow.protocol.graph import DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
 
 if TYPE_CHECKING:
@@ -124,10 +124,12 @@ class Dag:
         persist: bool = False,
         is_complete: bool = False,
         fingerprints: Fingerprints | None = None,
+        series: Sequence[range] = (),
     ) -> DagSpec:
         """The dag as the mesh sees it; `payloads` are the digests of the tasks' payloads, in the order of `tasks`.
         `persist`: whether the results of all tasks are kept, also large ones. `is_complete`: equal digests mean equal
         code, because the payloads name all files that it uses. `fingerprints` knows the context of the tasks.
+        `series` is the result of `find_series`, if the caller has it.
 
         Raises:
             DirectedAcyclicGraphUndefined: `define` was not called.
@@ -137,7 +139,7 @@ class Dag:
         parents = {edge.parent for edge in graph.edges}
         has_one_sink = len(parents) == len(names) - 1
         result = self.result_task or (names[min(set(range(len(names))) - parents)] if has_one_sink else "")
-        rows = _series(graph.tasks, names, payloads)
+        rows = _series(graph.tasks, series or find_series(graph.tasks, names), payloads)
         tasks = [graph.tasks[indices[0]] for indices in rows]
         fingerprints = fingerprints or Fingerprints()
         if payloads and is_complete:
@@ -248,13 +250,13 @@ def _cached_fingerprints(
     return [known[key] for key in keys]
 
 
-def _series(tasks: Sequence[BaseTask], names: Sequence[str], payloads: Sequence[str]) -> list[range]:
+def _series(tasks: Sequence[BaseTask], series: Sequence[range], payloads: Sequence[str]) -> list[range]:
     """The places of the tasks, in series of one shape. A class of a user may compute anything from the name, and
     whether a task has a result of the run depends on its place."""
-    samples = dict(zip(map(type, tasks), tasks, strict=True)).values()
+    samples = {type(task): task for task in (tasks[each[-1]] for each in series)}.values()
     if any(each.returns_result or not type(each).__module__.startswith("meshflow.") for each in samples):
         return singleton_series(len(tasks))
-    return find_series(tasks, names, payloads)
+    return split_series(series, payloads)
 
 
 def _children(parent: BaseTask, children: object) -> Iterator[tuple[BaseTask, str | None]]:

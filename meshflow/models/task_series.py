@@ -3,7 +3,7 @@
 There may be a million of them, so all loops over tasks are in C.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from itertools import pairwise, repeat
 from operator import is_, is_not
 
@@ -20,10 +20,9 @@ _MAX_ATTRIBUTES = 40
 """With more different attributes in a dag, the same is true."""
 
 
-def find_series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[object]) -> list[range]:
+def find_series(tasks: Sequence[Named], names: Sequence[str]) -> list[range]:
     """The places of `tasks`, which have these `names`, in series. The tasks of a series have one class, and their
-    attributes are the same objects, except for `NAME`. Each of `more` has a value for each task, which is equal in a
-    series, too."""
+    attributes are the same objects, except for `NAME`."""
     contents = list(map(vars, tasks)) if len(tasks) >= _MIN_TASKS else []
     attributes = set[str]().union(*contents) - {NAME}
     is_named = set(map(type, names)) == {str} and all(map(is_, names, map(dict.get, contents, repeat(NAME))))
@@ -32,9 +31,16 @@ def find_series(tasks: Sequence[Named], names: Sequence[str], *more: Iterable[ob
     starts = {0, len(tasks), *changes([*map(type, tasks)], is_not)}
     for name in attributes:
         starts.update(changes([*map(dict.get, contents, repeat(name), repeat(contents))], is_not))
-    for column in more:
-        starts.update(changes([*column]))
-    return [range(start, end) for start, end in pairwise(sorted(starts))]
+    return _between(starts)
+
+
+def split_series(series: Sequence[range], column: Sequence[object]) -> list[range]:
+    """The same places, divided further wherever the value in `column` changes."""
+    return _between({0, *(each.stop for each in series), *changes(column)})
+
+
+def _between(borders: set[int]) -> list[range]:
+    return [range(start, end) for start, end in pairwise(sorted(borders))]
 
 
 def singleton_series(size: int) -> list[range]:

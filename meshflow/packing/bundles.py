@@ -80,11 +80,12 @@ def pack_tasks(
     library_settings: settings.PickledSettings | None = None,
     references: References | None = None,
     fingerprints: Mapping[str, str] | None = None,
+    series: Sequence[range] = (),
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
     the files from which the code imports; None: only installed packages. `environment` contains variables for the code,
     and `library_settings` settings of libraries. What the code refers to is added to `references`. `fingerprints` are
-    those of the tasks with `cache`, by name.
+    those of the tasks with `cache`, by name. `series` is the result of `find_series`, if the caller has it.
 
     The names of the tasks must be unique.
 
@@ -95,7 +96,7 @@ def pack_tasks(
     bundles: dict[str, bytes] = {}
     names = [task.name for task in tasks]
     instances: dict[str, bytes] = {}
-    for code, first, group in _group_by_code(tasks, names, instances):
+    for code, first, group in _group_by_code(tasks, names, series or find_series(tasks, names), instances):
         shared = _dump_code(code, first, references or References())
         for members in _chunks(group, names, len(shared), max_bytes):
             content: dict[Any, object] = {}
@@ -237,7 +238,11 @@ _Members = list[tuple[range, _Packed]]
 
 
 def _group_by_code(
-    tasks: Sequence[Named], names: Sequence[str], instances: dict[str, bytes], shared: Collection[int] = ()
+    tasks: Sequence[Named],
+    names: Sequence[str],
+    series: Sequence[range],
+    instances: dict[str, bytes],
+    shared: Collection[int] = (),
 ) -> list[tuple[list[object], Named, _Members]]:
     """The pickled tasks, in groups that use the same functions and classes. Each group has this code, its first task,
     and all its tasks. The groups are in order of first appearance. `instances` gets the entries for `_INSTANCES`.
@@ -247,7 +252,7 @@ def _group_by_code(
     pickler = TaskPickler()
     users = Counter[int]()
     groups: dict[tuple[int, ...], tuple[list[object], Named, _Members]] = {}
-    for indices in find_series(tasks, names):
+    for indices in series:
         is_series = len(indices) > 1 and is_simple(type(tasks[indices[0]]))
         for index in indices[:1] if is_series else indices:
             task = tasks[index]
@@ -272,7 +277,7 @@ def _group_by_code(
             if len(data) > _BUNDLE_BYTES:
                 pickler = TaskPickler()  # The memo of the old one has grown, and clearing it would take long.
     if not shared and (found := {each for each, count in users.items() if count > 1}):
-        return _group_by_code(tasks, names, instances, found)
+        return _group_by_code(tasks, names, series, instances, found)
     return list(groups.values())
 
 

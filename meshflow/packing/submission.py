@@ -20,6 +20,7 @@ from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import encode, is_field_name
+from meshflow.models.task_series import find_series
 from meshflow.models.workflow import Workflow, require_arguments
 from meshflow.packing.bundles import FOLDER, pack_tasks
 from meshflow.packing.relative_paths import rebase_arguments, relative_path_arguments, working_in
@@ -224,17 +225,20 @@ def _definition(
     except InvalidGraph as exc:
         raise WorkflowDefinitionError(workflow_name, exc.graph_name, exc.reason) from exc
     references, fingerprints = profiling.References(is_warm=code.is_warm), Fingerprints(_context(code))
+    tasks = dag.tasks
+    series = find_series(tasks, [task.name for task in tasks])
     digests, payloads = pack_tasks(
-        dag.tasks,
+        tasks,
         max_bytes=max_bytes,
         origin=code.origin,
         environment=code.environment,
         library_settings=settings.dump(code.settings),
         references=references,
-        fingerprints={each.name: fingerprints.for_cache(each) for each in dag.tasks if each.job_options.cache},
+        fingerprints={each.name: fingerprints.for_cache(each) for each in tasks if each.job_options.cache},
+        series=series,
     )
     is_complete = code.snapshot is not None and not code.snapshot.left_out
-    spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints)
+    spec = dag.spec(digests, persist=persist, is_complete=is_complete, fingerprints=fingerprints, series=series)
     return DagDefinition(replace(spec, profile=_profile(workflow_name, references, code, imported_in)), payloads)
 
 

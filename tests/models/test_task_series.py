@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from meshflow.models import Dag
 from meshflow.models.task import BaseTask
-from meshflow.models.task_series import find_series
+from meshflow.models.task_series import find_series, split_series
 from meshflow.packing.bundles import Bundle, pack_tasks
 from meshflow.tasks import PythonTask
 
@@ -34,7 +34,7 @@ def made(kinds):
 
 def test_series_splits_where_attribute_or_extra_value_differs():
     tasks = made(["base", *["plain"] * 6, "forced", "plain", "plain"])
-    found = find_series(tasks, [task.name for task in tasks], "aaaabbbbbb")
+    found = split_series(find_series(tasks, [task.name for task in tasks]), "aaaabbbbbb")
     assert found == [range(1), range(1, 4), range(4, 7), range(7, 8), range(8, 10)]
 
 
