@@ -63,8 +63,10 @@ def _compress_column(name: str, column: list[object]) -> list[object]:
     return column
 
 
-def from_columns(cls: type[Row], plain: object, read: Callable[[str, list[object]], list[object]]) -> Sequence[Row]:
-    """The values. `read` checks the content of the column of a field. If columns at the end are missing, their fields
+def from_columns(
+    cls: type[Row], plain: object, read: Callable[[list[object]], Sequence[list[object]]]
+) -> Sequence[Row]:
+    """The values. `read` checks the content of all columns. If columns at the end are missing, their fields
     have the defaults.
 
     Raises:
@@ -82,16 +84,17 @@ def from_columns(cls: type[Row], plain: object, read: Callable[[str, list[object
             refuse(f"a column of 1 or {count} elements", each)
     if not any(len(each) == count for each in given.values()):
         refuse(f"a column of {count} elements", plain)
+    counts: dict[str, list[int]] = {}
+    for name in filter(given.__contains__, _REPEATED):
+        given[name], counts[name] = _texts_and_counts(given[name], count)
     columns = {name: [default] for name, default in defaults.items()}
-    for name, column in given.items():
-        columns[name] = _read_repeated(column, count, read, name) if name in _REPEATED else read(name, column)
+    columns.update(zip(given, read([*given.values()]), strict=False))
+    columns.update({name: _repeat_texts(columns[name], each) for name, each in counts.items()})
     return _assemble(cls, count, [columns[name] for name in cls._fields])
 
 
-def _read_repeated(
-    plain: list[object], count: int, read: Callable[[str, list[object]], list[object]], name: str
-) -> list[object]:
-    """The column of a text that many successive values have in common. There is only one copy of each text."""
+def _texts_and_counts(plain: list[object], count: int) -> tuple[list[object], list[int]]:
+    """The parts of a column of texts that many successive values have in common. No counts: it is a plain column."""
     texts, counts = plain, cast(list[int], [])
     match plain:
         case [[[*texts], [*given]]]:
@@ -100,7 +103,12 @@ def _read_repeated(
                 refuse("texts, and how often each is there", plain)
             if sum(counts) != count:
                 refuse(f"{count} texts in all", plain)
-    interned = map(sys.intern, cast(list[str], read(name, texts)))
+    return texts, counts
+
+
+def _repeat_texts(texts: list[object], counts: list[int]) -> list[object]:
+    """The column with these parts. There is only one copy of each text."""
+    interned = map(sys.intern, cast(list[str], texts))
     return list(chain.from_iterable(map(repeat, interned, counts)) if counts else interned)
 
 

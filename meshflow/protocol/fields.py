@@ -241,18 +241,16 @@ def _named_tuple(cls: Any) -> Codec:
 def _columns(cls: Any) -> Codec:
     """An array of NamedTuples as columns. An array for each of them, as in old stores, can also be read."""
     row = _named_tuple(cls).kind
-    kinds = {name: list[_codec(cls.__annotations__[name]).kind] for name in cls._fields}  # type: ignore[misc]
+    kinds = [(name, list[_codec(cls.__annotations__[name]).kind], ()) for name in cls._fields]  # type: ignore[misc]
+    table = msgspec.defstruct(cls.__name__, kinds, array_like=True)  # msgspec examines other types at each call.
 
-    def read_column(name: str, column: object) -> Any:
-        try:
-            return from_plain(kinds[name], column)
-        except ValueError as problem:
-            raise ValueError(f"{cls.__name__}.{name}: {problem}") from None
+    def read_columns(columns: list[object]) -> Any:
+        return msgspec.structs.astuple(from_plain(table, columns))
 
     def read(plain: Any) -> object:
         if type(plain) is list and plain and type(plain[0]) is list:
             return tuple([from_plain(row, each) for each in plain])
-        return from_columns(cls, plain, read_column)
+        return from_columns(cls, plain, read_columns)
 
     return Codec(_placeholder(read), functools.partial(to_columns, cls))
 
