@@ -109,6 +109,8 @@ class StoreThread:
         self._in_flight: list[_Submission] = []
         self._socket: socket | None = None
         """The socket on which the loop waits for the answers to `_in_flight`; None: it does not wait."""
+        self._watched: int | None = None
+        """The descriptor that the loop watches, also between groups, until the thread needs the store."""
         self._finish: _Finish | None = None
         """Returns the answers to `_in_flight`, if the loop has begun it."""
         self._is_idle = False
@@ -146,7 +148,7 @@ class StoreThread:
             timeout_s = min(timeout_s, _QUICK_CLOSE_S)
         with self._has_work:
             self._is_closing = True
-            self._stop_waiting()
+            self._stop_watching()
             self._has_work.notify()
         self._thread.join(timeout_s)
 
@@ -240,17 +242,21 @@ class StoreThread:
         """Send the next group to an idle store process, or else wake the thread. The caller holds `_has_work`."""
         if self._is_idle and self._queue and not self._in_flight and isinstance(self._store, StoreProcess):
             self._socket, self._finish = self._store.begin([(each.requests, each.then) for each in self._take_group()])
-            if self._socket is not None:
-                self._loop.add_reader(self._socket.fileno(), self._receive)
+            if self._socket is not None and self._watched is None:
+                self._watched = self._socket.fileno()
+                self._loop.add_reader(self._watched, self._receive)
         if self._socket is None and (self._queue or self._in_flight):
+            self._stop_watching()
             self._has_work.notify()
 
     def _receive(self) -> None:
         with self._has_work:
             channel, group, finish = self._socket, self._in_flight, self._finish
-            assert channel is not None
+            if channel is None:  # The process has died between two groups. The next one will find that.
+                self._stop_watching()
+                return
             assert finish is not None
-            self._stop_waiting()
+            self._socket = None
             if has_answers(channel):
                 self._finish = None
                 with suppress(MeshflowError):  # The thread repeats the group, and deals with the error.
@@ -258,10 +264,10 @@ class StoreThread:
                     self._in_flight = []
             self._begin()
 
-    def _stop_waiting(self) -> None:
-        if self._socket is not None:
-            self._loop.remove_reader(self._socket.fileno())
-            self._socket = None
+    def _stop_watching(self) -> None:
+        if self._watched is not None:
+            self._loop.remove_reader(self._watched)
+        self._watched = self._socket = None
 
     def _answer(self, group: list[_Submission], answers: list[list[Answer]]) -> None:
         self._on_state("")
