@@ -81,6 +81,8 @@ class Observer:
     """Observes the tasks of this process, one at a time."""
 
     def __init__(self) -> None:
+        self.is_full = False
+        """Whether the next task should get a new process."""
         self._recording: Recording | None = None
         self._next_recording = Recording()
         self._stacks: dict[Dependency, Sequence[CodeType]] = {}
@@ -221,6 +223,7 @@ class Observer:
             record = self._record(recording, [*references, *recording.events])
             if is_watching:
                 tracker.record_retained(stacks)
+                self.is_full = tracker.is_full
         except Exception as problem:  # The result of the task must not be lost.
             return encode_record([_failure(problem)])
         return record
@@ -257,11 +260,6 @@ class Observer:
     def events(self) -> Sequence[Dependency]:
         """What the running task has used so far."""
         return self._events
-
-    @property
-    def is_full(self) -> bool:
-        """Whether the next task should get a new process."""
-        return self._modules is not None and self._modules.is_full
 
     def add(self, *found: Dependency) -> None:
         """Add dependencies that only the caller can know."""

@@ -90,9 +90,14 @@ class Names(Sequence[str]):
     def __getitem__(self, index: slice) -> list[str]: ...
     def __getitem__(self, index: int | slice) -> str | list[str]:
         if isinstance(index, slice):
-            return [self[each] for each in range(len(self))[index]]
+            return self.at(range(len(self))[index])
         place = index if index >= 0 else range(len(self))[index]
         return self._text[self._starts[place] : self._starts[place + 1]]
+
+    def at(self, places: Iterable[int]) -> list[str]:
+        """The names at these places, none of which is negative."""
+        text, starts = self._text, self._starts
+        return [text[starts[place] : starts[place + 1]] for place in places]
 
 
 class Tasks(Sequence[TaskSpec]):

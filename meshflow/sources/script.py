@@ -192,7 +192,7 @@ class Script:
             index = (*self.folders, "", *path)
             shadowed = _pop_local_modules(self.folders, _foreign_modules.get(index, {}))
             shadowed |= pop_shadowed_modules(str(self.path), self.folders)
-            others = dict(sys.modules)
+            others = sys.modules.copy()
             sys.modules.update(self.finder.modules)
             sys.meta_path.insert(0, self.finder)
             installed = (index for index, entry in enumerate(path) if entry.endswith(INSTALLED))
@@ -221,7 +221,7 @@ class Script:
                 sys.meta_path.remove(self.finder)
                 self.finder.modules = _pop_local_modules(self.folders, others)
                 _foreign_modules.clear()
-                _foreign_modules[index] = dict(sys.modules)
+                _foreign_modules[index] = sys.modules.copy()
                 sys.modules.update(shadowed)
 
     def snapshot(self) -> tuple[Snapshot | None, Origin | None]:
@@ -277,7 +277,7 @@ def _pop_local_modules(folders: Sequence[str], others: Mapping[str, ModuleType])
     `others` are known to be from elsewhere."""
     # Texts, because a program has hundreds of modules and may submit hundreds of workflows.
     prefixes = tuple(os.path.join(folder, "") for folder in folders if os.path.basename(folder) not in INSTALLED)
-    loaded = dict(sys.modules)  # In one step, because other threads may import modules.
+    loaded = sys.modules.copy()  # In one step, because other threads may import modules.
     if len(loaded) == len(others) and all(map(is_, loaded.values(), others.values())):
         return {}
     if others:

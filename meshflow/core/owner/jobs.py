@@ -10,6 +10,7 @@ from meshflow.core.run.chains import ChainLength, followers
 from meshflow.core.run.dagrun import DagRun
 from meshflow.ids import NodeId
 from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.graph import Names
 from meshflow.protocol.jobs import ChainJob, DagJob, Input, InstanceJob, PackJob, SingleJob, TaskJob
 from meshflow.protocol.records import RunRecord, Value
 
@@ -95,7 +96,8 @@ class JobFactory:
         )
 
     def _names(self, tasks: Sequence[int]) -> tuple[str, ...]:
-        return tuple(map(self._run.tasks.names.__getitem__, tasks))
+        names = self._run.tasks.names
+        return tuple(names.at(tasks) if isinstance(names, Names) else map(names.__getitem__, tasks))
 
     def _fields(self, task: int, inputs: tuple[Input, ...], *, persist: bool) -> "_Fields":
         run = self._run

@@ -32,6 +32,10 @@ class OpenFiles:
         self._known: set[tuple[str, str]] = {*_files().items()}
         self._writers: WeakSet[Any] = WeakSet()
 
+    def begin(self) -> None:
+        """In a forked process. Its descriptors differ from those of the fork server, but its files do not."""
+        self._count = _count()
+
     def release(self) -> bool:
         """After a task, to which nothing refers any more. False: the process must run no further one."""
         for writer in [*self._writers] if self._writers else ():

@@ -197,6 +197,7 @@ class TaskRunner:
         self._cells = progress.cells
         self._pid = os.getpid()
         self._state.begin()
+        self._open_files.begin()
 
     def serve(self) -> bool:
         """Run the arriving tasks until the node closes the connection. Returns whether there were any.

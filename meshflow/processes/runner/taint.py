@@ -8,6 +8,7 @@ The settings of libraries (`sources/state/settings.py`) and the event loop are r
 calls of a program may rely on the changes of earlier calls, as in a process pool.
 """
 
+import _thread
 import gc
 import logging
 import operator
@@ -149,7 +150,7 @@ class Taint:
             (self._task_count % _FILES_EVERY == 0 and _are_many_open())
             or sys.argv != self._arguments
             or not logging.root.handlers
-            or (threading.active_count() > 1 and any(map(_is_of_task, threading.enumerate())))
+            or (_thread._count() > 0 and any(map(_is_of_task, threading.enumerate())))
             or (bool(self._checks) and any(map(operator.call, self._checks)))
             or (bool(_calls) and self._have_calls_changed())
         )

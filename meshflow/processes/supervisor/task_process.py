@@ -160,7 +160,7 @@ class TaskProcess:
         self.capture = Capture(loop, stdout_reader, stderr_reader, max_output_bytes, self.drain, events.printed)
         self._unsent: deque[memoryview] = deque()
         self._channel.setblocking(False)
-        loop.add_reader(self._channel, self._read)
+        loop.add_reader(self._channel.fileno(), self._read)
 
     @property
     def head(self) -> Assignment | None:
@@ -308,8 +308,9 @@ class TaskProcess:
         if self._gather_timer is not None:
             self._gather_timer.cancel()
         self._loop.remove_reader(self._channel)
-        self._loop.remove_writer(self._channel)
-        self._loop.remove_writer(self._jobs)
+        # With a socket in place of its number, asyncio would describe it in an error that it then ignores.
+        self._loop.remove_writer(self._channel.fileno())
+        self._loop.remove_writer(self._jobs.fileno())
         self._channel.close()
         self._jobs.close()
         self.progress.close()
