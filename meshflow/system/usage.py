@@ -19,6 +19,8 @@ BUSY_S = 0.05
 
 _LONG_S = 1.0
 
+_LINE_BYTES = 128
+
 _UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
 
 
@@ -60,8 +62,8 @@ class ProcessClock:
 
 def _times(pid: int) -> tuple[float, float]:
     """The time for which a process had a CPU, and the time for which it has waited for one, in seconds."""
-    with suppress(OSError, ValueError), open(f"/proc/{pid}/schedstat", "rb") as file:
-        ran, starved, _ = file.read().split()
+    with suppress(OSError, ValueError), open(f"/proc/{pid}/schedstat", "rb", buffering=0) as file:
+        ran, starved, _ = file.read(_LINE_BYTES).split()
         return int(ran) / 1e9, int(starved) / 1e9
     return 0.0, 0.0
 

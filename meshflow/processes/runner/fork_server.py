@@ -386,6 +386,7 @@ def warm_up(node_name: str) -> tuple[TaskRunner, bytes]:
         runner.attach(NodeLink(jobs, channel, progress), progress)
         for _ in range(_WARM_UP_COUNT):
             runner.warm_up(packet)
+        runner.detach()
     return runner, packet
 
 

@@ -274,9 +274,8 @@ class NodeLink:
         """The following requests and answers belong to this task."""
         with self._lock:
             self._number = number
-            for call in self._calls.values():
-                call.is_answered.set()
-            self._calls.clear()
+            while self._calls:
+                self._calls.popitem()[1].is_answered.set()
             if self._is_stopping:
                 os.read(self._stop_reader, 1)
                 self._is_stopping = False

@@ -9,6 +9,7 @@ import fcntl
 import gc
 import io
 import os
+import posix
 import sys
 from contextlib import suppress
 from typing import Any
@@ -96,8 +97,8 @@ def _close_h5py() -> None:
 
 
 def _count() -> int:
-    # Since Linux 6.2, the size of the folder is the number of its entries.
-    return os.stat(_DESCRIPTORS).st_size or len(os.listdir(_DESCRIPTORS))
+    # Since Linux 6.2, the size of the folder is the number of its entries. `os.stat` is observed.
+    return posix.stat(_DESCRIPTORS).st_size or len(os.listdir(_DESCRIPTORS))
 
 
 def _files() -> dict[str, str]:

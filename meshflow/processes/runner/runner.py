@@ -199,6 +199,10 @@ class TaskRunner:
         self._state.begin()
         self._open_files.begin()
 
+    def detach(self) -> None:
+        """Release the link and its shared memory, which each forked process would otherwise have to do."""
+        del self._link, self._cells
+
     def serve(self) -> bool:
         """Run the arriving tasks until the node closes the connection. Returns whether there were any.
 

@@ -275,7 +275,7 @@ class ServerLink:
                 return
             self._commands.popleft()
             _close(filenos)
-        self._loop.remove_writer(self._control)
+        self._loop.remove_writer(self._control.fileno())
 
     def _read(self) -> None:
         assert self._control is not None
