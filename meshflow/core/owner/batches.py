@@ -1,8 +1,6 @@
 """Packs waiting jobs into messages of a limited size."""
 
 from collections.abc import Mapping, Sequence
-from itertools import groupby
-from operator import attrgetter
 
 from meshflow.core.dispatch.dispatch import Dispatcher
 from meshflow.core.owner.agenda import Agenda
@@ -25,8 +23,8 @@ def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda
         jobs: list[DagJob] = []
         pack_size = size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}
-        for run, waiting in groupby(allotment.jobs, attrgetter("run")):
-            of_runs.setdefault(run, []).extend(map(attrgetter("task"), waiting))
+        for waiting in allotment.jobs:
+            of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
             dag = dags.get(run)
             open_tasks = [] if dag is None else dag.runnable_on(tasks, allotment.to)
