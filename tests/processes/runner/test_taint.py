@@ -93,7 +93,9 @@ def test_changed_setting_is_restored_and_process_is_reused(bench: SupervisorBenc
     assert data_of(bench.run(work)) == data_of(bench.run(work))
 
 
-def test_tasks_that_leak_descriptors_do_not_exhaust_them(bench: SupervisorBench) -> None:
+def test_tasks_that_leak_descriptors_do_not_exhaust_them(make_bench: MakeBench) -> None:
+    bench = make_bench()  # A shared process would be replaced during some later test.
+
     def work(data: Given, *_: Given) -> None:
         data["file"] = [os.open("/dev/null", os.O_RDONLY) for _ in range(20)][-1]
 
