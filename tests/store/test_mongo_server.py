@@ -1,16 +1,18 @@
 """The contract, held by the store in MongoDB with a real server, where there is one.
 
 MESHFLOW_TEST_MONGODB_URI names it; otherwise the tests start `mongod` themselves. A database `meshflow-test-<random>`
-is made for each test and dropped.
+is made, emptied for each test, and dropped.
 """
 
 import os
 import secrets
 import shutil
 from collections.abc import Iterator
+from typing import Any
 
 import pymongo
 import pytest
+from pymongo.database import Database
 
 from meshflow.store.mongo import MongoStore
 from tests.skips import needs
@@ -33,10 +35,17 @@ def uri(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"mongodb://127.0.0.1:{port}"
 
 
+@pytest.fixture(scope="module")
+def database(uri: str) -> Iterator[Database[Any]]:
+    with pymongo.MongoClient[Any](uri) as client:
+        made = client[f"meshflow-test-{secrets.token_hex(4)}"]
+        yield made
+        client.drop_database(made)
+
+
 class TestMongoServer(StoreContract):
     @pytest.fixture
-    def store_factory(self, uri: str) -> Iterator[StoreFactory]:
-        database = f"meshflow-test-{secrets.token_hex(4)}"
-        yield from handles(lambda: MongoStore(uri, database=database))
-        with pymongo.MongoClient[dict[str, object]](uri) as client:
-            client.drop_database(database)
+    def store_factory(self, uri: str, database: Database[Any]) -> Iterator[StoreFactory]:
+        for name in database.list_collection_names():  # The server needs much longer to make collections anew.
+            database[name].delete_many({})
+        yield from handles(lambda: MongoStore(uri, database=database.name))
