@@ -3,7 +3,7 @@
 import gc
 import os
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
@@ -11,6 +11,7 @@ from hypothesis import HealthCheck, is_hypothesis_test, settings
 from hypothesis.internal.conjecture import providers
 
 from meshflow.pickling import pickler
+from meshflow.sources.snapshot import imports_of
 from tests.patience import HANG_S, IS_LONG
 from tests.skips import REMEDIES, SkipsPlugin
 
@@ -36,16 +37,30 @@ settings.load_profile("patient")
 vars(sys.modules["__main__"]).setdefault("__file__", str(Path(pytest.__file__).with_name("__main__.py")))
 
 
+def _is_of_suite(name: str) -> bool:
+    return name.partition(".")[0] in ("tests", "benchmarks", "examples")
+
+
 @pytest.fixture(scope="module", autouse=True)
-def _own_modules_only() -> None:
-    """Calls carry each module whose objects this process has ever pickled. Those of other files are not needed."""
+def _own_modules_only(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Each file runs with the modules that it would have alone. Otherwise each of its clients would scan and send the
+    hundreds of modules of this suite, and those whose objects this process has ever pickled."""
     pickler.referenced_modules.clear()
+    others = {name: module for name, module in sys.modules.items() if _is_of_suite(name)}
+    needed = [request.module.__name__]
+    for name in needed:
+        if (module := others.pop(name, None)) is not None:
+            needed += [name.rpartition(".")[0], f"{name}.conftest", *imports_of(module.__file__ or "")]
+    with pytest.MonkeyPatch.context() as patch:
+        for name in others:
+            patch.delitem(sys.modules, name)
+        yield
 
 
 @pytest.fixture
 def without_suite(monkeypatch: pytest.MonkeyPatch) -> None:
-    """For tests that play a program or a prompt, which would take the hundreds of modules of this suite along."""
-    for name in [name for name in sys.modules if name.partition(".")[0] in ("tests", "benchmarks", "examples")]:
+    """For tests that play a program or a prompt, which would take the modules of this suite along."""
+    for name in [*filter(_is_of_suite, sys.modules)]:
         monkeypatch.delitem(sys.modules, name)
 
 
