@@ -6,9 +6,12 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Unpack
 
-from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount, size_in_bytes
+from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount
 from meshflow.containers.running import find_runtime, run_container
 from meshflow.errors import UsageError, WorkflowError
+from meshflow.models import job_needs
+from meshflow.models.job_needs import PerElement
+from meshflow.protocol.resources import CPUS, MEMORY, amounts_of
 from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
@@ -28,7 +31,7 @@ class ContainerTask(CommandStep):
 
     KINDS = ("docker",)
 
-    def __init__(
+    def __init__(  # type: ignore[misc]  # Here `memory` and `cpus` are limits too.
         self,
         name: str,
         image: str | None = None,
@@ -38,8 +41,8 @@ class ContainerTask(CommandStep):
         env: Mapping[str, str | int] | None = None,
         workspace: str | os.PathLike[str] | None = None,
         mounts: Sequence[Mount] = (),
-        memory: int | str | None = None,
-        cpus: float | None = None,
+        memory: PerElement[int | str] = None,
+        cpus: PerElement[float] = None,
         time_limit: float | None = None,
         network: bool = True,
         runtime: str | None = None,
@@ -61,8 +64,8 @@ class ContainerTask(CommandStep):
             workspace: The folder; None: a new one, which is removed if the task succeeds. A task with files always has
                 a new one.
             mounts: Further folders of the node that the containers can use.
-            memory: The limit for each command, in bytes or as `512m`, `2g`; None: no limit.
-            cpus: The number of processors that each command may use, for example `1.5`; None: no limit.
+            memory: What the task needs, and the limit for each command, in bytes or as `2 GB`; None: no limit.
+            cpus: The same for the number of processors, for example `1.5`; None: one slot, and no limit.
             time_limit: The maximum seconds for each command, including the pull of its image; None: no limit.
             network: Whether the commands have a network.
             runtime: `podman`, `docker` or `apptainer`; None: the first of these that the node has.
@@ -73,21 +76,25 @@ class ContainerTask(CommandStep):
             UsageError: a command is empty or invalid, a dollar sign in it is not a placeholder, or an option is out of
                 its range.
         """
+        options["memory"], options["cpus"] = memory, cpus
         super().__init__(name, commands, arg, env, executor, **options)
         if image is not None and (not isinstance(image, str) or not image):
             raise UsageError(f"the image of task {name!r} is {image!r:.80}, but must be the name of one")
-        for option, value in (("cpus", cpus), ("time_limit", time_limit)):
-            if value is not None and not value > 0:
-                raise UsageError(f"{option} of task {name!r} is {value!r}, but must be above 0")
+        if time_limit is not None and not time_limit > 0:
+            raise UsageError(f"time_limit of task {name!r} is {time_limit!r}, but must be above 0")
         self._image = image
         self._workspace = workspace
         self._refuse_with_files("workspace", workspace)
         self._mounts = tuple(mounts)
-        self._memory_bytes = None if memory is None else size_in_bytes(memory)
-        self._cpus = cpus
+        self._memory_bytes = amounts_of(self.job_needs).get(MEMORY)
+        self._cpus = None if callable(cpus) else cpus
         self._time_limit_s = time_limit
         self._has_network = network
         self._runtime = runtime
+
+    def fingerprint_parts(self) -> dict[str, object]:
+        """The same as for all steps. Its limits do not count."""
+        return super().fingerprint_parts() | {"_memory_bytes": None, "_cpus": None}
 
     @property
     def _vars(self) -> dict[str, object]:
@@ -110,6 +117,8 @@ class ContainerTask(CommandStep):
             yield execute
 
     def _spec(self, image: str, command: tuple[str, ...], folder: str) -> ContainerSpec:
+        granted = amounts_of(job_needs.granted)
+        of_element = {name: granted.get(name) for name in self.job_need_functions}
         return ContainerSpec(
             image=image,
             command=command,
@@ -117,8 +126,8 @@ class ContainerTask(CommandStep):
             env=self._env,
             user_id=os.geteuid(),
             group_id=os.getegid(),
-            memory_bytes=self._memory_bytes,
-            cpus=self._cpus,
+            memory_bytes=of_element.get(MEMORY, self._memory_bytes),
+            cpus=of_element.get(CPUS, self._cpus and min(self._cpus, granted.get(CPUS, self._cpus))),
             has_network=self._has_network,
         )
 

@@ -1,6 +1,5 @@
 """The options of a container, in a form that all runtimes support."""
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -8,9 +7,6 @@ from meshflow.errors import UsageError
 
 WORKSPACE = "/workspace"
 """The path of the workspace in the container, where commands start."""
-
-_SIZE = re.compile(r"(\d+)([bkmgt]?)", re.IGNORECASE)
-_FACTORS = {"": 1, "b": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 _FORBIDDEN_CHARACTERS = ',:"\n'
 """Each of these characters has a meaning for one of the runtimes, and no runtime can escape them in all versions."""
@@ -52,19 +48,3 @@ class ContainerSpec:
     cpus: float | None = None
     """The number of processors that the command may use, for example 1.5; None: no limit."""
     has_network: bool = True
-
-
-def size_in_bytes(size: int | str) -> int:
-    """A number of bytes, or a text such as `512m` or `2g`, where k, m, g and t are powers of 1024.
-
-    Raises:
-        UsageError: the size is neither, or not above 0.
-    """
-    if isinstance(size, int):
-        count = size
-    else:
-        found = _SIZE.fullmatch(size.strip())
-        count = int(found[1]) * _FACTORS[found[2].lower()] if found else 0
-    if count <= 0:
-        raise UsageError(f"memory is {size!r}, expected a number of bytes above 0, or a text such as '512m' or '2g'")
-    return count

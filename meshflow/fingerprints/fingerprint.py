@@ -29,7 +29,7 @@ _INGREDIENT_BYTES = 3
 _MAX_EXPLAINED = 128
 """The number of tasks of a dag whose ingredients are noted, and of the ingredients of each."""
 
-_PER_TASK_ATTRIBUTES = ("_name", "_job_options")
+_PER_TASK_ATTRIBUTES = ("_name", "_job_options", "_job_needs")
 """Attributes that may differ between tasks, and do not count as their content."""
 
 _OWN_FUNCTIONS = ("its function", "its callback", "its func")

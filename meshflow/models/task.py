@@ -8,11 +8,12 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import astuple
 from enum import IntEnum
-from typing import Any, Protocol
+from typing import Any, Protocol, Unpack
 
 from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnActionInvalid, UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_needs import NeedOptions, split_needs
 from meshflow.models.job_options import JobOption, JobOptions, validate_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
@@ -56,7 +57,7 @@ _DEFAULT_OPTIONS = astuple(JobOptions())
 
 _NOT_FINGERPRINTED = frozenset(
     ("_name", "_queue", "_job_options", "_force_run", "_propagate_skip", "workflow_name", "dag_name")
-)
+) | {"_job_needs", "_job_need_functions"}
 
 
 class JobHandle(Protocol):
@@ -106,6 +107,8 @@ class BaseTask:
     _force_run = False
     _propagate_skip = True
     _job_options = JobOptions()
+    _job_needs = ""
+    _job_need_functions: Mapping[str, Callable[..., object]] = {}
     _state = TaskState.Init
     _is_skipped = False
     _job_result: JobHandle | None = None
@@ -127,16 +130,15 @@ class BaseTask:
         at_most_once: bool = False,
         cache: bool = False,
         persist: bool = False,
+        **resources: Unpack[NeedOptions],
     ) -> None:
         """Describe the task. All options except the name have a default.
 
         Args:
             name: unique within the dag.
             queue: only nodes that serve this queue run the task.
-            callback_init: `(data, store, signal, context)`, called before `run`. If it raises an exception, the task
-                does.
-            callback_finally: `(status, data, store, signal, context)`, called once after `run`, whatever its outcome,
-                unless the process has died.
+            callback_init: `(data, store, signal, context)`, called before `run`. Its exceptions are the task's.
+            callback_finally: `(status, data, store, signal, context)`, called once after `run`, if its process lives.
             force_run: run even if every parent was skipped or has selected other successors.
             propagate_skip: False: if this task is skipped, its successors still run.
             retries: how often a failed or lost attempt is repeated, in addition to the first one.
@@ -148,6 +150,7 @@ class BaseTask:
             cache: if a task with the same code has already run with the same inputs, use its result and do not run.
             persist: save a large result in the store for as long as the run exists. Otherwise it stays on the node that
                 made it, and if this node dies, the task may run again.
+            **resources: `cpus`, `memory`, `gpus`, `duration` and `needs`, see `NeedOptions`.
 
         Raises:
             UsageError: an option is out of its range.
@@ -158,13 +161,9 @@ class BaseTask:
         if not isinstance(queue, str) or not queue:
             raise _option_error(name, "queue", queue, "a text that is not empty")
         if callback_init is not None:
-            if not callable(callback_init):
-                raise _option_error(name, "callback_init", callback_init, "callable")
-            self._callback_init = callback_init
+            self._callback_init = _callback(name, "callback_init", callback_init)
         if callback_finally is not None:
-            if not callable(callback_finally):
-                raise _option_error(name, "callback_finally", callback_finally, "callable")
-            self._callback_finally = callback_finally
+            self._callback_finally = _callback(name, "callback_finally", callback_finally)
         if force_run:
             self._force_run = True
         if not propagate_skip:
@@ -172,8 +171,17 @@ class BaseTask:
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
+        if resources:
+            self._set_job_needs(name, timeout, resources)
         self._name = name
         self._queue = queue
+
+    def _set_job_needs(self, name: str, timeout: float | None, options: NeedOptions) -> None:
+        text, functions = split_needs(f"task {name!r}", timeout, options)
+        if text:
+            self._job_needs = text
+        if functions:
+            self._job_need_functions = functions
 
     @property
     def name(self) -> str:
@@ -214,6 +222,16 @@ class BaseTask:
     def job_options(self) -> JobOptions:
         """How its attempts are made: retries, timeout, priority."""
         return self._job_options
+
+    @property
+    def job_needs(self) -> str:
+        """What each attempt needs (`protocol/resources.py`); empty: one slot."""
+        return self._job_needs
+
+    @property
+    def job_need_functions(self) -> Mapping[str, Callable[..., object]]:
+        """The options for what it needs that are functions of an element."""
+        return self._job_need_functions
 
     @property
     def state(self) -> TaskState:
@@ -455,6 +473,12 @@ def _status(raised: BaseException | None) -> TaskStatus:
             return TaskStatus.Aborted
         case _:
             return TaskStatus.Error
+
+
+def _callback(task: str, option: str, value: Any) -> Any:
+    if not callable(value):
+        raise _option_error(task, option, value, "callable")
+    return value
 
 
 def _option_error(task: object, option: str, value: object, expected: str) -> UsageError:

@@ -2,6 +2,9 @@
 
 from dataclasses import asdict, dataclass
 
+from meshflow.models import job_needs
+from meshflow.protocol.resources import cpus_of
+
 
 @dataclass(slots=True)
 class TaskContext:
@@ -15,6 +18,11 @@ class TaskContext:
     """The workflow run: 24 hex digits."""
     worker_hostname: str
     """The name of the node that runs the task."""
+
+    @property
+    def cpus(self) -> int:
+        """The number of slots that the task has, and so of the threads or processes that it should start."""
+        return cpus_of(job_needs.granted)
 
     def to_dict(self) -> dict[str, str]:
         """The same as a dictionary."""

@@ -15,6 +15,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
+from meshflow.protocol.resources import CPUS
 from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
 from meshflow.system.process_group import Sink, StopSignal
 from meshflow.tasks.abort_watch import abort_watch
@@ -78,7 +79,7 @@ class CommandStep(Step, ABC):
         super().check(names)
         for command in self._commands:
             for name in command.names:
-                if name not in names and name not in self._vars:
+                if name not in names and name not in self._vars and name != CPUS:
                     raise self._unresolved(command, name)
 
     def run(
@@ -126,7 +127,9 @@ class CommandStep(Step, ABC):
             try:
                 values[name] = variables[name]
             except KeyError:
-                raise self._unresolved(command, name) from None
+                if name != CPUS:
+                    raise self._unresolved(command, name) from None
+                values[name] = 1  # A task without `cpus` has one slot.
         return values
 
     def _unresolved(self, command: ShellTemplate | ArgumentsTemplate, name: str) -> UnresolvedName:

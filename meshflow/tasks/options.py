@@ -1,10 +1,11 @@
 """The types of the options of tasks."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeAlias, TypedDict, TypeVar
+from typing import TypeAlias, TypeVar
 
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.job_needs import NeedOptions
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import FinallyCallback, InitCallback
 from meshflow.models.task_context import TaskContext
@@ -19,7 +20,7 @@ ValueOrCallable: TypeAlias = T | Callable[[MultiTaskData, DataStoreDocument], T]
 TaskCallback: TypeAlias = Callable[[MultiTaskData, DataStoreDocument, TaskSignal, TaskContext], Action | None]
 
 
-class TaskOptions(TypedDict, total=False):
+class TaskOptions(NeedOptions, total=False):
     """The keyword options of `BaseTask`. Their defaults and descriptions are there."""
 
     queue: str

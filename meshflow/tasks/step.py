@@ -16,12 +16,14 @@ from types import MappingProxyType
 from typing import ClassVar, Self, Unpack
 
 from meshflow.errors import UsageError
+from meshflow.models import job_needs
 from meshflow.models.action import Action
 from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
 from meshflow.moved import former_names
+from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileNames
 from meshflow.tasks.options import TaskOptions
@@ -214,7 +216,8 @@ class Step(BaseTask):
         files = self._checksums(data, variables)
         if not self.has_declared_inputs_only:
             return super().cache_inputs(data, store), files
-        return [variables.get(name) for name in self.value_names or () if name not in self._vars], files
+        values = [(name, variables.get(name)) for name in self.value_names or () if name not in self._vars]
+        return [value for name, value in values if value or name != CPUS], files
 
     def from_cached_result(self, data: MultiTaskData, cached: MultiTaskData) -> MultiTaskData:
         """The result for this data of a step that `has_declared_inputs_only`, from its result for the same inputs."""
@@ -249,7 +252,9 @@ class Step(BaseTask):
     @property
     def _vars(self) -> dict[str, object]:
         """Values that no variable of a run replaces. They may be `Spelled`."""
-        return {**self.spellings, **({} if self._executor is None else self._executor.vars)}
+        is_wide = CPUS in amounts_of(self.job_needs) or CPUS in self.job_need_functions
+        own = {CPUS: cpus_of(job_needs.granted)} if is_wide else {}
+        return {**own, **self.spellings, **({} if self._executor is None else self._executor.vars)}
 
     def _validate_executor(self, executor: StepExecutor) -> StepExecutor:
         if executor.kind not in self.kinds:

@@ -254,7 +254,7 @@ def test_concurrent_tasks_get_separate_workspaces(node: Node) -> None:
         ({"commands": []}, "task 'task' has no command"),
         ({"commands": "echo $"}, "no placeholder"),
         ({"memory": "much"}, "memory is 'much'"),
-        ({"cpus": 0}, "cpus of task 'task' is 0, but must be above 0"),
+        ({"cpus": 0}, "task 'task': cpus is 0, but must be a number above 0"),
         ({"time_limit": -1}, "time_limit of task 'task' is -1, but must be above 0"),
         ({"image": ""}, "the image of task 'task' is ''"),
         ({"executor": Executor("local", "subprocess")}, "cannot run on executor 'local'"),
