@@ -49,6 +49,11 @@ def flow_run_id(run: RunId, flow: str) -> RunId:
     return RunId(blake2b(f"{run}/{flow}".encode(), digest_size=_RUN_BYTES).hexdigest())
 
 
+def named_run_id(name: str) -> RunId:
+    """The id of the run that is submitted with this text as its `--id`."""
+    return RunId(blake2b(f"id/{name}".encode(errors="surrogatepass"), digest_size=_RUN_BYTES).hexdigest())
+
+
 def workflow_of(run: RunId) -> RunId:
     """The workflow run that `run` belongs to; a workflow run belongs to itself."""
     return RunId(run.partition("/")[0])

@@ -23,6 +23,11 @@ def workflow_arguments(function: F) -> F:
     return function
 
 
+keep_going_option = click.option(
+    "--keep-going", is_flag=True, help="After a failure, finish all tasks that do not depend on it."
+)
+
+
 def parse_pairs(pairs: Iterable[str]) -> dict[str, str]:
     """`{name: value}` from texts `name=value`, split at the first `=`. If a name is given twice, the last value counts.
 

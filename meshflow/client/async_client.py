@@ -202,6 +202,8 @@ class AsyncClient:
         keep_data: bool = False,
         at: datetime | None = None,
         warm: bool = False,
+        keep_going: bool = False,
+        id: str | None = None,
     ) -> Awaitable[AsyncRunHandle]: ...
 
     @overload
@@ -319,10 +321,13 @@ class AsyncClient:
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
+        keep_going: bool = False,
     ) -> AsyncRunHandle:
         """Run incomplete and changed tasks of a run again, as a new run; as `RunHandle.retry`."""
         handle = await self.run(run) if isinstance(run, str) else self.wrap(run) if isinstance(run, RunHandle) else run
-        return await handle.retry(arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again)
+        return await handle.retry(
+            arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again, keep_going=keep_going
+        )
 
     @copies_arguments
     async def plan_retry(

@@ -206,6 +206,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
+        keep_going: bool = False,
     ) -> "AsyncRetryPlan":
         """The plan of a `retry`; as `RunHandle.plan_retry`."""
         return await self._client.plan_retry(
@@ -214,6 +215,7 @@ class AsyncRunHandle(AsyncWrapper[RunHandle]):
             same_code=same_code,
             rerun_at_most_once=rerun_at_most_once,
             again=again,
+            keep_going=keep_going,
         )
 
     async def _read(self, method: Callable[..., Iterable[T]], **keywords: object) -> AsyncGenerator[T, None]:

@@ -257,6 +257,8 @@ class Client(Session):
         keep_data: bool = False,
         at: datetime | None = None,
         warm: bool = False,
+        keep_going: bool = False,
+        id: str | None = None,
     ) -> RunHandle: ...
 
     @overload
@@ -280,7 +282,8 @@ class Client(Session):
         is no script with a name, the newest registered version is used; `fit@2` is version 2. After this has returned,
         the run finishes or reports why it could not, whichever node dies. It starts at once, or at the time `at`
         (without a time zone: local time). If no node is up then, it starts with the next node. With `warm`, it uses the
-        processes of earlier warm runs of the same code.
+        processes of earlier warm runs of the same code. With `keep_going`, a failure blocks only the tasks behind it.
+        With an `id`, the submission is safe to repeat: it returns the run that has this id already, if there is one.
 
         A function is called with the arguments that follow, and its future is returned at once. The call ends when this
         client is closed. If its node dies, the call is made again, unless `options(at_most_once=True)` is used.
@@ -308,6 +311,8 @@ class Client(Session):
         keep_data: bool = False,
         at: datetime | None = None,
         warm: bool = False,
+        keep_going: bool = False,
+        id: str | None = None,
         **misplaced: Any,
     ) -> RunHandle:
         from meshflow.client.resolver import find_and_pack
@@ -316,7 +321,7 @@ class Client(Session):
             given = misplaced or {"NAME": arguments}
             raise UsageError(f"arguments of a workflow are given as a mapping: client.submit(workflow, {given!r:.80})")
         submission = find_and_pack(self, workflow, arguments, queue=queue, keep_data=keep_data, warm=warm)
-        return self.submit_packed(submission, at=at)
+        return self.submit_packed(submission, at=at, keep_going=keep_going, id=id)
 
     def retry(
         self,
@@ -326,6 +331,7 @@ class Client(Session):
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
+        keep_going: bool = False,
     ) -> RunHandle:
         """Run the tasks of a run again that did not complete or have changed, as a new run; see `RunHandle.retry`.
 
@@ -333,7 +339,9 @@ class Client(Session):
             NotFound, Ambiguous: as `run`.
         """
         handle = run if isinstance(run, RunHandle) else self.run(run)
-        return handle.retry(arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again)
+        return handle.retry(
+            arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again, keep_going=keep_going
+        )
 
     def plan_retry(
         self, run: str | RunHandle | RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any

@@ -65,12 +65,14 @@ class PlannedRetry:
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
+        keep_going: bool = False,
     ) -> None:
         """Plan the retry of a run with the current workflow. `arguments` replace those of the old run. `same_code`: use
         the code of the old run. The tasks in `again` run in any case.
 
         Raises: as `RunHandle.retry`.
         """
+        old = replace(old, keep_going=True) if keep_going else old
         self._client = client
         self._run = new_run_id(random.SystemRandom())
         self.note = ""

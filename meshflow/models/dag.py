@@ -149,6 +149,8 @@ class Dag:
         shapes: list[TaskSpec] = []
         for indices, task, (fingerprint, _) in zip(rows, tasks, found, strict=True):
             options, index = task.job_options, indices[0]
+            if task.runs_always and task.splits is not None:
+                raise UsageError(f"task {names[index]!r} has always=True, and cannot be mapped; give it the whole list")
             is_result = task.returns_result and (index not in parents or names[index] == result)
             shape = TaskSpec(
                 name="",
@@ -169,6 +171,8 @@ class Dag:
                 has_files=task.has_files,
                 has_free_name=task.has_free_name,
                 follows=task.follows,
+                skip_failed=task.skips_failed,
+                always=task.runs_always,
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)

@@ -56,7 +56,10 @@ _DEFAULT_OPTIONS = astuple(JobOptions())
 
 
 _NOT_FINGERPRINTED = frozenset(
-    ("_name", "_queue", "_job_options", "_force_run", "_propagate_skip", "workflow_name", "dag_name")
+    (
+        *("_name", "_queue", "_job_options", "workflow_name", "dag_name"),
+        *("_force_run", "_propagate_skip", "_runs_always", "_skips_failed"),
+    )
 ) | {"_job_needs", "_job_need_functions"}
 
 
@@ -106,6 +109,8 @@ class BaseTask:
     _callback_finally: FinallyCallback | None = None
     _force_run = False
     _propagate_skip = True
+    _runs_always = False
+    _skips_failed = False
     _job_options = JobOptions()
     _job_needs = ""
     _job_need_functions: Mapping[str, Callable[..., object]] = {}
@@ -130,6 +135,8 @@ class BaseTask:
         at_most_once: bool = False,
         cache: bool = False,
         persist: bool = False,
+        always: bool = False,
+        skip_failed: bool = False,
         **resources: Unpack[NeedOptions],
     ) -> None:
         """Describe the task. All options except the name have a default.
@@ -150,6 +157,8 @@ class BaseTask:
             cache: if a task with the same code has already run with the same inputs, use its result and do not run.
             persist: save a large result in the store for as long as the run exists. Otherwise it stays on the node that
                 made it, and if this node dies, the task may run again.
+            always: run however the parents have ended, also after a failure or a stop, but not after a cancellation.
+            skip_failed: for a map: the run goes on if instances fail, and successors get the results of the others.
             **resources: `cpus`, `memory`, `gpus`, `duration` and `needs`, see `NeedOptions`.
 
         Raises:
@@ -168,6 +177,10 @@ class BaseTask:
             self._force_run = True
         if not propagate_skip:
             self._propagate_skip = False
+        if always:
+            self._runs_always = True
+        if skip_failed:
+            self._skips_failed = True
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
         if job_options != _DEFAULT_OPTIONS:
             self._job_options = validate_options(name, *job_options)
@@ -217,6 +230,16 @@ class BaseTask:
     def propagate_skip(self) -> bool:
         """Whether skipping this task speaks against running its successors."""
         return self._propagate_skip
+
+    @property
+    def runs_always(self) -> bool:
+        """Whether the task runs after a failure or a stop too."""
+        return self._runs_always
+
+    @property
+    def skips_failed(self) -> bool:
+        """For a mapped task: whether its successors go on without the instances that have failed."""
+        return self._skips_failed
 
     @property
     def job_options(self) -> JobOptions:

@@ -65,6 +65,10 @@ class TaskSpec(NamedTuple):
     follows: tuple[str, ...] = ()
     """Those of `splits` of which an instance only needs the element with its own number. If such a parent is mapped
     too, the instance does not wait for the other elements."""
+    skip_failed: bool = False
+    """For a mapped task: whether the run, and its successors, go on without the instances that have failed."""
+    always: bool = False
+    """Whether it runs however its parents have ended, also if the run is stopping."""
 
 
 def changes(values: Sequence[object], differ: Callable[[object, object], bool] = ne) -> Iterator[int]:

@@ -136,6 +136,8 @@ class RunRecord(Struct, tag=69):
     """Since when no task of this workflow run may start (`PauseRun`); None: it is not paused."""
     trace: str = ""
     """The span in which the workflow run was submitted, as W3C's `traceparent` (`core/spans.py`); empty: none."""
+    keep_going: bool = False
+    """Whether a failure blocks only the tasks behind it."""
 
 
 class Claimed(Struct, tag=60):
@@ -220,7 +222,7 @@ class ValuesLost(Struct, tag=73):
 
 
 class StopAsked(Struct, tag=63):
-    """The run was asked to end early."""
+    """The run was asked to end early; with `Stop.NONE`, it goes on, and only its final state is set."""
 
     stop: Stop
     state: State

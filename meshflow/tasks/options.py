@@ -36,6 +36,8 @@ class TaskOptions(NeedOptions, total=False):
     at_most_once: bool
     cache: bool
     persist: bool
+    always: bool
+    skip_failed: bool
 
 
 class StepOptions(TaskOptions, total=False):

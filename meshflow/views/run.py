@@ -344,8 +344,8 @@ class RunView:
                 return [replace(event, reason=self.reason, duration=_elapsed(self.started_at, at))]
             case Noted(text=text):
                 return [replace(self._of_run(JobNotedEvent, at), reason=text)]
-            case StopAsked(reason=reason):
-                self.stopping = Stopping(_sanitize(reason), at)
+            case StopAsked(stop=stop, reason=reason):
+                self.stopping = self.stopping if stop is Stop.NONE else Stopping(_sanitize(reason), at)
                 return []
             case DagRefused() | TasksQueued() | TaskStarted() | TaskEnded() | ValuesLost():
                 return []

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.arguments import workflow_arguments
+from meshflow.cli.arguments import keep_going_option, workflow_arguments
 from meshflow.cli.base import command, load_config
 from meshflow.cli.results import file_option
 from meshflow.cli.submission import load_submission
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 @command("run")
 @workflow_arguments
+@keep_going_option
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @click.option("--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Wait no longer than this.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
@@ -34,6 +35,7 @@ def run(
     pairs: tuple[str, ...],
     more: tuple[str, ...],
     queue: str,
+    keep_going: bool,
     slots: int | None,
     timeout: float | None,
     output: str,
@@ -64,7 +66,7 @@ def run(
         if profile:  # At its end, Python would search the objects of the packages for garbage several times.
             gc.collect()
             rarely_collected.settle()
-        code = _follow(mesh, loaded, submission, output, output_file, timeout)
+        code = _follow(mesh, loaded, submission, output, output_file, timeout, keep_going)
     ctx.exit(code)
 
 
@@ -89,6 +91,7 @@ def _follow(
     output: str,
     path: Path | None,
     timeout_s: float | None,
+    keep_going: bool,
 ) -> "ExitCode":
     """Run a workflow and show it until it ends.
 
@@ -108,7 +111,7 @@ def _follow(
             client.on(
                 notify.when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length
             )
-        run = client.submit_packed(submission)
+        run = client.submit_packed(submission, keep_going=keep_going)
         try:
             return exit_code_for_state(
                 follow_run(run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output))

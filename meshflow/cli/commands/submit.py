@@ -1,11 +1,12 @@
 """`meshflow submit`: sends a workflow to the mesh, and follows its run on request."""
 
+import time
 from datetime import UTC, datetime
 
 import click
 
-from meshflow.cli.arguments import workflow_arguments
-from meshflow.cli.base import command, load_config, mesh_options, open_client, output_option
+from meshflow.cli.arguments import keep_going_option, workflow_arguments
+from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
 from meshflow.cli.submission import load_submission
 
@@ -14,6 +15,8 @@ from meshflow.cli.submission import load_submission
 @workflow_arguments
 @waiting_options
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
+@keep_going_option
+@click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
 @click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
 @click.option("--at", "moment", metavar="MOMENT", help="Start at this time: 2026-12-24T18:00 (local), or with +01:00.")
@@ -28,6 +31,8 @@ def submit(
     wait: bool,
     timeout: float | None,
     keep_data: bool,
+    keep_going: bool,
+    id: str | None,
     warm: bool,
     delay: str | None,
     moment: str | None,
@@ -54,6 +59,12 @@ def submit(
     config = load_config()
     submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
     with open_client(config) as client:
-        run = client.submit_packed(submission, at=at)
+        began_at = time.time()
+        run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id)
         starts = "" if at is None else f", starts {at.astimezone().isoformat(sep=' ', timespec='seconds')}"
-        show_accepted(client, run, f"submitted {run.name}{starts}", output, follow=follow, wait=wait, timeout=timeout)
+        summary = f"submitted {run.name}{starts}"
+        if id is not None and run.record.created_at < began_at:
+            summary = f"nothing was started: {run.name} was submitted with this id before"
+            if follow or wait:
+                hint(summary)
+        show_accepted(client, run, summary, output, follow=follow, wait=wait, timeout=timeout)

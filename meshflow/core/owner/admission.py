@@ -90,6 +90,7 @@ def dag_record(workflow: RunRecord, fold: WorkflowRun, name: str, wall_at: float
         created_at=wall_at,
         data=fold.dags[name].data,
         trace=workflow.trace,
+        keep_going=workflow.keep_going,
     )
 
 

@@ -19,7 +19,7 @@ from meshflow.protocol.blob_messages import BlobsDone, BlobsWanted
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
-from meshflow.protocol.records import Stop, Value
+from meshflow.protocol.records import State, Value
 from meshflow.protocol.structs import replace
 
 _MAX_KEYS = 4096
@@ -130,7 +130,7 @@ class BlobTracker:
         if self._wanted is None:
             self._wanted = {}
             self._until = now + self._keep_s
-            for value in values_to_save(self._fold) if self._fold.stop is not Stop.NONE else ():
+            for value in values_to_save(self._fold) if self._fold.end_state is not State.COMPLETED else ():
                 self._wanted.setdefault(value.holder, {})[value.blob] = None
                 if value.size_bytes > MAX_WHOLE_BYTES:
                     self._until += value.size_bytes / _SLOW_BYTES_PER_S

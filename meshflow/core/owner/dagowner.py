@@ -323,7 +323,10 @@ class DagOwner:
         self._follow(step)
         for name in step.unknown_limits:
             self.log.add(Noted(f"limit names {name!r}, which is no successor of the task; it is ignored", end.task))
-        return stop_messages(self.run, self.fold.stop, self.active) if self.fold.stop is not was else []
+        return self._stop_messages() if self.fold.stop is not was else []
+
+    def _stop_messages(self, *nodes: NodeId) -> list[Effect]:
+        return [] if self.fold.is_cleaning_up else stop_messages(self.run, self.fold.stop, self.active, *nodes)
 
     def _follow(self, step: Step) -> None:
         if step.ended and self.fold.stop is not Stop.NONE:
@@ -378,7 +381,7 @@ class DagOwner:
         epoch = 0 if self._takeover.awaits(sender) else self.log.epoch
         for task in self.active.missing(sender, listed, epoch, now):
             effects += self._lose(task, "its node does not know of it")
-        return effects + stop_messages(self.run, self.fold.stop, self.active, sender)
+        return effects + self._stop_messages(sender)
 
     def _adopt(self, sender: NodeId, attempt: Attempt, now: float) -> bool:
         """An attempt of the previous owner whose start is not in the log continues, and is now a current attempt."""
@@ -426,7 +429,7 @@ class DagOwner:
             return []
         state = State.CANCELLED if stop is Stop.CANCEL else State.STOPPED
         self._follow(self._record_entry(StopAsked(stop, state, reason)))
-        return stop_messages(self.run, self.fold.stop, self.active)
+        return self._stop_messages()
 
     def write_provenance(self, wall_at: float | None) -> None:
         """Write the timings so far to the `meta` section with the next batch. `wall_at` is the end of the run."""

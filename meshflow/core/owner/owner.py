@@ -51,7 +51,7 @@ from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.keys import run_of
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import Owned, Reports, RunOpen, Signal, SignalAnswer
-from meshflow.protocol.records import Batch, RunEnded, RunRecord, State, Stop, StopAsked
+from meshflow.protocol.records import Batch, Entry, RunEnded, RunRecord, State, Stop, StopAsked
 from meshflow.protocol.requests import CreateRun, LoadRun, Refused, UpdateRun
 from meshflow.protocol.structs import replace
 
@@ -415,7 +415,8 @@ class Owner:
         self, load: Load, definition: DagDefinition, record: RunRecord, log: RunLog, now: float
     ) -> list[Effect]:
         keeps_ends = len(definition.spec.tasks) <= self._settings.max_provenance_tasks
-        fold = DagRun(definition.spec, keeps_ends=keeps_ends, is_streaming=not self.dispatcher.is_mixed)
+        is_streaming = not self.dispatcher.is_mixed
+        fold = DagRun(definition.spec, keeps_ends=keeps_ends, is_streaming=is_streaming, keep_going=record.keep_going)
         for entry in load.entries:
             fold.apply(entry)
         dag = DagOwner(record, definition, fold, log, self.dispatcher, self._settings, record.data, self.names)
@@ -444,7 +445,7 @@ class Owner:
         if batch is None:
             return effects
         self.published.append(batch)
-        if isinstance(owner, WorkflowOwner) and any(isinstance(entry, StopAsked) for entry in batch.entries):
+        if isinstance(owner, WorkflowOwner) and any(map(_is_stop, batch.entries)):
             effects = self._stop_here(run, owner.fold.open_dags, owner.fold.stop, owner.stop_reason()) + effects
         if run in self._relays:
             self._relays[run].logged(batch)
@@ -565,3 +566,7 @@ class Owner:
         """When `flush` is next due without any input."""
         due = min(self._scan_at, self._agenda.deadline(), self._claims.deadline())
         return due if self._behind else min(due, self.dispatcher.deadline())
+
+
+def _is_stop(entry: Entry) -> bool:
+    return isinstance(entry, StopAsked) and entry.stop is not Stop.NONE

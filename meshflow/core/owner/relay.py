@@ -50,7 +50,7 @@ class Relay:
         """`{key: attempt}` of the requests that wait in `join_dags()`. An attempt is represented by the beginning of
         its keys."""
         self._is_reported_idle = False
-        self._is_failure_logged = dag.fold.outcome()[0] in _FAILURES
+        self._is_failure_logged = dag.fold.end_state in _FAILURES and dag.fold.stop is not Stop.NONE
         self._has_reported_failure = False
         self._has_reported_end = False
         self._locate_at = -math.inf
@@ -69,7 +69,8 @@ class Relay:
         """Process a request of a task to its run."""
         fold = self.dag.fold
         if signal.action == "is_dag_stopped" and signal.arguments.get("dag_name") == dag_run_name(self.dag.run):
-            return [Send(sender, SignalAnswer(signal.key, {"is_stopped": fold.stop is not Stop.NONE}))]
+            is_stopped = fold.stop is not Stop.NONE and not fold.is_cleaning_up
+            return [Send(sender, SignalAnswer(signal.key, {"is_stopped": is_stopped}))]
         if signal.action == "is_aborted" and fold.end_state is State.ABORTED:
             return [Send(sender, SignalAnswer(signal.key, {"is_aborted": True}))]
         if signal.action == "flush":
@@ -132,18 +133,20 @@ class Relay:
         """The log contains `batch`. Only now are problems reported, because an outdated owner must not end the workflow
         run."""
         ends = [entry for entry in batch.entries if isinstance(entry, TaskEnded) and not entry.retry]
-        self._is_failure_logged |= any(end.state in _FAILURES for end in ends)
+        failed = [end.task for end in ends if end.state in _FAILURES]
+        self._is_failure_logged |= any(task not in self.dag.fold.missing.tolerated for task in failed)
 
     def flush(self, is_closed: bool, now: float) -> list[Effect]:
         """Report problems and the end (after `is_closed`: the log contains it), and send everything that is due."""
         fold = self.dag.fold
         name = dag_run_name(self.dag.run)
-        state, reason = fold.outcome()
         if self._is_failure_logged and not self._has_reported_failure:
             self._has_reported_failure = True
+            state, reason = fold.outcome()
             self._add_signal("trouble", "stop_workflow", {"state": state.value, "reason": reason}, now)
         if is_closed and not self._has_reported_end:
             self._has_reported_end = True
+            state, reason = fold.outcome()
             end: dict[str, object] = {"name": name, "state": state.value, "reason": reason}
             end |= {"total": fold.counts.total, "done": fold.counts.done}
             # No task is left that could hear an answer.

@@ -148,7 +148,7 @@ class WorkflowOwner:
                 return self._stop_dag(str(arguments.get("name", "")), sender, signal.key)
             case "is_dag_completed":
                 name = str(arguments.get("name", ""))
-                answer = SignalAnswer(signal.key, {"is_completed": not self.fold.is_open(name)})
+                answer = self._unless_failed((name,), signal.key, {"is_completed": not self.fold.is_open(name)})
                 return [Send(sender, answer)] if name in self.fold.dags else self._answer(sender, answer)
             case "is_aborted":
                 return [Send(sender, SignalAnswer(signal.key, {"is_aborted": self.fold.end_state is State.ABORTED}))]
@@ -197,7 +197,12 @@ class WorkflowOwner:
         for join in met:
             del self._joins[join.key]
             self._idle.pop(join.caller, None)
-            self._answer(join.sender, SignalAnswer(join.key, {}))
+            self._answer(join.sender, self._unless_failed(join.names, join.key, {}))
+
+    def _unless_failed(self, names: tuple[str, ...] | None, key: str, result: dict[str, object]) -> SignalAnswer:
+        """The answer to a task that waits for these dag runs. If one has failed, the task must not go on."""
+        failed = self.fold.failed_of(names)
+        return SignalAnswer(key, None, f"the dag run {failed} has failed") if failed else SignalAnswer(key, result)
 
     def _stop_workflow(self, sender: NodeId, signal: Signal) -> list[Effect]:
         state = _outcome(signal.arguments.get("state", State.ABORTED.value))
@@ -231,9 +236,10 @@ class WorkflowOwner:
         entry = DagEnded(name, state, reason, total, done)
         self.fold.apply(entry)
         self.log.add(entry, size_bytes=_ENTRY_BYTES + len(reason))
-        self._answer_joins()
         if state in (State.FAILED, State.ABORTED):
-            self.stop_in(Stop.STOP, state, self._with_dag_name(reason, name))
+            goes_on = state is State.FAILED and self._record.keep_going
+            self.stop_in(Stop.NONE if goes_on else Stop.STOP, state, self._with_dag_name(reason, name))
+        self._answer_joins()
 
     def ends_with(self, name: str) -> bool:
         """Whether nothing is left to do or to write but the end of this dag run."""
@@ -271,7 +277,8 @@ class WorkflowOwner:
         self.fold.apply(entry)
         if (self.fold.stop, self.fold.end_state) == before:
             return
-        asks = [self._ask_stop_of(name) for name in self.fold.open_dags if name in self._created]
+        stopped = () if stop is Stop.NONE else self.fold.open_dags
+        asks = [self._ask_stop_of(name) for name in stopped if name in self._created]
         self.log.add(entry, then=asks, size_bytes=len(reason) + _ENTRY_BYTES)
 
     def stop_reason(self) -> str:

@@ -39,6 +39,7 @@ DAG_CHANGED = "started a dag that has changed"
 DOWNSTREAM = "depends on these"
 FORCED = "asked for"
 UNOBSERVED = "made by an earlier version of MeshFlow"
+INCOMPLETE = "ran without the results of others"
 OTHER_LIST = "its list has changed"
 
 _MAX_NAMED = 3

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from meshflow.core.retry.ledger import RecordedAttempt
 from meshflow.protocol import dependencies
 from meshflow.protocol.graph import DagSpec, instance_name
-from meshflow.protocol.records import Noted, SingleEntry, State, TaskEnded, TaskStarted
+from meshflow.protocol.records import Noted, SingleEntry, State, StopAsked, TaskEnded, TaskStarted
 
 _RESULTS = (State.COMPLETED, State.STOPPED)
 _CUT_OFF = (State.LOST, State.CANCELLED)
@@ -27,6 +27,12 @@ class History:
         """The tasks that have selected their successors."""
         self.is_observed = spec.ingredients is not None
         """Whether all attempts have recorded their dependencies."""
+        self._is_troubled = False
+        """Whether a task has failed so far, or the run was stopped."""
+        self._missing: dict[int, None] = {}
+        """The tasks that have ended without a result, and the mapped tasks of such instances."""
+        self._completed_late: dict[int, None] = {}
+        """The tasks that have completed after the first of these."""
         self._in_flight: dict[int, None] = {}
         self._attempts: list[RecordedAttempt] = []
 
@@ -36,8 +42,11 @@ class History:
             self._in_flight[entry.task] = None
         if isinstance(entry, Noted) and entry.text == dependencies.UNOBSERVED_NODE:
             self.is_observed = False
+        self._is_troubled |= isinstance(entry, StopAsked)
         if not isinstance(entry, TaskEnded):
             return
+        if not entry.retry:
+            self._note_outcome(entry)
         self._in_flight.pop(entry.task, None)
         if entry.limit is not None:
             self.limited[entry.task] = None
@@ -55,6 +64,24 @@ class History:
             is_result = entry.state in _RESULTS and not entry.retry
             head = (self._dag_run, entry.task, self.name(entry.task))
             self._attempts.append(RecordedAttempt(*head, *times, record, is_result, is_unobserved))
+
+    def _note_outcome(self, end: TaskEnded) -> None:
+        self._is_troubled |= end.state in (State.FAILED, State.ABORTED)
+        if not self._is_troubled or end.state is State.SKIPPED:
+            return
+        task, index = self.place(end.task)
+        is_unsplit = self._spec.tasks[task].splits is not None and end.rows is None and task not in self.instances
+        if end.state is not State.COMPLETED or is_unsplit:
+            self._missing[task] = None
+        elif index is None and self._missing:
+            self._completed_late[task] = None
+
+    def incomplete(self) -> Iterator[int]:
+        """The tasks that have completed although the result of a parent was missing, or a part of it."""
+        for parent, child, _ in self._spec.edges if self._completed_late else ():
+            follows = child in self.following and self._spec.tasks[parent].name in self._spec.tasks[child].follows
+            if parent in self._missing and child in self._completed_late and not follows:
+                yield child
 
     def attempts(self) -> Iterator[RecordedAttempt]:
         """Those that have a record, or have lost it."""

@@ -666,6 +666,7 @@ class Retry:
             snapshot=source.snapshot,
             source=source.source,
             trace="" if self._revision is None else source.trace,
+            keep_going=self._old.keep_going,
         )
         yield from self._ask(CreateRun(record, {}, self._document))
         return record

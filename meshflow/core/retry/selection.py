@@ -10,6 +10,7 @@ from meshflow.core.retry.changes import (
     DAG_CHANGED,
     DOWNSTREAM,
     FORCED,
+    INCOMPLETE,
     UNOBSERVED,
     Translation,
     align_names,
@@ -114,6 +115,8 @@ class Selection:
                 if dag.history.name(task) in forced:
                     self._mark_rerun(dag, task, FORCED)
                     unknown.pop(dag.history.name(task), None)
+            for task in dag.history.incomplete():
+                self._mark_rerun(dag, task, INCOMPLETE)
             for each in dag.history.attempts():
                 mapped, _ = dag.history.place(each.task)
                 is_renamed = dag.old_spec.tasks[mapped].name != dag.history.name(mapped)

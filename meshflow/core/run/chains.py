@@ -61,4 +61,5 @@ def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
 
 
 def _is_plain(spec: TaskSpec) -> bool:
-    return spec.timeout_s is None and not (spec.at_most_once or spec.files or spec.has_files) and spec.splits is None
+    is_special = spec.at_most_once or spec.always or spec.files or spec.has_files
+    return spec.timeout_s is None and not is_special and spec.splits is None

@@ -20,6 +20,10 @@ Invariants:
    each of its instances has the parent's instance with the same number as its parent. Whether a task may be split so
    early is the owner's choice (`is_streaming`); whether it was, is in the log.
 9. If large rows are lost, their mapped task is open again. Its instances stay, and wait for their new rows.
+10. A failure that the run goes on with (`failures.py`) *blocks* the tasks behind it: they are stopped without an
+    attempt. Of a map with `skip_failed`, and of the maps that follow it, successors get the other instances' results.
+11. A task with `always` is never skipped or blocked. After a stop, unless it is a cancellation, it starts when all
+    other tasks have ended.
 
 Source: the behaviour of Lightflow 1.11, except that a failed task fails the run.
 """
@@ -30,6 +34,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar, assert_never
 
 from meshflow.core.run.counts import Counts
+from meshflow.core.run.failures import Failures
 from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
@@ -98,12 +103,15 @@ def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
 class DagRun:
     """The state of one dag run. Tasks are identified by their index in the dag; instances have higher numbers.
     `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more.
-    `is_streaming`: whether mapped tasks follow each other, and leave large rows on their nodes."""
+    `is_streaming`: whether mapped tasks follow each other, and leave large rows on their nodes.
+    `keep_going`: whether the run goes on after failures."""
 
-    def __init__(self, spec: DagSpec, *, keeps_ends: bool = True, is_streaming: bool = True) -> None:
-        count = len(spec.tasks)
+    def __init__(
+        self, spec: DagSpec, *, keeps_ends: bool = True, is_streaming: bool = True, keep_going: bool = False
+    ) -> None:
         self.tasks = given = Tasks.of(spec.tasks)
-        if any(shape.splits is not None for shape in given.kinds()):
+        count, kinds = len(given), given.kinds()
+        if any(shape.splits is not None for shape in kinds):
             # Splitting lists calls no code of the task, so it may be repeated with the same result.
             self._names = list(given.names)
             self._shapes = [
@@ -112,7 +120,13 @@ class DagRun:
             ]
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
-        self.is_streaming = is_streaming
+        self._keep_going = keep_going
+        has_cleanups = any(shape.always for shape in kinds)
+        self._cleanups = {task: None for task in range(count * has_cleanups) if given.shapes[task].always}
+        """The tasks with `always` that have not ended."""
+        self._is_tolerant = keep_going or has_cleanups or any(shape.skip_failed for shape in kinds)
+        self.missing = Failures()
+        self.is_streaming = is_streaming or self._is_tolerant  # Otherwise, what is blocked would depend on the owner.
         self.states: list[State] = [State.WAITING] * count
         self.attempts: list[int] = [0] * count
         """The number of the last attempt that was started; 0: none."""
@@ -178,16 +192,37 @@ class DagRun:
 
     def outcome(self) -> tuple[State, str]:
         """The final state the run has, or would have if it ended now, and the reason."""
-        return self.end_state, self.reason
+        if not self.missing.tolerated or self.end_state is not State.FAILED or self.ended is not None:
+            return self.end_state, self.reason
+        return self.end_state, self.missing.summary(self.reason, self._describe)
+
+    def _describe(self, task: int) -> str:
+        return f"{self.tasks.names[task]} {self._label(task)}".strip()
+
+    def is_halted(self, task: int) -> bool:
+        """Whether a stop allows the task no further attempt."""
+        return self.stop is Stop.CANCEL or (self.stop is Stop.STOP and task not in self._cleanups)
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        """Whether the run is stopping, and only tasks with `always` are left."""
+        return self.stop is Stop.STOP and 0 < len(self._cleanups) == len(self.states) - self.done_count
+
+    def _open_cleanups(self) -> list[int]:
+        left = self._cleanups if self.is_cleaning_up else {}
+        return [task for task in left if all(parent not in left for parent, _ in self._parents[task])]
 
     def is_open(self, task: int) -> bool:
         """Whether the task may run: its parents are done, it has not ended, and nothing stops the run."""
-        return self._pending_parents[task] == 0 and not self.states[task].is_final and self.stop is Stop.NONE
+        if self.stop is not Stop.NONE:
+            return task in self._open_cleanups()
+        return self._pending_parents[task] == 0 and not self.states[task].is_final
 
     def open_of(self, tasks: Iterable[int]) -> list[int]:
         """Those of the tasks that are open. There may be thousands, so this makes no call for each."""
         if self.stop is not Stop.NONE:
-            return []
+            cleanups = dict.fromkeys(self._open_cleanups())
+            return [task for task in tasks if task in cleanups]
         pending, states = self._pending_parents, self.states
         return [task for task in tasks if not pending[task] and not states[task].is_final]
 
@@ -275,7 +310,9 @@ class DagRun:
 
     def ready(self) -> tuple[int, ...]:
         """All tasks that may run now and have no running attempt, in definition order."""
-        waits, states = (State.WAITING, State.QUEUED) if self.stop is Stop.NONE else (), self.states
+        waits, states = (State.WAITING, State.QUEUED), self.states
+        if self.stop is not Stop.NONE:
+            return tuple([task for task in self._open_cleanups() if states[task] in waits])
         return tuple(
             [task for task, pending in enumerate(self._pending_parents) if not pending and states[task] in waits]
         )
@@ -283,16 +320,16 @@ class DagRun:
     def inputs(self, task: int) -> tuple[Input, ...]:
         """The results of the parents that were not skipped, in the order of the edges. For an instance, its row comes
         first, with the results of the instances that it follows as items."""
-        row, followed = self.rows.get(task), self.followed(task)
+        row, followed, missing = self.rows.get(task), self.followed(task), self.missing.causes
         inputs = [] if row is None else [Input(self.mapped_name(task), None, row)]
         for parent, slot in self._parents[task]:
-            if self.states[parent] is State.SKIPPED:
+            if self.states[parent] is State.SKIPPED or parent in missing:
                 continue
             if parent in followed:
                 inputs.append(Input(self.tasks.names[parent], slot, _NO_VALUE, count=len(self.instances(parent))))
                 continue
             inputs.append(Input(self.tasks.names[parent], slot, self.ends[parent].value, parent in self._mapped))
-            items = self.instances(parent)
+            items = [item for item in self.instances(parent) if item not in missing]
             inputs += [Input(self.tasks.names[item], None, self.ends[item].value, is_item=True) for item in items]
         return tuple(inputs)
 
@@ -348,7 +385,7 @@ class DagRun:
         if entry.retry:
             self._await_retry(entry)
             # After a stop during the attempt, no further attempt may start.
-            return self._end_unstarted((task,)) if self.stop is not Stop.NONE else NOTHING
+            return self._end_unstarted((task,)) if self.is_halted(task) else NOTHING
         self.counts.end(entry, is_mapped=self.tasks.shapes[task].splits is not None)
         if entry.labels:
             self._labels[task] = entry.labels
@@ -364,17 +401,27 @@ class DagRun:
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
             reason = f"task {self.tasks.names[task]!r} {entry.state.value}: {entry.reason}"
-            is_cause = is_more_severe(entry.state, self.end_state)  # Finding a label takes long in a large map.
-            return self._stop(Stop.STOP, entry.state, with_note(reason, self._label(task) if is_cause else ""))
-        if entry.state not in _UNLOCKS or self.stop is not Stop.NONE:
+            if is_more_severe(entry.state, self.end_state):  # Finding a label takes long in a large map.
+                self.end_state, self.reason = entry.state, with_note(reason, self._label(task))
+            if not self._tolerates(entry):
+                return self._stop(Stop.STOP, self.end_state, self.reason)
+            self.missing.tolerated[task] = None
+        elif self.stop is not Stop.NONE:
+            return Step(self.ready()) if self._cleanups else NOTHING
+        elif entry.state not in _UNLOCKS:
             return NOTHING
         return self._unlock(entry, is_renewed=is_renewed)
+
+    def _tolerates(self, entry: TaskEnded) -> bool:
+        """Whether the run goes on after this failure or abort."""
+        is_skipped = entry.task in self._mapped and self.tasks.shapes[entry.task].skip_failed
+        return entry.state is State.FAILED and self.stop is Stop.NONE and (self._keep_going or is_skipped)
 
     def _complete_isolated(self, tasks: Sequence[int]) -> bool:
         """Note that these tasks completed, if they have no parents and children, like most tasks of a large dag.
         Returns whether this was possible."""
         ended, states, completed = dict.fromkeys(tasks), self.states, State.COMPLETED
-        if self._keeps_ends or self._mapped or not self.started_on.keys() >= ended.keys():
+        if self._keeps_ends or self._mapped or self._cleanups or not self.started_on.keys() >= ended.keys():
             return False
         if any(map(self._children.__getitem__, ended)) or any(map(self._parents.__getitem__, ended)):
             return False
@@ -394,7 +441,8 @@ class DagRun:
         # must not be taken for words about another.
         self.states[entry.task] = State.QUEUED
 
-    def _become_final(self, entry: TaskEnded) -> None:
+    def _become_final(self, entry: TaskEnded, cause: int | None = None) -> None:
+        """`cause` is the failed task that has blocked this one."""
         task = entry.task
         self.states[task] = entry.state
         self.ends[task] = entry
@@ -407,6 +455,8 @@ class DagRun:
                 self._dependents[parent] += 1
         else:
             self.rows.forget(task)
+        if self._is_tolerant and self._note_missing(entry, task if cause is None else cause):
+            return
         # If a task has not ended successfully, a retry of the run needs its inputs.
         is_spent = entry.state in _UNLOCKS and self.stop is Stop.NONE
         if is_spent and self._large_rows:
@@ -420,6 +470,17 @@ class DagRun:
                     if is_spent and served in self.held:
                         self._unneeded.append(self.held.pop(served))
                     self._release(served)
+
+    def _note_missing(self, entry: TaskEnded, cause: int) -> bool:
+        """Note whether a task has ended without a result, or without some of its inputs. Returns whether it has."""
+        task, missing = entry.task, self.missing
+        self._cleanups.pop(task, None)
+        if entry.state not in _UNLOCKS or (entry.state is State.STOPPED and not entry.attempt):
+            missing.add(task, self.mapped_of(task), cause)
+        elif missing.causes and entry.attempt and task not in self._mapped:
+            parents = [parent for parent, _ in self._parents[task] if parent not in self.followed(task)]
+            missing.incomplete.update({task: None} if any(map(missing.affects, parents)) else {})
+        return missing.is_provisional(task)
 
     def _is_wanted(self, task: int) -> bool:
         """Whether a task that has not ended gets the value of this one, alone or in the list of its mapped task."""
@@ -438,8 +499,10 @@ class DagRun:
         if task in self.held:
             self._unneeded.append(self.held.pop(task))  # there may be copies
         self._limits.pop(task, None)
+        is_counted = task in self.missing.incomplete
+        self.missing.incomplete.pop(task, None)
         for parent, _ in self._parents[task]:
-            self._pending_children[parent] += 1
+            self._pending_children[parent] += not is_counted
             self._dependents[parent] -= not has_rows
         mapped = self._mapped.get(task, task)
         waiting = [*self.instances(task)] if has_rows else [*self._children[task]]
@@ -560,37 +623,71 @@ class DagRun:
         return [*own, *self._children[self._mapped[task]][:most]] if task in self._mapped else own
 
     def _unlock(self, entry: TaskEnded, *, is_renewed: bool) -> Step:
-        """Update the children of a task that is done. Skipped tasks are processed in the same way, breadth first,
-        without recursion."""
-        parent = self._mapped.get(entry.task, entry.task)
-        if parent != entry.task or is_renewed:
+        """Update the children of a task that is done. Skipped and blocked tasks are processed in the same way, breadth
+        first, without recursion."""
+        task, parent = entry.task, self._mapped.get(entry.task, entry.task)
+        if parent != task or is_renewed:
             self._pending_instances[parent] -= 1
-        if not self._children[parent] and not entry.limit and not is_renewed:
+        if not self._children[parent] and not entry.limit and not is_renewed and not self.missing.causes:
             return NOTHING
         ready: list[int] = []
-        skipped: list[TaskEnded] = []
-        released = [*self.instances(parent)] if is_renewed else []
-        if parent != entry.task:
-            released += self._children[entry.task]
-        if not self._pending_instances.get(parent):
-            released += self._successors(parent)
-        elif parent != entry.task and self.is_streaming:
-            followers = self._new_followers(parent, entry.limit)
-            self._opened.update({(parent, child): None for child in followers})
-            released += followers
+        ended: list[TaskEnded] = []
+        released = [*self.instances(parent)] if is_renewed else self._blocked_instances(task)
+        released += self._released_by(task, entry.limit)
         for child in released:
             self._pending_parents[child] -= 1
             if self._pending_parents[child] > 0 or self.states[child].is_final or child in self.started_on:
                 continue
-            if child in self._mapped or child in self._instances or self._may_run(child):
+            if self.missing.causes and (cause := self._blocker(child)) is not None:
+                reason = f"not started: task {self.tasks.names[cause]!r} failed"
+                ended.append(TaskEnded(child, 0, State.STOPPED, reason=reason))
+                self._become_final(ended[-1], cause)
+                if child in self._mapped:
+                    self._pending_instances[self._mapped[child]] -= 1
+            elif child in self._mapped or child in self._instances or self._may_run(child):
                 ready.append(child)
+                continue
             else:
-                end = TaskEnded(child, 0, State.SKIPPED, reason="no parent selected it")
-                self._become_final(end)
-                self.counts.end(end, is_mapped=False)
-                skipped.append(end)
-                released += self._children[child]
-        return Step(tuple(sorted(ready)), tuple(skipped), self._unknown_limits(parent, entry))
+                ended.append(TaskEnded(child, 0, State.SKIPPED, reason="no parent selected it"))
+                self._become_final(ended[-1])
+                self.counts.end(ended[-1], is_mapped=False)
+            released += self._released_by(child, None)
+        return Step(tuple(sorted(ready)), tuple(ended), self._unknown_limits(parent, entry))
+
+    def _released_by(self, task: int, limit: Sequence[str] | None) -> list[int]:
+        """The tasks that wait for one parent less, because this task or instance has ended with this limit."""
+        mapped = self._mapped.get(task, task)
+        released = [] if mapped == task else [*self._children[task]]
+        if not self._pending_instances.get(mapped):
+            released += self._successors(mapped)
+        elif mapped != task and self.is_streaming and task not in self.missing.causes:
+            followers = self._new_followers(mapped, limit)
+            self._opened.update({(mapped, child): None for child in followers})
+            released += followers
+        return released
+
+    def _blocked_instances(self, task: int) -> list[int]:
+        """Of a task that was just split, the instances that a failure blocks. Each counts the split as a parent."""
+        instances = self.instances(task) if self.missing.causes else ()
+        blocked = [each for each in instances if not self._pending_parents[each] and self._blocker(each) is not None]
+        for each in blocked:
+            self._pending_parents[each] += 1
+        return blocked
+
+    def _blocker(self, task: int) -> int | None:
+        """The failed task because of which this one cannot run; None: it can."""
+        causes = self.missing.causes
+        for parent, _ in () if self.tasks.shapes[task].always else self._parents[task]:
+            if parent in causes:
+                return causes[parent]
+            if gaps := self.missing.instances.get(parent):
+                goes_on = parent in self.followed(task) or self._skips_failed(parent)
+                if not goes_on or len(gaps) == len(self.instances(parent)):
+                    return causes[gaps[0]]
+        return None
+
+    def _skips_failed(self, mapped: int) -> bool:
+        return self.tasks.shapes[mapped].skip_failed or any(map(self._skips_failed, self.followed(mapped)))
 
     def _new_followers(self, mapped: int, limit: Sequence[str] | None) -> list[int]:
         """The children that wait no longer for a mapped task, because an instance has ended with this limit."""
@@ -605,14 +702,17 @@ class DagRun:
         ]
 
     def _may_run(self, task: int) -> bool:
-        name = self.tasks.names[task]
-        if self.tasks.shapes[task].force_run:
+        name, missing = self.tasks.names[task], self.missing.causes
+        if self.tasks.shapes[task].force_run or self.tasks.shapes[task].always:
             return True
         for parent, _ in self._parents[task]:
             if self.states[parent] is State.SKIPPED:
                 if not self.tasks.shapes[parent].propagate_skip:
                     return True
-            elif any(name in self._limits.get(each, (name,)) for each in self.instances(parent) or (parent,)):
+            elif any(
+                name in self._limits.get(each, (name,)) and each not in missing
+                for each in self.instances(parent) or (parent,)
+            ):
                 return True
         return False
 
@@ -628,7 +728,7 @@ class DagRun:
             self.stop = stop
         if is_more_severe(state, self.end_state):
             self.end_state, self.reason = state, reason
-        return self._end_unstarted(range(self.total_count)) if is_first else NOTHING
+        return self._end_unstarted(range(self.total_count) if is_first else [*self._cleanups])
 
     def _end_unstarted(self, tasks: Iterable[int]) -> Step:
         state = State.CANCELLED if self.stop is Stop.CANCEL else State.STOPPED
@@ -636,8 +736,8 @@ class DagRun:
         reason = "not started: " + self.reason.partition("\n")[0]
         ended = []
         for task in tasks:
-            if not self.states[task].is_final and task not in self.started_on:
+            if not self.states[task].is_final and task not in self.started_on and self.is_halted(task):
                 end = TaskEnded(task, 0, state, reason=reason)
                 self._become_final(end)
                 ended.append(end)
-        return Step(ended=tuple(ended))
+        return Step(self.ready(), tuple(ended)) if ended or self._cleanups else NOTHING

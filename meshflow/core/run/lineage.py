@@ -29,6 +29,6 @@ def values_to_save(run: DagRun) -> Iterator[Value]:
     user may read them."""
     for task, value in run.held.items():
         consumers = run.consumers(task)
-        if not consumers or any(run.states[each] not in _READY for each in consumers):
+        if not consumers or any(run.states[each] not in _READY or each in run.missing.incomplete for each in consumers):
             yield value
     yield from run.rows.needed()

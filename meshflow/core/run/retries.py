@@ -20,7 +20,7 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     state, retry, rows = report.state if is_outcome(report.state) else State.FAILED, False, None
     if state in (State.FAILED, State.STOPPED) and fold.stop is Stop.CANCEL:
         state = State.CANCELLED
-    elif state is State.FAILED and fold.stop is Stop.NONE:
+    elif state is State.FAILED and not fold.is_halted(task):
         retry = fold.failures[task] < fold.tasks.shapes[task].retries
     elif state is State.COMPLETED and fold.stop is Stop.NONE and fold.tasks.shapes[task].splits is not None:
         rows = report.rows  # A run that is stopping starts no new attempts.
@@ -62,10 +62,10 @@ def returned_entry(
     """The log entry for an attempt that was returned before it started. If it `lacks` blobs, the second result contains
     the tasks that must run again to create them."""
     task, number = attempt.task, attempt.attempt
-    if fold.stop is not Stop.NONE or not lacks:
+    if fold.is_halted(task) or not lacks:
         state = State.CANCELLED if fold.stop is Stop.CANCEL else State.QUEUED
         return TaskEnded(task, number, state, retry=True), ()
-    rerun = tasks_to_recompute(fold, task, lacks)
+    rerun = tasks_to_recompute(fold, task, lacks) if fold.stop is Stop.NONE else ()
     exhausted = [fold.tasks[each].name for each in rerun if fold.losses[each] + 1 >= max_losses]
     if exhausted:
         reason = f"the result of task {exhausted[0]!r} was lost with its node; this has happened {max_losses} times"

@@ -6,13 +6,14 @@ Invariants:
 2. The key of a request identifies it permanently. If the log already contains the key of a `start_dag`, the answer is
    the dag run that was started then. So a task that runs again starts nothing twice.
 3. Dag runs are named `<dag>:<n>`, where n counts the runs of this dag from 1, in the order of the log.
-4. The run ends when no dag run is open. After a stop no dag run is started.
+4. The run ends when no dag run is open. After a stop no dag run is started. With `keep_going`, a failed dag run stops
+   nothing: its `StopAsked` only sets the final state, and tasks that wait for it fail.
 
 Source: the behaviour of Lightflow 1.11, with one correction: in `join_dags()`, dags that only wait for each other do
 not wait for ever.
 """
 
-from collections.abc import Container
+from collections.abc import Container, Iterable
 from typing import assert_never
 
 from meshflow.core.run.outcome import is_more_severe
@@ -118,6 +119,13 @@ class WorkflowRun:
             return not any(name in self._open for name in names)
         return all(name == caller or name in idle for name in self._open)
 
+    def failed_of(self, names: Iterable[str] | None) -> str:
+        """One of these dag runs (None: of all) that has failed without stopping the run; empty: there is none."""
+        if self.stop is not Stop.NONE or self.end_state is not State.FAILED:
+            return ""
+        ends = self.ends.values() if names is None else [self.ends[name] for name in names if name in self.ends]
+        return next((end.name for end in ends if end.state is State.FAILED), "")
+
     def apply(self, entry: Entry) -> None:
         """Apply one entry of the log. Entries of dag runs change nothing."""
         match entry:
@@ -145,7 +153,7 @@ class WorkflowRun:
                 assert_never(entry)
 
     def _ask_stop(self, stop: Stop, state: State, reason: str) -> None:
-        if self.stop is not Stop.CANCEL:
+        if self.stop is not Stop.CANCEL and stop is not Stop.NONE:
             self.stop = stop
         if is_more_severe(state, self.end_state):
             self.end_state, self.reason = state, reason

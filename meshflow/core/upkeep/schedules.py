@@ -198,6 +198,7 @@ class Schedules:
             has_parts=record.has_parts,
             snapshot=record.snapshot,
             source=record.source,
+            keep_going=record.keep_going,
         )
         meta = {"name": record.name, "queue": record.queue, "start_time": instant(wall_at)}
         return [

@@ -14,6 +14,7 @@ from meshflow.core.upkeep.code import UNUSED_S, mark_used, save_requests
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import RunId
 from meshflow.packing.submission import Submission
+from meshflow.passwords import hide_passwords
 from meshflow.protocol import wire
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import CreateRun, PutBlob, Refused, Request
@@ -41,6 +42,7 @@ def creation_requests(
     *,
     start_at: float | None = None,
     part_of: RunId | None = None,
+    keep_going: bool = False,
 ) -> tuple[RunRecord, list[Request]]:
     """The record of a new run, and the requests that create it, to be performed in order. `start_at`: the wall clock
     time before which the run does not start; None: it starts at once. `part_of`: the run of flows that starts it."""
@@ -58,6 +60,7 @@ def creation_requests(
         snapshot="" if submission.snapshot is None else submission.snapshot.name,
         source=submission.source,
         trace=current_traceparent(),
+        keep_going=keep_going,
     )
     meta = {"name": spec.name, "queue": spec.queue, "start_time": instant(wall_at)}
     document: dict[str, object] = {"meta": meta, "data": submission.arguments}
@@ -67,6 +70,25 @@ def creation_requests(
         uploads = [PutBlob(run, key, data) for key, data in blobs.items()]
         blobs = {}
     return record, [*uploads, CreateRun(record, {"workflow": wire.encode(spec), **blobs}, document)]
+
+
+def check_same(id: str, stored: RunRecord, new: RunRecord, submission: Submission) -> None:
+    """Check that a submission repeats the one that has made the run with this `id`. Defaults may differ: one may be
+    today's date.
+
+    Raises:
+        UsageError: it is of another workflow, or has other arguments.
+    """
+    submitted = submission.spec.submitted
+    given = new.arguments if submitted is None else submitted.given
+    before, now = ({name: wire.encode_value(each.arguments.get(name)) for name in given} for each in (stored, new))
+    if stored.workflow != new.workflow:
+        difference = f"of the workflow {stored.workflow!r}"
+    elif other := [name for name in given if before[name] != now[name]]:
+        difference = hide_passwords(f"with {other[0]}={stored.arguments.get(other[0])!r:.80}")
+    else:
+        return
+    raise UsageError(f"the id {id!r} is that of run {stored.run}, {difference}; give this submission another id")
 
 
 def save_code(client: "Session", submission: Submission) -> None:

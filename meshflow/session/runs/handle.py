@@ -384,6 +384,7 @@ class RunHandle:
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
+        keep_going: bool = False,
     ) -> "RunHandle":
         """Run the tasks again that did not complete or have changed, and all tasks that depend on them. Returns the new
         run.
@@ -391,7 +392,8 @@ class RunHandle:
         The workflow is loaded again from its original place. With `same_code`, or if that place no longer exists, the
         code of the old run is used. `arguments` replace those with the same names. Completed tasks and sub-dags keep
         their results if they have not changed. The old run does not change. Tasks with `at_most_once` that may have run
-        are repeated only with `rerun_at_most_once`. The tasks or instances in `again` run in any case.
+        are repeated only with `rerun_at_most_once`. The tasks or instances in `again` run in any case. The new
+        run keeps going after failures if the old one did, or with `keep_going`.
 
         Raises:
             NotRetryable: the run has not ended, or has completed and nothing has changed, or necessary data is missing,
@@ -400,7 +402,9 @@ class RunHandle:
             NoMesh, StoreUnavailable: the mesh or its store did not answer. The new run may exist all the same: the text
                 contains its id.
         """
-        planned = self.plan_retry(arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again)
+        planned = self.plan_retry(
+            arguments, same_code=same_code, rerun_at_most_once=rerun_at_most_once, again=again, keep_going=keep_going
+        )
         for doubt in planned.doubts:
             warnings.warn(doubt, stacklevel=2)
         return planned.start()
@@ -412,6 +416,7 @@ class RunHandle:
         same_code: bool = False,
         rerun_at_most_once: bool = False,
         again: str | Sequence[str] = (),
+        keep_going: bool = False,
     ) -> RetryPlan:
         """The plan of a `retry`. `str()` of it lists the tasks that would run again, and why. Its method `start()`
         starts the new run.
@@ -424,6 +429,7 @@ class RunHandle:
             same_code=same_code,
             rerun_at_most_once=rerun_at_most_once,
             again=again,
+            keep_going=keep_going,
         )
 
     def _pause(self, at: float | None) -> bool:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Self
 
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
-from meshflow.ids import RunId, new_run_id
+from meshflow.ids import RunId, named_run_id, new_run_id
 from meshflow.protocol.messages import RunOpen
 from meshflow.protocol.records import RunRecord
 from meshflow.protocol.requests import Answer, ListRuns, LoadRun, Refused, Request
@@ -130,21 +130,29 @@ class Session:
         return self._connections is None or self._connections.is_closed
 
     @rarely_collected
-    def submit_packed(self, submission: "Submission", *, at: datetime | None = None) -> RunHandle:
-        """Submit a packed workflow, to start at once or at the time `at`.
+    def submit_packed(
+        self, submission: "Submission", *, at: datetime | None = None, keep_going: bool = False, id: str | None = None
+    ) -> RunHandle:
+        """Submit a packed workflow, to start at once or at the time `at`. The options are those of `Client.submit`.
 
         Raises:
             NoMesh, StoreUnavailable: the mesh or its store did not answer. The run may have been accepted; the message
                 contains its id.
-            UsageError: the store refuses the arguments, or the time has passed.
+            UsageError: the store refuses the arguments, the time has passed, or the `id` is that of another submission.
         """
         from meshflow.session.runs.creation import creation_requests, run_id_in_errors, save_code
         from meshflow.session.runs.start_times import start_of
 
-        now = time.time()
+        if id is not None and not (isinstance(id, str) and id.strip()):
+            raise UsageError(
+                f"the id of a submission is {id!r}, but must be a text that is not empty, such as 'scan-42'"
+            )
+        now, run = time.time(), new_run_id(random.SystemRandom()) if id is None else named_run_id(id)
         start_at = None if at is None else start_of(at, now)
-        record, requests = creation_requests(submission, new_run_id(random.SystemRandom()), now, start_at=start_at)
+        record, requests = creation_requests(submission, run, now, start_at=start_at, keep_going=keep_going)
         self.mesh.connect()  # Without a node, nothing was accepted, and the error need not mention the run.
+        if earlier := self._submitted_before(id, record, submission):
+            return earlier
         save_code(self, submission)
         with run_id_in_errors(record.run):
             for request in requests:
@@ -152,7 +160,16 @@ class Session:
                 if isinstance(answer, Refused):
                     raise UsageError(f"workflow {record.name!r} cannot be submitted: {answer.reason}")
         self.mesh.hint(RunOpen(record.run))
-        return RunHandle(self, record, submission.dags)
+        earlier = None if answer is True else self._submitted_before(id, record, submission)
+        return earlier or RunHandle(self, record, submission.dags)
+
+    def _submitted_before(self, id: str | None, record: RunRecord, submission: "Submission") -> RunHandle | None:
+        from meshflow.session.runs.creation import check_same
+
+        if id is None or not isinstance(stored := self.ask(LoadRun(record.run)), RunRecord):
+            return None
+        check_same(id, stored, record, submission)
+        return RunHandle(self, stored)
 
     def plan_retry(self, run: RunRecord, arguments: Mapping[str, Any] | None = None, **options: Any) -> RetryPlan:
         """Raises:
@@ -161,8 +178,8 @@ class Session:
         raise UsageError(f"run {run.run} is retried by a client: meshflow.Client().retry({run.run!r})")
 
     def run(self, reference: str = LAST) -> RunHandle:
-        """The run with this id or beginning of an id, or `@last`, or the newest run of the workflow with this name.
-        `@last` is never a run that is part of another one.
+        """The run with this id or beginning of an id, or `@last`, or the newest run of the workflow with this name, or
+        the run that was submitted with this `id`. `@last` is never a run that is part of another one.
 
         Raises:
             NotFound: there is no such run.
@@ -174,6 +191,8 @@ class Session:
                 return RunHandle(self, record)
         matches = self.runs(limit=1) if reference == LAST else self.runs(workflow=reference, limit=1)
         if not matches and reference != LAST:
+            if isinstance(named := self.ask(LoadRun(named_run_id(reference))), RunRecord):
+                return RunHandle(self, named)
             matches = self._list(ListRuns(workflows_only=True, begins=reference))
         found = find_run(reference, matches or self.runs(limit=_SUGGESTED_COUNT))
         while reference == LAST and found.part_of is not None:
