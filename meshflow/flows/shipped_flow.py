@@ -27,6 +27,7 @@ from meshflow.protocol.graph import DagDefinition, DagSpec, TaskSpec, WorkflowSp
 from meshflow.sources.script import current_folder
 
 _DEFAULT_QUEUE = "task"
+_DIGESTED_FIELDS = TaskSpec._fields.index("follows") + 1
 
 
 @former_names(told="fingerprint_parts")
@@ -80,7 +81,7 @@ class ShippedFlow:
             if isinstance(dag, WorkflowFunction):
                 yield dag
                 continue
-            spec, tasks = dag.spec, tuple(task._replace(payload="") for task in dag.spec.tasks)
+            spec, tasks = dag.spec, tuple(map(_digested, dag.spec.tasks))
             yield Reduced((DagSpec, (spec.name, spec.autostart, spec.queue, tasks, spec.edges, spec.result)))
             for task in _unpack_tasks(dag):
                 yield type(task), vars(task)
@@ -153,6 +154,11 @@ class ShippedFlow:
         )
         specs = [task._replace(payload=digest) for task, digest in zip(dag.spec.tasks, digests, strict=True)]
         return replace(dag, spec=replace(dag.spec, tasks=tuple(specs)), payloads=payloads)
+
+
+def _digested(task: TaskSpec) -> TaskSpec:
+    """The fields for a content key, which must not change when `TaskSpec` gains some. The task has their values too."""
+    return tuple.__new__(TaskSpec, task._replace(payload="")[:_DIGESTED_FIELDS])
 
 
 def _unpack_tasks(dag: DagDefinition) -> list[BaseTask]:

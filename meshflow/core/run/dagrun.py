@@ -39,7 +39,7 @@ from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import DagSpec, Tasks, instance_name
+from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -100,6 +100,11 @@ def _by_task(some: Mapping[int, Sequence[T]], count: int) -> list[Sequence[T]]:
     return every
 
 
+def _as_split(shape: TaskSpec) -> TaskSpec:
+    """Splitting lists calls no code of the task, so it may be repeated with the same result."""
+    return shape if shape.splits is None else shape._replace(retries=0, at_most_once=False)
+
+
 class DagRun:
     """The state of one dag run. Tasks are identified by their index in the dag; instances have higher numbers.
     `keeps_ends`: whether to remember the ends of tasks even when no other task needs them any more.
@@ -112,12 +117,7 @@ class DagRun:
         self.tasks = given = Tasks.of(spec.tasks)
         count, kinds = len(given), given.kinds()
         if any(shape.splits is not None for shape in kinds):
-            # Splitting lists calls no code of the task, so it may be repeated with the same result.
-            self._names = list(given.names)
-            self._shapes = [
-                shape if shape.splits is None else shape._replace(retries=0, at_most_once=False)
-                for shape in given.shapes
-            ]
+            self._names, self._shapes = list(given.names), list(map(_as_split, given.shapes))
             self.tasks = Tasks(self._names, self._shapes)  # Instances are added to both lists.
         self.spec = spec
         self._keep_going = keep_going
