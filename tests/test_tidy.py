@@ -68,7 +68,7 @@ THIRD_PARTY: dict[str, tuple[str, ...]] = {
     "fsspec": ("volumes/filesystems.py",),
     "paramiko": ("volumes/known_hosts.py",),
     "click": ("cli/",),
-    "numpy": ("flows/plain_values.py", "volumes/file_types.py"),
+    "numpy": ("flows/plain_values.py", "volumes/file_types.py", "volumes/plain_results.py"),
     "joblib": ("joblib_backend.py",),
     "threadpoolctl": ("joblib_backend.py",),
     "dask": ("dask_get.py",),

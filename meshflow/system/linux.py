@@ -3,7 +3,7 @@
 The builds of conda-forge, and older ones of uv, are made for old versions of the C library, so they lack these names on
 every kernel. No other module takes them from `os` or `fcntl`.
 
-Source: memfd_create(2), pidfd_open(2), fcntl(2), syscall(2).
+Source: memfd_create(2), pidfd_open(2), fcntl(2), syncfs(2), syscall(2).
 """
 
 import errno
@@ -49,6 +49,14 @@ def pidfd_open(pid: int) -> int:
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return _pidfd_open()(pid, 0)
+
+
+def syncfs(file: int) -> bool:
+    """Write all changes of the filesystem with this file to its disk. Returns whether this was possible."""
+    try:
+        return _system_call("syncfs", None)(file) == 0
+    except OSError:
+        return False
 
 
 @cache

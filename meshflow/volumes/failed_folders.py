@@ -27,11 +27,11 @@ def retain(folder: Path) -> Path:
     Raises:
         OSError: it cannot be moved.
     """
-    top = private_folder(_KIND)
+    top = private_folder(_KIND, folder.parent)
     retained = folder.rename(top / folder.name.rpartition("-")[2])
     os.utime(retained)
     budget_bytes = _budget_bytes(top)
-    for count, other in enumerate(path for _, path in _newest_first() if path != retained):
+    for count, other in enumerate(path for _, path in _newest_first(folder.parent) if path != retained):
         if count < _MAX_COUNT and (size := _size_bytes(other)) <= budget_bytes:
             budget_bytes -= size
         else:
@@ -39,17 +39,17 @@ def retain(folder: Path) -> Path:
     return retained
 
 
-def remove_old() -> None:
-    """Remove those whose time is over."""
-    for retained_at, path in _newest_first():
+def remove_old(area: Path) -> None:
+    """Remove those of this place for working folders whose time is over."""
+    for retained_at, path in _newest_first(area):
         if time.time() - retained_at > RETENTION_DAYS * 86400:
             shutil.rmtree(path, ignore_errors=True)
 
 
-def _newest_first() -> list[tuple[float, Path]]:
+def _newest_first(area: Path) -> list[tuple[float, Path]]:
     found = []
     with suppress(OSError):
-        for path in private_folder(_KIND, may_create=False).iterdir():
+        for path in private_folder(_KIND, area, may_create=False).iterdir():
             with suppress(OSError):  # Other processes also remove them.
                 found.append((path.lstat().st_mtime, path))
     return sorted(found, reverse=True)

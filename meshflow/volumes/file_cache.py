@@ -72,13 +72,13 @@ def _folder() -> Path:
     return private_folder("files")
 
 
-def private_folder(kind: str, *, may_create: bool = True) -> Path:
-    """A lasting folder of this user below `TMPDIR`.
+def private_folder(kind: str, area: Path | None = None, *, may_create: bool = True) -> Path:
+    """A lasting folder of this user in `area`; None: below `TMPDIR`.
 
     Raises:
         OSError: it is missing, or others can use it.
     """
-    folder = Path(tempfile.gettempdir(), f"meshflow-{kind}-{os.getuid()}")
+    folder = Path(area or tempfile.gettempdir(), f"meshflow-{kind}-{os.getuid()}")
     if may_create:
         folder.mkdir(mode=0o700, exist_ok=True)
     found = folder.lstat()

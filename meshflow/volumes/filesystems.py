@@ -13,6 +13,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from meshflow.volumes.known_hosts import USER_FILE, KnownHost
+from meshflow.volumes.local_folder import LocalFolder
 from meshflow.volumes.volume import Volume
 
 _PART_BYTES = 8 * 1024 * 1024
@@ -39,6 +40,8 @@ def open_filesystem(volume: Volume) -> tuple[Any, str]:
 
     Raises: the exceptions of fsspec and its filesystems.
     """
+    if volume.url.startswith("/") and "::" not in volume.url:
+        return LocalFolder(), volume.url.rstrip("/")
     from fsspec.core import url_to_fs
 
     options = _DEFAULTS.get(volume.url.partition("://")[0], {}) | volume.resolved_options()
@@ -56,7 +59,7 @@ def open_filesystem(volume: Volume) -> tuple[Any, str]:
             fs.clear_instance_cache()
             fs, top = url_to_fs(volume.url, **options)
         fs.ftp.get_channel().settimeout(_SSH_TIMEOUT_S)
-    return fs, top.rstrip("/")
+    return LocalFolder() if "file" in fs.protocol and "local" in fs.protocol else fs, top.rstrip("/")
 
 
 def _with_host_key_check(url: str, options: Mapping[str, Any]) -> dict[str, Any]:

@@ -54,7 +54,7 @@ def covering(key: str) -> list[str]:
     return [key, *(key[: at + 1] for at in range(len(key) - 2, -1, -1) if key[at] == "/")]
 
 
-def format_keys(keys: Collection[str]) -> str:
+def format_keys(keys: Collection[str], most: int = _MAX_LISTED) -> str:
     """Keys for a message: the first ones, and the number of the others."""
-    more = f" and {len(keys) - _MAX_LISTED} more" if len(keys) > _MAX_LISTED else ""
-    return ", ".join(sorted(keys)[:_MAX_LISTED]) + more
+    more = f" and {len(keys) - most} more" if len(keys) > most else ""
+    return ", ".join(sorted(keys)[:most]) + more

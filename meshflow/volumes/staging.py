@@ -1,17 +1,18 @@
-"""The working folder of a step that declares files: copies its inputs there, and its outputs to the volume.
+"""The working folder of a step that declares files: puts its inputs there, and its outputs on the volume.
 
 Invariants:
 1. The step starts when all its inputs are there, complete and verified. If one is missing, it does not start.
 2. Outputs become visible when the step has succeeded and all of them are on the volume.
 3. A repeated attempt starts from the same inputs. So a step cannot replace a file that no earlier step has created,
    because then nobody could find the old version.
+4. An input is a copy or a symbolic link, never a hard link. A step that changes a file through a link fails.
 """
 
 import logging
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain
 from pathlib import Path
 
@@ -19,11 +20,14 @@ from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Kind
 from meshflow.volumes import file_cache, stale_files
+from meshflow.volumes.checksums import FileState
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
 from meshflow.volumes.keys import ALL, covering, covers, is_tree
+from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.output_files import OutputFiles, record_outputs
-from meshflow.volumes.storage import Draft, MissingFile, Storage, VolumeFailed
+from meshflow.volumes.receipt import File
+from meshflow.volumes.storage import Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
 
@@ -32,12 +36,31 @@ _log = logging.getLogger(__name__)
 _Stamp = tuple[int, int, int] | None
 """The time of the last change, the size and the inode of a file; None if it does not exist."""
 
+_MANY_BYTES = 10**9
+"""A step that copies more says how to avoid this."""
+
+_hinted_tasks: set[str] = set()
+
 
 class Staging:
     """The files of one attempt at a step."""
 
-    def __init__(self, task: str, volume: Volume | None, data: MultiTaskData) -> None:
-        """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither."""
+    def __init__(
+        self,
+        task: str,
+        volume: Volume | None,
+        data: MultiTaskData,
+        *,
+        copy_inputs: bool = True,
+        writes_notes: bool = True,
+    ) -> None:
+        """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
+        `copy_inputs` False: inputs on folder volumes are links. `writes_notes`: as for `Storage`."""
+        self._copy_inputs = copy_inputs
+        self._writes_notes = writes_notes
+        self._declared_outputs: Collection[str] = ()
+        self._links: list[tuple[Storage, str, str, FileState]] = []
+        """For each input that is a link: the volume, its name, the key to which it leads, and the state of that."""
         self._task = task
         self._volume = volume
         self._data = data
@@ -61,27 +84,34 @@ class Staging:
 
         Raises:
             MissingFile: an input does not exist, and the block does not run; or an output does not exist after it.
-            FileChanged: an input differs from the written file, of which no copy was kept.
+            FileChanged: an input differs from the written file, of which no copy was kept; or the step has changed an
+                input through its link.
             UsageError: the volume is missing, or a file would be replaced that no step has made.
             VolumeFailed: a volume cannot be reached.
         """
-        with working_folder() as folder, retain_on_failure(self._task, folder, self._is_input), self._caching():
-            if outputs:
-                self._own_storage(
-                    "its outputs"
-                ).check_writable()  # An error now is better than one after hours of work.
-            declared = set(outputs)
+        if outputs:  # An error now is better than one after hours of work.
+            self._own_storage("its outputs").check_writable()
+        area = self._own_storage("its outputs").work_area() if outputs else None
+        with (
+            working_folder(area, is_frequent=True) as folder,
+            retain_on_failure(self._task, folder, self._is_input),
+            self._caching(),
+        ):
+            declared = self._declared_outputs = set(outputs)
             for each in inputs:
                 self._stage_input(each, declared, folder)
+            self._hint_at_links()
             for key in outputs:
                 path = folder / key
                 (path if is_tree(key) else path.parent).mkdir(parents=True, exist_ok=True)
             try:
                 yield folder
             except Exception as exc:
-                if problem := self._save_report(report, folder):
+                for problem in filter(None, (self._save_report(report, folder), self._changed_link())):
                     exc.add_note(problem)
                 raise
+            if problem := self._changed_link():
+                raise FileChanged(problem)
             produced = self._publish_outputs(outputs, folder) if outputs else {}
             if not any(covers(key, report or key) for key in outputs) and (
                 problem := self._save_report(report, folder)
@@ -90,6 +120,31 @@ class Staging:
             if produced:
                 record_outputs(self._data, self._task, produced)
                 stale_files.warn_of_outputs(self._data, self._task)
+
+    def _hint_at_links(self) -> None:
+        copied_bytes, step = sum(each.copied_bytes for _, each in self._storages), self._task.partition("[")[0]
+        if self._copy_inputs and copied_bytes > _MANY_BYTES and step not in _hinted_tasks:
+            _hinted_tasks.add(step)
+            _log.warning(
+                "task %r has copied %.1f GB of inputs; if it does not change them, copy_inputs=False gives it links",
+                self._task,
+                copied_bytes / 1e9,
+            )
+
+    def _changed_link(self) -> str:
+        """The message about the first linked input that has changed; empty if none has."""
+        for storage, name, key, before in self._links:
+            try:
+                now = storage.state(key, before)
+            except MeshflowError:  # It is still being written, or has become a folder.
+                now = None
+            if now is None or now.sha256 != before.sha256:
+                return (
+                    f"the input {name!r} of task {self._task!r} was changed on the volume while the task ran; with "
+                    "copy_inputs=False it is a link to the original, so check that file, and leave the option out if "
+                    "the task writes to its inputs"
+                )
+        return ""
 
     def _save_report(self, report: str | None, folder: Path) -> str:
         """Save one file on the volume. If this fails, return the reason."""
@@ -141,7 +196,9 @@ class Staging:
                     "if the task ran twice, it would start from its own output; give the output another name"
                 )
             path = self._input_path(folder, key)
-            size, sha256 = storage.fetch(key, path)
+            size, sha256 = (
+                self._link(storage, key, key, path=path) if self._links_to(storage, key) else storage.fetch(key, path)
+            )
             self._record_input(name, storage, path, size, sha256)
             self._external_inputs[key] = None
             storage.record(Kind.INPUT, key, sha256)
@@ -166,21 +223,55 @@ class Staging:
 
         Raises: as `folder`.
         """
-        found: dict[str, tuple[str | None, int | None]] = {}
+        return {key: (file.state.sha256, file.mode) for key, file in self.input_files(inputs, {}).items()}
+
+    def input_files(self, inputs: Sequence[str | FileRef], earlier: Mapping[str, File]) -> dict[str, File]:
+        """The states of all inputs, by their keys. Files that are as in `earlier` are not read, and none is copied.
+
+        Raises: as `folder`.
+        """
+        found: dict[str, File] = {}
         for each in inputs:
             produced, is_complete = (
                 ({each.key: each}, True) if isinstance(each, FileRef) else self._earlier_outputs.find(each)
             )
-            found |= {key: (ref.sha256, getattr(ref, "mode", None)) for key, ref in produced.items()}
+            for key, ref in produced.items():
+                found[key] = File(FileState(ref.size, ref.sha256), getattr(ref, "mode", None))
             for storage, key in self._external_files(str(each), produced, is_complete=is_complete):
-                found[key] = (sha256 := storage.checksum(key)), None
-                storage.record(Kind.INPUT, key, sha256 or "")
+                state = storage.existing_state(key, earlier[key].state if key in earlier else None)
+                found[key] = File(state)
+                storage.record(Kind.INPUT, key, state.sha256)
         return found
+
+    @property
+    def storage(self) -> Storage:
+        """Its own volume. Raises as `folder`."""
+        return self._own_storage("its files")
 
     def _fetch(self, name: str, ref: FileRef, folder: Path) -> None:
         storage, path = self._storage(ref.volume), self._input_path(folder, ref.key)
-        storage.fetch_version(ref, path)
+        if self._links_to(storage, ref.key):
+            when_visible(storage, ref.key, partial(self._link_version, storage, ref, path))
+        else:
+            when_visible(storage, ref.key, partial(storage.fetch_version, ref, path))
         self._record_input(name, storage, path, ref.size, ref.sha256)
+
+    def _links_to(self, storage: Storage, key: str) -> bool:
+        """A step that declares an input as an output too is going to change it."""
+        if self._copy_inputs or storage.folder is None:
+            return False
+        return not any(each in self._declared_outputs for each in covering(key))
+
+    def _link_version(self, storage: Storage, ref: FileRef, path: Path) -> None:
+        self._link(storage, ref.key, *storage.locate(ref), path=path)
+
+    def _link(
+        self, storage: Storage, name: str, key: str, state: FileState | None = None, *, path: Path
+    ) -> tuple[int, str]:
+        state = state or storage.existing_state(key)
+        path.symlink_to(os.path.realpath(f"{storage.folder}/{key}"))
+        self._links.append((storage, name, key, state))
+        return state.size, state.sha256
 
     def _record_input(self, name: str, storage: Storage, path: Path, size: int, sha256: str) -> None:
         self.sizes[name] += size
@@ -226,7 +317,7 @@ class Staging:
         try:
             files = {key: self._output_keys(key, folder) for key in outputs}
             new = files.pop(ALL, [])  # Each file is separate, in addition to the files of other steps.
-            produced = self._publish(files | {key: [key] for key in new}, folder)
+            produced = self._publish(files | {key: [key] for key in new}, folder, may_move=True)
             if ALL in outputs:
                 self.sizes[ALL] = sum(self.sizes[key] for key in new)
         except VolumeFailed as exc:
@@ -237,18 +328,22 @@ class Staging:
             ) from exc
         return produced
 
-    def _publish(self, files: dict[str, list[str]], folder: Path) -> dict[str, tuple[FileRef, ...]]:
+    def _publish(
+        self, files: dict[str, list[str]], folder: Path, *, may_move: bool = False
+    ) -> dict[str, tuple[FileRef, ...]]:
         storage = self._own_storage("its outputs")
         drafts: dict[str, Draft] = {}
         try:
             # Servers give files the time of their arrival, and an index must not be older than its data.
             for key in sorted(dict.fromkeys(chain(*files.values())), key=lambda key: _stamp(folder / key) or ()):
-                drafts[key] = storage.upload(folder / key, key, type_of_name(key))
-            refs = {key: storage.publish(draft) for key, draft in drafts.items()}
+                is_own = may_move and _lies_in(folder, key)
+                drafts[key] = storage.upload(folder / key, key, type_of_name(key), may_move=is_own)
+            storage.publish_all([*drafts.values()])
         except BaseException:
             for draft in drafts.values():
                 storage.discard(draft)
             raise
+        refs = {key: draft.ref for key, draft in drafts.items()}
         produced = {output: tuple(refs[key] for key in keys) for output, keys in files.items()}
         self.sizes |= {output: sum(ref.size for ref in own) for output, own in produced.items()}
         if storage.is_remote:
@@ -264,6 +359,8 @@ class Staging:
                 f"task {self._task!r} cannot have the input {key!r}, for another input is a file with the name of one "
                 "of its folders"
             ) from None
+        if path in self._inputs:  # Two inputs include the same file. A copy must not be written through a link.
+            path.unlink(missing_ok=True)
         self._inputs[path] = None
         return path
 
@@ -279,8 +376,13 @@ class Staging:
         for known, storage in self._storages:
             if known == volume:
                 return storage
-        self._storages.append((volume, Storage(volume)))
+        self._storages.append((volume, Storage(volume, writes_notes=self._writes_notes)))
         return self._storages[-1][1]
+
+
+def _lies_in(folder: Path, key: str) -> bool:
+    """Whether no link leads to this file, which might be one of the measured data."""
+    return not any(os.path.islink(f"{folder}/{each.removesuffix('/')}") for each in covering(key))
 
 
 def _stamp(path: Path) -> _Stamp:

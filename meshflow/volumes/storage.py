@@ -13,25 +13,28 @@ import errno
 import hashlib
 import os
 import time
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cached_property
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, BinaryIO
-from uuid import uuid4
 
 from meshflow.dependencies.observer import observer
+from meshflow.dependencies.states import status
 from meshflow.errors import MeshflowError, WorkflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
-from meshflow.volumes import file_cache
+from meshflow.system import linux
+from meshflow.volumes import checksums, file_cache
+from meshflow.volumes.checksums import FileState, digest, stamp_of, unsettled_s
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem, put_file
 from meshflow.volumes.keys import RESERVED
 from meshflow.volumes.known_hosts import HostKeyRefused
+from meshflow.volumes.local_folder import LocalFolder, is_own_disk
 from meshflow.volumes.volume import Volume
 
 _TRIES = 3
@@ -42,6 +45,14 @@ _MODE, _OWNER_MODE = 0o777, 0o600
 
 _COARSE_S = 2.0
 """Servers may report the time of a change only in whole seconds."""
+
+_MAX_SINGLE_SYNCS = 32
+"""For more outputs of a step, their whole disk is synced once."""
+
+_MAX_NOTE_BYTES = 64 * 1024 * 1024
+
+_writable: set[str] = set()
+"""The URLs of the volumes to which this process has been able to write."""
 
 
 class MissingFile(WorkflowError):
@@ -67,16 +78,23 @@ class Draft:
     ref: FileRef
     path: str
     """The path of the draft; empty if the volume already has this file under its key."""
+    is_original: bool = False
+    """Whether it is the file in the working folder itself, which is on the same disk."""
 
 
 class Storage:
     """The files of one volume."""
 
-    def __init__(self, volume: Volume) -> None:
-        """Raises:
-        VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
+    def __init__(self, volume: Volume, *, writes_notes: bool = True) -> None:
+        """`writes_notes`: whether it keeps the checksums of large files on the volume.
+
+        Raises:
+            VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
         self._volume = volume
+        self._writes_notes = writes_notes
+        self.copied_bytes = 0
+        """How much it has copied from a folder, without what the disk could share."""
         self._fs: Any = None
         self.ignored_links: list[str] = []
         """The links that the last `keys_below` has left out, because they lead to no file."""
@@ -90,10 +108,29 @@ class Storage:
                     f"volume {volume.name!r} cannot be opened: {exc}; the node needs the extra 'volumes', and for "
                     "s3:// and sftp:// that of the same name"
                 ) from exc
-        self._is_local = bool(getattr(self._fs, "local_file", False))
+        self._is_local = isinstance(self._fs, LocalFolder)
         self._check_folder()
-        self.is_remote = self._is_on_another_disk()
+
+    @property
+    def folder(self) -> str | None:
+        """Its path without a slash at the end; None: it is no folder of this host."""
+        return self._top if self._is_local else None
+
+    @cached_property
+    def is_remote(self) -> bool:
         """Whether copies of its files on this node save time."""
+        if not self._is_local:
+            return "memory" not in self._fs.protocol  # This is the memory of this process.
+        return not self._is_beside_tmpdir and not is_own_disk(self._top)
+
+    def work_area(self) -> Path | None:
+        """The place for working folders from which outputs are renamed; None: `TMPDIR` serves as well, or better."""
+        if not self._is_local or self._is_beside_tmpdir or self.is_remote or set(self._top) & set(',:"\n'):
+            return None  # Containers cannot mount such names.
+        area = Path(self._top, RESERVED, "work")
+        with suppress(OSError):
+            self._make_folder(f"{area}/")
+        return area if os.access(area, os.W_OK) else None
 
     def keys_below(self, tree: str) -> list[str]:
         """The files below a directory whose name ends in a slash, at any depth; none if it does not exist."""
@@ -127,17 +164,18 @@ class Storage:
             if self.is_remote and (cached := file_cache.fetch(state, target, _settled_at(found))):
                 self._copy_metadata(found, target)
                 return cached
+            is_settled = not unsettled_s(found)
             self._get(path, target, key)
-            size, sha256 = size_and_checksum(target)
-            found = self._info(path, key)
+            known = self._known(key, found)
+            size, sha256 = known[:2] if known else size_and_checksum(target)
+            before, found = found, self._info(path, key)
             if self._state(path, found) == state:
                 self._cache_checksum(state, sha256)
+                if is_settled and not known:
+                    self._remember(key, FileState(size, sha256, stamp_of(before)))
                 self._copy_metadata(found, target)
                 return size, sha256
-        raise FileChanged(
-            f"file {key!r} on volume {self._volume.name!r} was written to each time that it was read; start the run "
-            "again when it is complete"
-        )
+        raise self._unsteady(key)
 
     def fetch_version(self, ref: FileRef, target: Path) -> None:
         """Copy exactly this version of the file into a new file of this node.
@@ -159,16 +197,100 @@ class Storage:
                     self._copy_metadata(found, target, ref)
                     return
                 self._get(path, target, ref.key)
-                if size_and_checksum(target) == (ref.size, ref.sha256):
+                known = self._known(ref.key, self._info(path, ref.key)) if path == self._path(ref.key) else None
+                is_known = known is not None and known.stamp == stamp_of(found)
+                if (known[:2] if known and is_known else size_and_checksum(target)) == (ref.size, ref.sha256):
                     self._cache_checksum(state, ref.sha256)
                     self._copy_metadata(found, target, ref)
                     return
-        if not exists:
-            raise self._missing(ref.key)
-        raise FileChanged(
-            f"file {ref.key!r} on volume {self._volume.name!r} is not the one that was written: its size or checksum "
-            "differs; run the task again that made it"
-        )
+        raise self._replaced(ref.key) if exists else self._missing(ref.key)
+
+    def locate(self, ref: FileRef) -> tuple[str, FileState]:
+        """The key under which the volume has exactly this version of the file, and its state.
+
+        Raises: as `fetch_version`.
+        """
+        found = None
+        for key in (ref.key, _version_key(ref.sha256)):
+            found = (state := self.state(key)) or found
+            if state is not None and state.sha256 == ref.sha256:
+                return key, state
+        raise self._missing(ref.key) if found is None else self._replaced(ref.key)
+
+    def refresh(self, key: str) -> None:
+        """Make the client of a network disk ask its server about this file again."""
+        for end in [at for at, character in enumerate(f"/{key}") if character == "/"]:
+            with suppress(OSError), os.scandir(self._path(key[:end])) as entries:
+                for _ in entries:
+                    pass
+        with suppress(OSError):
+            self._fs.open(self._path(key), "rb").close()
+
+    def state(self, key: str, earlier: FileState | None = None) -> FileState | None:
+        """The state of the current file under `key`; None: there is no file. It is not read if its stamp is that of
+        `earlier`, or if its checksum is known here.
+
+        Raises:
+            FileChanged: another program writes to it all the time.
+            VolumeFailed: the file cannot be read, or is a directory.
+        """
+        try:
+            for _ in range(_TRIES):
+                found = self._file_info(key)
+                if earlier is not None and earlier.stamp and earlier.stamp == stamp_of(found):
+                    checksums.remember(self._url(key), earlier)
+                    return earlier
+                if state := self._known(key, found) or self._read_state(key, found):
+                    return state
+        except FileNotFoundError:
+            return None
+        except Exception as exc:
+            raise self._failure(exc, f"read for {key!r}") from None
+        raise self._unsteady(key)
+
+    def existing_state(self, key: str, earlier: FileState | None = None) -> FileState:
+        """As `state`, for an input.
+
+        Raises: as `fetch`.
+        """
+        try:
+            state = self.state(key, earlier)
+        except VolumeFailed:
+            self._info(self._path(key), key)  # It explains a directory.
+            raise
+        if state is None:
+            raise self._missing(key)
+        return state
+
+    def last_state(self, key: str, size: int, sha256: str) -> FileState:
+        """The state of a file that this process has read or written with this content."""
+        known = checksums.recall(self._url(key))
+        return known if known is not None and known.sha256 == sha256 else FileState(size, sha256)
+
+    def read_note(self, name: str) -> bytes:
+        """The content of a small file below `.meshflow/`; empty if it cannot be read."""
+        try:
+            path = self._path(f"{RESERVED}/{name}")
+            if self._is_local:
+                return self._fs.read(path, _MAX_NOTE_BYTES)  # type: ignore[no-any-return]
+            self._fs.invalidate_cache()
+            with self._fs.open(path, "rb") as file:
+                return bytes(file.read(min(_MAX_NOTE_BYTES, self._fs.size(path))))
+        except Exception:  # The libraries of filesystems raise anything.
+            return b""
+
+    def write_note(self, name: str, data: bytes) -> None:
+        """Replace a small file below `.meshflow/`. It is not synced, so its readers must notice damage.
+
+        Raises:
+            VolumeFailed: it cannot be written.
+        """
+        path, draft = self._path(f"{RESERVED}/{name}"), self._draft_path()
+        with self._translate_errors("written to"):
+            self._make_folder(path)
+            self._make_folder(draft)
+            self._fs.pipe_file(draft, data)
+            self._fs.mv(draft, path)
 
     def checksum(self, key: str) -> str | None:
         """The checksum of the current file under `key`; None: there is no file.
@@ -176,17 +298,21 @@ class Storage:
         Raises:
             VolumeFailed: the file cannot be read, or is a directory.
         """
-        with self._translate_errors(f"read for {key!r}"):
-            return self._current_checksum(key)
+        return None if (state := self.state(key)) is None else state.sha256
 
     def record(self, kind: Kind, key: str, state: str) -> None:
         """Make a file or folder a dependency of the running task."""
-        observer.add(Dependency(kind, key, state, self._description))
+        observer.add(self.dependency(kind, key, state))
+
+    def dependency(self, kind: Kind, key: str, state: str) -> Dependency:
+        """A file or folder of this volume as a dependency."""
+        return Dependency(kind, key, state, self._description)
 
     @cached_property
     def _description(self) -> str:
         volume = self._volume
-        return pickler.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
+        fields = volume.name, volume.url, sorted(volume.options.items())
+        return (pickler.dumps(fields) if volume.options else pickler.dump_simple(fields)).hex()
 
     def restore(self, ref: FileRef) -> bool:
         """Restore this version of the file under its key. False: it no longer exists.
@@ -194,15 +320,21 @@ class Storage:
         Raises: as `publish`.
         """
         with self._translate_errors(f"written to for {ref.key!r}"):
-            if self._current_checksum(ref.key) == ref.sha256:
+            if self.checksum(ref.key) == ref.sha256:
                 return True
-            if not self._fs.exists(self._version_path(ref.sha256)):
+            if not self.has_version(ref.sha256):
                 return False
             draft = Draft(ref, self._draft_path())
             self._make_folder(draft.path)
             self._fs.cp_file(self._version_path(ref.sha256), draft.path)
+            if self._is_local:
+                _copy_mode_and_time(self._version_path(ref.sha256), draft.path)
         self.publish(draft)
         return True
+
+    def has_version(self, sha256: str) -> bool:
+        """Whether a file with this checksum was replaced, and is still kept. Raises as `state`."""
+        return self.checksum(_version_key(sha256)) == sha256
 
     @contextmanager
     def opened(self, ref: FileRef) -> Iterator[BinaryIO]:
@@ -217,7 +349,7 @@ class Storage:
                 except (FileNotFoundError, IsADirectoryError):
                     continue
                 # It cannot change between the check and the use, because files are replaced and never overwritten.
-                if _digest(file) == (ref.size, ref.sha256):
+                if digest(file) == (ref.size, ref.sha256):
                     file.seek(0)
                     yield file
                     return
@@ -228,48 +360,55 @@ class Storage:
                 yield file
 
     def check_writable(self) -> None:
-        """Check whether files can be written to the volume.
+        """Check whether files can be written to the volume. Each process does this once.
 
         Raises:
             VolumeFailed: files cannot be written.
         """
+        if self._volume.url in _writable:
+            return
         path = self._draft_path()
         with self._translate_errors("written to"):
             self._make_folder(path)
             self._fs.pipe_file(path, b"")
             with suppress(Exception):
                 self._fs.rm_file(path)
+        _writable.add(self._volume.url)
 
-    def upload(self, source: Path, key: str, type_name: str) -> Draft:
+    def upload(self, source: Path, key: str, type_name: str, *, may_move: bool = False) -> Draft:
         """Copy a file of this node to the volume, not yet visible under `key`. Publish or discard the draft.
+        `may_move`: nobody needs the file afterwards.
 
         Raises:
             VolumeFailed: the file cannot be written, or did not arrive completely.
         """
         size, sha256 = size_and_checksum(source)
-        ref = FileRef(self._volume, key, type_name, size, sha256, source.stat().st_mode & _MODE)
+        found = status(source)
+        ref = FileRef(self._volume, key, type_name, size, sha256, found.st_mode & _MODE)
         with self._translate_errors(f"written to for {key!r}"):
-            if self._has_mode_of(source, key) and self._current_checksum(key, size) == sha256:
+            if self._has_file(ref):
                 return Draft(ref, "")  # A retry or a doubled execution makes it again.
-            draft = Draft(ref, self._draft_path())
-            try:
-                self._make_folder(draft.path)
-                put_file(self._fs, source, draft.path)
-                if self._is_local:
-                    with suppress(PermissionError):  # Not every filesystem has permissions.
-                        os.chmod(draft.path, source.stat().st_mode & _MODE)
-                    with suppress(PermissionError):
-                        os.utime(draft.path, ns=(time.time_ns(), source.stat().st_mtime_ns))
-                    _sync(draft.path)
-                uploaded_bytes = self._fs.info(draft.path)["size"]
-                if uploaded_bytes != size:
-                    raise VolumeFailed(
-                        f"file {key!r} has {size} bytes, of which {uploaded_bytes} arrived on volume "
-                        f"{self._volume.name!r}; check that there is room on it"
-                    )
-            except BaseException:
-                self.discard(draft)
-                raise
+            is_private = found.st_nlink == 1 and found.st_uid == os.geteuid()
+            if may_move and is_private and self._is_local and found.st_dev == self._device:
+                return Draft(ref, str(source), is_original=True)
+            return self._copy_to_draft(source, ref)
+
+    def _copy_to_draft(self, source: Path, ref: FileRef) -> Draft:
+        draft = Draft(ref, self._draft_path())
+        try:
+            self._make_folder(draft.path)
+            put_file(self._fs, source, draft.path)
+            if self._is_local:
+                _copy_mode_and_time(str(source), draft.path)
+            uploaded_bytes = self._fs.info(draft.path)["size"]
+            if uploaded_bytes != ref.size:
+                raise VolumeFailed(
+                    f"file {ref.key!r} has {ref.size} bytes, of which {uploaded_bytes} arrived on volume "
+                    f"{self._volume.name!r}; check that there is room on it"
+                )
+        except BaseException:
+            self.discard(draft)
+            raise
         return draft
 
     def publish(self, draft: Draft) -> FileRef:
@@ -278,25 +417,57 @@ class Storage:
         Raises:
             VolumeFailed: the volume cannot do this.
         """
-        if draft.path:
-            key = draft.ref.key
-            with self._translate_errors(f"written to for {key!r}"):
-                self._make_folder(self._path(key))
-                if (sha256 := self._current_checksum(key)) is not None:
-                    self._archive(self._path(key), self._version_path(sha256))
-                self._move(draft.path, self._path(key))
-        if self.is_remote:
-            path = self._path(draft.ref.key)
-            with suppress(WorkflowError):  # Another process may replace it at the same time.
-                self._cache_checksum(
-                    self._state(path, self._info(path, draft.ref.key), draft.ref.sha256), draft.ref.sha256
-                )
-        self.record(Kind.SAVED, draft.ref.key, draft.ref.sha256)
+        self.publish_all([draft])
         return draft.ref
+
+    def publish_all(self, drafts: Sequence[Draft]) -> None:
+        """`publish` each of them, after all are safe on the disk."""
+        if self._is_local:
+            with self._translate_errors("written to"):
+                _sync([draft.path for draft in drafts if draft.path])
+        for draft in drafts:
+            ref, path = draft.ref, self._path(draft.ref.key)
+            if draft.path:
+                with self._translate_errors(f"written to for {ref.key!r}"):
+                    self._put_in_place(draft)
+            if self.is_remote:
+                with suppress(WorkflowError):  # Another process may replace it at the same time.
+                    self._cache_checksum(self._state(path, self._info(path, ref.key), ref.sha256), ref.sha256)
+            self.record(Kind.SAVED, ref.key, ref.sha256)
+
+    def _put_in_place(self, draft: Draft) -> None:
+        ref, path = draft.ref, self._path(draft.ref.key)
+        self._make_folder(path)
+        if (sha256 := self.checksum(ref.key)) is not None:
+            self._archive(path, sha256)
+        mark = self._mark(draft.path)
+        try:
+            self._fs.mv(draft.path, path)
+        except OSError as exc:
+            if exc.errno != errno.EXDEV or not draft.is_original:  # One disk may be mounted twice.
+                raise
+            copied = self._copy_to_draft(Path(draft.path), ref)
+            _sync([copied.path])
+            return self._put_in_place(copied)
+        with suppress(FileNotFoundError):  # Another process may replace it at the same time.
+            if mark is not None and mark == _mark_of(found := self._file_info(ref.key)):
+                self._remember(ref.key, FileState(ref.size, ref.sha256, stamp_of(found)))
+        return None
+
+    def _mark(self, path: str) -> object:
+        """What a draft will have under its key only as long as nobody writes to it; None: there is no such thing."""
+        found = self._fs.info(path)
+        if not self._is_local:
+            return _mark_of(found)
+        # No later change gets this time, even within the same tick. Disks with coarse times round it.
+        with suppress(PermissionError):
+            os.utime(path, ns=(time.time_ns(), found["mtime_ns"] + 1))
+            return _mark_of(found | {"mtime_ns": found["mtime_ns"] + 1})
+        return None
 
     def discard(self, draft: Draft) -> None:
         """Remove a draft. If this fails, the draft remains without any harm."""
-        if draft.path:
+        if draft.path and not draft.is_original:
             with suppress(Exception):
                 self._fs.rm_file(draft.path)
 
@@ -313,11 +484,14 @@ class Storage:
                 f"{os.uname().nodename}; see that it is spelt so and its disk is mounted, or make it if it is new"
             )
 
-    def _has_mode_of(self, source: Path, key: str) -> bool:
-        """Whether the file under `key`, if it exists, has the same permissions as that of this node."""
-        with suppress(OSError):
-            return not self._is_local or (os.stat(self._path(key)).st_mode ^ source.stat().st_mode) & _MODE == 0
-        return True
+    def _has_file(self, ref: FileRef) -> bool:
+        """Whether the file under its key has the same content and permissions."""
+        try:
+            found = self._file_info(ref.key)
+        except FileNotFoundError:
+            return False
+        has_mode = not self._is_local or found["mode"] & _MODE == ref.mode
+        return has_mode and found["size"] == ref.size and self.checksum(ref.key) == ref.sha256
 
     def _copy_metadata(self, found: Mapping[str, Any], target: Path, ref: FileRef | None = None) -> None:
         """Give a copy the time and the permissions of its original, and permission to write. Only local folders have
@@ -332,21 +506,27 @@ class Storage:
         if mode is not None:
             target.chmod(mode & _MODE | _OWNER_MODE)
 
-    def _is_on_another_disk(self) -> bool:
-        if not self._is_local:
-            return "memory" not in self._fs.protocol  # This is the memory of this process.
+    @cached_property
+    def _device(self) -> int:
+        return status(self._path("")).st_dev
+
+    @cached_property
+    def _is_beside_tmpdir(self) -> bool:
         with suppress(OSError):
-            return os.stat(self._top).st_dev != os.stat(gettempdir()).st_dev
-        return False
+            return self._device == status(gettempdir()).st_dev
+        return True
 
     def _path(self, key: str) -> str:
         return f"{self._top}/{key}"
 
     def _draft_path(self) -> str:
-        return f"{self._top}/{RESERVED}/new/{uuid4().hex}"
+        return f"{self._top}/{RESERVED}/new/{os.urandom(16).hex()}"
 
     def _version_path(self, sha256: str) -> str:
-        return f"{self._top}/{RESERVED}/old/{sha256}"
+        return self._path(_version_key(sha256))
+
+    def _url(self, key: str) -> str:
+        return f"{self._volume.url}/{key}" if self._is_local else f"{self._description}/{key}"
 
     def _info(self, path: str, key: str) -> dict[str, Any]:
         """The information of the volume about a file."""
@@ -366,7 +546,8 @@ class Storage:
     def _get(self, path: str, target: Path, key: str) -> None:
         with self._translate_errors(f"read for {key!r}"):
             try:
-                self._fs.get_file(path, str(target))
+                is_shared = self._fs.get_file(path, str(target))
+                self.copied_bytes += status(target).st_size if self._is_local and not is_shared else 0
             except FileNotFoundError:
                 raise self._missing(key) from None
             except OSError as exc:
@@ -374,16 +555,17 @@ class Storage:
                     raise
                 raise DiskFull(
                     f"file {key!r} of volume {self._volume.name!r} does not fit on the disk of this node; make room in "
-                    f"{gettempdir()}, or start the node with another TMPDIR"
+                    f"{gettempdir()}, start the node with another TMPDIR, or give the step copy_inputs=False"
                 ) from None
 
     def _state(self, path: str, found: Mapping[str, Any], sha256: str = "") -> str:
         """A digest of the known properties of a file, without reading it. It changes whenever the file changes.
         `sha256` is the checksum of the requested version, if there is one; so a note about this version is not used for
         another file."""
-        properties = sorted(
-            (name, each) for name, each in found.items() if name != "time"
-        )  # SFTP: time of the last read.
+        if not self.is_remote:
+            return stamp_of(found)
+        # SFTP has the time of the last read.
+        properties = sorted((name, each) for name, each in found.items() if name != "time")
         return hashlib.sha256(
             repr((self._volume.url, self._volume.options, path, properties, sha256)).encode()
         ).hexdigest()
@@ -395,29 +577,66 @@ class Storage:
     def _missing(self, key: str) -> MissingFile:
         return MissingFile(f"there is no file {key!r} on volume {self._volume.name!r} ({self._volume.url})")
 
-    def _current_checksum(self, key: str, size: int | None = None) -> str | None:
-        """The checksum of the file under `key`; None if there is none, or it does not have this size."""
-        path = self._path(key)
+    def _replaced(self, key: str) -> FileChanged:
+        return FileChanged(
+            f"file {key!r} on volume {self._volume.name!r} is not the one that was written: its size or checksum "
+            "differs; run the task again that made it"
+        )
+
+    def _unsteady(self, key: str) -> FileChanged:
+        return FileChanged(
+            f"file {key!r} on volume {self._volume.name!r} was written to each time that it was read; start the run "
+            "again when it is complete"
+        )
+
+    def _file_info(self, key: str) -> dict[str, Any]:
         self._fs.invalidate_cache()
-        try:
-            found = self._fs.info(path)
-        except FileNotFoundError:
-            return None
+        found: dict[str, Any] = self._fs.info(self._path(key))
         if found["type"] == "directory":
             raise VolumeFailed(
                 f"file {key!r} cannot be written: volume {self._volume.name!r} has a directory of that name"
             )
-        if size is not None and found["size"] != size:
-            return None
-        try:
-            with self._fs.open(path, "rb") as file:
-                return _digest(file)[1]
-        except FileNotFoundError:  # Another process has moved it.
-            return None
+        return found
 
-    def _archive(self, path: str, old: str) -> None:
+    def _known(self, key: str, found: Mapping[str, Any]) -> FileState | None:
+        """The state of the file with these properties, if somebody has read or written it."""
+        stamp, known = stamp_of(found), checksums.recall(self._url(key))
+        if stamp and known is not None and known.stamp == stamp:
+            return known
+        is_large = found["size"] >= checksums.LARGE_BYTES
+        if known := checksums.parse_note(self.read_note(_note_name(key)), found["size"], stamp) if is_large else None:
+            checksums.remember(self._url(key), known)
+        return known
+
+    def _read_state(self, key: str, found: Mapping[str, Any]) -> FileState | None:
+        """Read the file with these properties. None: it has changed meanwhile."""
+        is_shared = found["size"] >= checksums.LARGE_BYTES and self._is_local and self._writes_notes
+        lock = self._path(f"{RESERVED}/{_note_name(key)}.lock") if is_shared else ""
+        if is_shared:
+            time.sleep(unsettled_s(found))  # Shorter than a second reading.
+            with suppress(OSError):
+                self._make_folder(lock)
+        with checksums.reading_alone(lock, found["size"]) if is_shared else nullcontext():
+            if is_shared and (known := self._known(key, found)):
+                return known
+            stamp = "" if unsettled_s(found) else stamp_of(found)
+            with self._fs.open(self._path(key), "rb") as file:
+                state = FileState(*digest(file), stamp)
+            if stamp_of(self._file_info(key)) != stamp_of(found):
+                return None
+            self._remember(key, state)
+        return state
+
+    def _remember(self, key: str, state: FileState) -> None:
+        checksums.remember(self._url(key), state)
+        if state.stamp and state.size >= checksums.LARGE_BYTES and self._writes_notes:
+            with suppress(VolumeFailed):  # It is read again then.
+                self.write_note(_note_name(key), checksums.format_note(state))
+
+    def _archive(self, path: str, sha256: str) -> None:
         """Also keep a file under a second name. If the filesystem cannot copy it, it is moved there: its first name is
         missing until the new file replaces it, and in the meantime a search by its checksum finds it."""
+        old = self._version_path(sha256)
         if self._fs.exists(old):
             return
         self._make_folder(old)
@@ -430,12 +649,6 @@ class Storage:
         except NotImplementedError:
             with suppress(FileNotFoundError):  # As above.
                 self._fs.mv(path, old)
-
-    def _move(self, path: str, target: str) -> None:
-        if self._is_local:
-            os.replace(path, target)  # fsspec would copy from one disk to another, and show an incomplete file.
-        else:
-            self._fs.mv(path, target)
 
     def _make_folder(self, path: str) -> None:
         # Buckets have no folders, and creating one would create the bucket.
@@ -452,15 +665,30 @@ class Storage:
         """Convert all exceptions of filesystem libraries to `VolumeFailed`."""
         try:
             yield
-        except MeshflowError:
-            raise
         except Exception as exc:
-            if self._fs is not None:
-                close_filesystem(self._fs)
-            raise VolumeFailed(
-                f"volume {self._volume.name!r} ({self._volume.url}) cannot be {action}: {type(exc).__name__}: {exc}; "
-                "see that it is there, has room, and lets this node in"
-            ) from None  # The internal steps of the libraries would fill pages.
+            raise self._failure(exc, action) from None  # The internal steps of the libraries would fill pages.
+
+    def _failure(self, exc: Exception, action: str) -> MeshflowError:
+        if isinstance(exc, MeshflowError):
+            return exc
+        if self._fs is not None:
+            close_filesystem(self._fs)
+        return VolumeFailed(
+            f"volume {self._volume.name!r} ({self._volume.url}) cannot be {action}: {type(exc).__name__}: {exc}; "
+            "see that it is there, has room, and lets this node in"
+        )
+
+
+def _version_key(sha256: str) -> str:
+    return f"{RESERVED}/old/{sha256}"
+
+
+def _note_name(key: str) -> str:
+    return f"checksums/{hashlib.blake2b(os.fsencode(key), digest_size=16).hexdigest()}"
+
+
+def _mark_of(found: Mapping[str, Any]) -> object:
+    return (found["ino"], found["size"], found["mtime_ns"]) if "mtime_ns" in found else found.get("ETag")
 
 
 def _settled_at(found: Mapping[str, Any]) -> float:
@@ -472,23 +700,25 @@ def _settled_at(found: Mapping[str, Any]) -> float:
 
 def size_and_checksum(path: Path) -> tuple[int, str]:
     """The size and the checksum of a file of this node."""
-    with path.open("rb") as file:
-        return _digest(file)
+    with open(path, "rb", buffering=0) as file:
+        return digest(file)
 
 
-def _digest(file: Any) -> tuple[int, str]:
-    """The digest of the remaining content."""
-    digest, size = hashlib.sha256(), 0
-    while block := file.read(1 << 20):
-        digest.update(block)
-        size += len(block)
-    return size, digest.hexdigest()
+def _copy_mode_and_time(source: str, target: str) -> None:
+    found = status(source)
+    with suppress(PermissionError):  # Not every filesystem has permissions.
+        os.chmod(target, found.st_mode & _MODE)
+    with suppress(PermissionError):
+        os.utime(target, ns=(time.time_ns(), found.st_mtime_ns))
 
 
-def _sync(path: str) -> None:
-    """Write the file to the disk, so that after a power cut no name exists without its content."""
-    file = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(file)
-    finally:
-        os.close(file)
+def _sync(paths: Sequence[str]) -> None:
+    """Write these files of one disk to it, so that after a power cut no name exists without its content."""
+    for path in paths:
+        file = os.open(path, os.O_RDONLY)
+        try:
+            if len(paths) > _MAX_SINGLE_SYNCS and linux.syncfs(file):
+                return
+            os.fsync(file)
+        finally:
+            os.close(file)

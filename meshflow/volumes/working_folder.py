@@ -1,4 +1,4 @@
-"""The folder in which a step with files works, on the disk that `TMPDIR` names.
+"""The folder in which a step with files works, on the disk of its volume or on the one that `TMPDIR` names.
 
 A process that is killed cannot put its folder among the `failed_folders`, so the next step on this host does. A lock
 shows whether a folder is still in use; the kernel releases it when the process ends.
@@ -22,15 +22,21 @@ _PREFIX = "meshflow-step-"
 _MIN_AGE_S = 60.0
 """The minimum age of an abandoned folder, because a folder exists before its lock."""
 
+_next_search_at: dict[Path, float] = {}
+
 
 @contextmanager
-def working_folder() -> Iterator[Path]:
-    """A new folder, which is removed afterwards unless it was renamed."""
-    for orphan in Path(gettempdir()).glob(f"{_PREFIX}*"):
-        with suppress(OSError):
-            _retain_if_orphaned(orphan)
-    failed_folders.remove_old()
-    with TemporaryDirectory(prefix=_PREFIX, ignore_cleanup_errors=True) as folder:
+def working_folder(area: Path | None = None, *, is_frequent: bool = False) -> Iterator[Path]:
+    """A new folder in `area` (None: `TMPDIR`), which is removed afterwards unless it was renamed. `is_frequent`: old
+    folders are not looked for if this process has just done so."""
+    area = area or Path(gettempdir())
+    if not is_frequent or time.monotonic() >= _next_search_at.get(area, 0.0):
+        _next_search_at[area] = time.monotonic() + _MIN_AGE_S
+        for orphan in area.glob(f"{_PREFIX}*"):
+            with suppress(OSError):
+                _retain_if_orphaned(orphan)
+        failed_folders.remove_old(area)
+    with TemporaryDirectory(prefix=_PREFIX, dir=area, ignore_cleanup_errors=True) as folder:
         lock = os.open(folder, os.O_RDONLY)
         try:
             with suppress(OSError):  # Not every filesystem has locks. Without them, nothing is removed.
@@ -53,6 +59,12 @@ def retain_on_failure(task: str, folder: Path, is_input: Callable[[Path], bool] 
                 if isinstance(exc, StopTask) or not isinstance(exc, MeshflowError):
                     print(note, file=sys.stderr, flush=True)
         raise
+
+
+def linked_folders(folder: Path) -> list[str]:
+    """The folders that a container needs, so that the links in a new working folder lead to their files."""
+    found = {os.path.dirname(os.readlink(path)) for path in folder.rglob("*") if path.is_symlink()}
+    return [each for each in sorted(found) if found.isdisjoint(map(str, Path(each).parents))]
 
 
 def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool]) -> str:

@@ -35,15 +35,13 @@ def test_missing_volume_folder_raises_and_is_not_created(make_volume: MakeVolume
     assert list((tmp_path / "disk").iterdir()) == []
 
 
-def test_outputs_stay_on_node_if_upload_fails(
-    run: Run, tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_outputs_stay_on_node_if_upload_fails(run: Run, tmp_path: Path, scratch: Path) -> None:
     volume = Volume("disk", str(tmp_path))
-    monkeypatch.setattr("meshflow.volumes.storage.put_file", lambda *_: Path("/gone/x").read_bytes())
+    (tmp_path / "out").write_text("a file where the folder should be")
     with pytest.raises(VolumeFailed) as caught:
-        run(ShellTask("task", "printf result > x", outputs=["x"], volume=volume))
+        run(ShellTask("task", "printf result > out/x", outputs=["out/x"], volume=volume))
     [saved] = re.findall(r"what task 'task' has written is in (\S+) on ", str(caught.value))
-    assert Path(saved, "x").read_text() == "result"
+    assert Path(saved, "out/x").read_text() == "result"
     assert list(scratch.iterdir()) == [Path(saved)]
 
 
