@@ -15,6 +15,8 @@ from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import Element
 from meshflow.pickling.buffers import load
 from meshflow.protocol.dependencies import Dependency, Kind, Record
+from meshflow.tasks.mapping import row_identity
+from meshflow.volumes.output_files import entries_of
 
 if TYPE_CHECKING:
     from meshflow.client.client import Client
@@ -102,6 +104,7 @@ def differences_of_files(wanted: Sequence[Dependency]) -> dict[Dependency, str]:
 
 def _row_digest(row: bytes, result: bytes | None) -> str:
     with suppress(Exception):  # Unpickling runs the user's code.
-        element = None if result is None else returned_by(load_data(result))
-        return digest_of(tuple(element if cell is Element else cell for cell in load(row)))
+        data = None if result is None else load_data(result)
+        cells = tuple(returned_by(data) if cell is Element and data is not None else cell for cell in load(row))
+        return digest_of(row_identity(cells, entries_of(data or ())))
     return ""

@@ -4,7 +4,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Unpack
+from typing import Any, Self, Unpack
 
 from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount
 from meshflow.containers.running import find_runtime, run_container
@@ -76,7 +76,10 @@ class ContainerTask(CommandStep):
             UsageError: a command is empty or invalid, a dollar sign in it is not a placeholder, or an option is out of
                 its range.
         """
-        options["memory"], options["cpus"] = memory, cpus
+        if memory is not None:
+            options["memory"] = memory
+        if cpus is not None:
+            options["cpus"] = cpus
         super().__init__(name, commands, arg, env, executor, **options)
         if image is not None and (not isinstance(image, str) or not image):
             raise UsageError(f"the image of task {name!r} is {image!r:.80}, but must be the name of one")
@@ -86,11 +89,20 @@ class ContainerTask(CommandStep):
         self._workspace = workspace
         self._refuse_with_files("workspace", workspace)
         self._mounts = tuple(mounts)
-        self._memory_bytes = amounts_of(self.job_needs).get(MEMORY)
-        self._cpus = None if callable(cpus) else cpus
+        self._set_limits()
         self._time_limit_s = time_limit
         self._has_network = network
         self._runtime = runtime
+
+    def _set_limits(self) -> None:
+        cpus = self._given.get("cpus")
+        self._memory_bytes = amounts_of(self.job_needs).get(MEMORY)
+        self._cpus = None if callable(cpus) else cpus
+
+    def _changed(self, name: str, changes: Mapping[str, Any]) -> Self:
+        step = super()._changed(name, changes)
+        step._set_limits()
+        return step
 
     def fingerprint_parts(self) -> dict[str, object]:
         """The same as for all steps. Its limits do not count."""

@@ -6,7 +6,7 @@ Invariants:
 """
 
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 from meshflow.errors import UsageError
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
+from meshflow.protocol.graph import FILES_SLOT
 from meshflow.sources.state.changed_globals import UsedGlobals
 
 T_co = TypeVar("T_co", covariant=True)
@@ -104,9 +105,14 @@ class Wiring:
     """The tasks that one workflow function has called so far, with the children of each task."""
 
     def __init__(self, name: str) -> None:
+        self.defaults: Mapping[str, Any] = {}
+        """The options of the tasks that are called now, unless they have their own."""
+        self.volumes: list[object] = []
+        """Those of its steps."""
         self._name = name
         self._tasks: dict[str, BaseTask] = {}
-        self._children: dict[str, list[BaseTask]] = {}
+        self._children: dict[str, dict[BaseTask, str | None]] = {}
+        """The children of each task, with the slots of their edges."""
         self._counts: dict[str, int] = {}
         self._indices: dict[str, int] = {}
         self._globals: dict[FunctionType, UsedGlobals] = {}
@@ -116,6 +122,19 @@ class Wiring:
         if function not in self._globals:
             self._globals[function] = UsedGlobals(name, function)
         self._globals[function].record_call()
+
+    @contextmanager
+    def with_defaults(self, defaults: Mapping[str, Any]) -> Iterator[None]:
+        """Within the block, these defaults hold in addition to the current ones."""
+        outer, self.defaults = self.defaults, {**self.defaults, **defaults}
+        try:
+            yield
+        finally:
+            self.defaults = outer
+
+    def task(self, name: str) -> BaseTask:
+        """The task that was recorded under this name."""
+        return self._tasks[name]
 
     def unique_name(self, name: str) -> str:
         """`name`, or if a task already has it, `name` with the next number."""
@@ -142,13 +161,15 @@ class Wiring:
             )
         return ValueOf(handle.name)
 
-    def add(self, task: BaseTask, parents: Iterable[str]) -> Handle[Any]:
-        """Record a task that is given the values of `parents`."""
+    def add(self, task: BaseTask, parents: Iterable[str], file_parents: Iterable[str] = ()) -> Handle[Any]:
+        """Record a task that is given the values of `parents`, and the files of `file_parents`."""
         self._indices[task.name] = len(self._tasks)
         self._tasks[task.name] = task
-        self._children[task.name] = []
+        self._children[task.name] = {}
         for parent in parents:
-            self._children[parent].append(task)
+            self._children[parent][task] = None
+        for parent in file_parents:
+            self._children[parent][task] = FILES_SLOT
         return Handle(task.name, self)
 
     def dag(self, queue: str, returned: object = None) -> Dag:

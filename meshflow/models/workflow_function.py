@@ -16,14 +16,16 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial, update_wrapper
 from itertools import pairwise
-from types import CodeType, FunctionType, SimpleNamespace
+from types import CodeType, FunctionType, MappingProxyType, SimpleNamespace
 from typing import Any, Generic, ParamSpec, TypeVar, get_type_hints, overload
 
 from meshflow.errors import UsageError
 from meshflow.interpreter import annotations
 from meshflow.models.dag import Dag
+from meshflow.models.job_needs import NeedOptions
 from meshflow.models.named_fields import resolve_field_types
 from meshflow.models.parameters import Option, Parameters
+from meshflow.models.task import BaseTask
 from meshflow.models.wiring import current_wiring, record_wiring
 
 P = ParamSpec("P")
@@ -31,18 +33,28 @@ T = TypeVar("T")
 
 _KEYWORD_KINDS = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
+_FILE_DEFAULTS = ("volume", "copy_inputs")
+"""The options of steps that a workflow may set for all of them, besides those of every task."""
+
 
 class WorkflowFunction(Generic[P]):
     """A function with the decorator `@workflow`. Calling it returns the dag; submitting it creates the dag and starts a
     run."""
 
     warm = False
+    defaults: Mapping[str, Any] = MappingProxyType({})
 
     def __init__(
-        self, function: Callable[P, object], name: str | None = None, queue: str = "dag", warm: bool = False
+        self,
+        function: Callable[P, object],
+        name: str | None = None,
+        queue: str = "dag",
+        warm: bool = False,
+        **defaults: Any,
     ) -> None:
         """`name` is the name of the dag, and of the workflow if it is not in a file; None: the name of the function.
         Only nodes that serve `queue` manage runs of the dag. `warm`: runs of the same code use each other's processes.
+        `defaults` are options for the tasks that it calls, unless these have their own.
 
         Raises:
             UsageError: it is not a plain function, or a parameter is not possible for a workflow.
@@ -56,6 +68,8 @@ class WorkflowFunction(Generic[P]):
         self.queue = queue
         if warm:  # Otherwise the content key of a registered flow stays as it is.
             self.warm = True
+        if defaults:
+            self.defaults = _checked_defaults(self.name, defaults)
         self.function = function
         self.docstring = inspect.getdoc(function)
         self.parameters = Parameters(
@@ -75,9 +89,10 @@ class WorkflowFunction(Generic[P]):
             annotations.signature(self.function).bind(*arguments, **keywords)
         except TypeError as exc:
             raise UsageError(f"workflow {self.name!r} cannot be called like this: {exc}") from None
-        if current_wiring() is not None:
-            return self.function(*arguments, **keywords)
-        with record_wiring(self.name) as wiring:
+        if (outer := current_wiring()) is not None:
+            with outer.with_defaults(self.defaults):
+                return self.function(*arguments, **keywords)
+        with record_wiring(self.name) as wiring, wiring.with_defaults(self.defaults):
             returned = self.function(*arguments, **keywords)
         return wiring.dag(self.queue, returned)
 
@@ -132,11 +147,13 @@ def workflow(function: Callable[P, object], /) -> WorkflowFunction[P]: ...
 
 @overload
 def workflow(
-    *, name: str | None = None, queue: str = "dag", warm: bool = False
+    *, name: str | None = None, queue: str = "dag", warm: bool = False, **defaults: Any
 ) -> Callable[[Callable[P, object]], WorkflowFunction[P]]: ...
 
 
-def workflow(function: Any = None, /, *, name: str | None = None, queue: str = "dag", warm: bool = False) -> Any:
+def workflow(
+    function: Any = None, /, *, name: str | None = None, queue: str = "dag", warm: bool = False, **defaults: Any
+) -> Any:
     """Make a workflow from a function that calls tasks: `@workflow`, or `@workflow(name="survey")`. The options are
     those of `WorkflowFunction`.
 
@@ -144,8 +161,19 @@ def workflow(function: Any = None, /, *, name: str | None = None, queue: str = "
         UsageError: it is not a plain function, or a parameter cannot be a parameter of a workflow.
     """
     if function is not None:
-        return WorkflowFunction(function, name, queue, warm)
-    return lambda decorated: WorkflowFunction(decorated, name, queue, warm)
+        return WorkflowFunction(function, name, queue, warm, **defaults)
+    return lambda decorated: WorkflowFunction(decorated, name, queue, warm, **defaults)
+
+
+def _checked_defaults(name: str, defaults: Mapping[str, Any]) -> Mapping[str, Any]:
+    """Errors in them are reported here, and not at each submission."""
+    own = [each.name for each in inspect.signature(BaseTask).parameters.values() if each.kind is each.KEYWORD_ONLY]
+    known = dict.fromkeys([*own, *NeedOptions.__annotations__, *_FILE_DEFAULTS])
+    for option in defaults:
+        if option not in known:
+            raise TypeError(f"workflows have no option {option!r}; there are name, warm, {', '.join(known)}")
+    BaseTask(name, **{option: value for option, value in defaults.items() if option not in _FILE_DEFAULTS})
+    return defaults
 
 
 def _referenced_values(function: Any) -> Iterator[Any]:

@@ -6,9 +6,8 @@ import sys
 import tempfile
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Unpack
+from typing import Any, BinaryIO, Unpack
 
-from meshflow.config.spelling import unspelled
 from meshflow.config.texts import read_text
 from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError, WorkflowError
@@ -149,24 +148,25 @@ class NotebookTask(Step):
 
         And the exceptions of `Step._staged`.
         """
-        variables = Variables(unspelled(self._vars), data, store)
+        files = self.files(data, store)
+        variables = self._variables(data, store, files)
         output = self._output.render(self.name, variables)
-        with self._staged(data, store, report=output) as staged:
+        with self._staged(data, files, report=output) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
                 session = Session(Path(folder), workspace / output, workspace, self._kernel, self._results, self._env)
                 self._prepare(workspace / self._notebook, session, self._values(variables))
                 observer.record_notebook(_code_cells(workspace / self._notebook) or (), str(workspace))
                 try:
-                    for name, value in self._execute(session, abort_watch(signal)).items():
+                    for name, value in self._execute(session, abort_watch(signal), log).items():
                         data[name] = value
                 finally:
                     _save_excerpt(session.notebook, output, store, context)
         return Action(data)
 
-    def _execute(self, session: Session, stop: StopSignal | None) -> dict[str, Any]:
+    def _execute(self, session: Session, stop: StopSignal | None, log: BinaryIO | None) -> dict[str, Any]:
         """The results of the notebook."""
-        stdout, stderr = RecordedOutput(1), RecordedOutput(2)
+        stdout, stderr = RecordedOutput(1, copy=log), RecordedOutput(2, copy=log)
         if self._image is None:
             code = session.run_on_node(stdout, stderr, stop)
         else:

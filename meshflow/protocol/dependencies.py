@@ -62,7 +62,7 @@ class Kind(StrEnum):
     INPUT = "input"
     """A file on the volume in `detail`: its checksum."""
     INPUTS = "inputs"
-    """A folder on the volume in `detail`: the keys below it, one on each line."""
+    """A folder on the volume in `detail`: the keys below it, one on each line. After `./`, the name is a pattern."""
     SAVED = "saved"
     """A file that the attempt has put on the volume in `detail`: its checksum."""
     GET = "get"

@@ -178,6 +178,10 @@ def shapes_of(rows: Iterable[tuple[object, ...]]) -> list[TaskSpec]:
     return shapes
 
 
+FILES_SLOT = "meshflow.files"
+"""The slot of an edge that only brings the files of an earlier step. It has no say in whether the child runs."""
+
+
 @tagged(81)
 class Edge(NamedTuple):
     """`child` runs after `parent` (indices of tasks), and also gets its data under the name `slot` (None: no slot)."""

@@ -102,9 +102,10 @@ class Output:
 class RecordedOutput:
     """Passes one stream on to the log of the task, and keeps all of it or its end."""
 
-    def __init__(self, fileno: int, max_bytes: int | None = MAX_RECORDED_BYTES) -> None:
+    def __init__(self, fileno: int, max_bytes: int | None = MAX_RECORDED_BYTES, copy: IO[bytes] | None = None) -> None:
         """`fileno` is the target of the stream: 1 is the standard output of the task, 2 its standard error. At the end,
-        the last `max_bytes` are kept; None: everything."""
+        the last `max_bytes` are kept; None: everything. The stream is also written to `copy`."""
+        self._copy = copy
         self._fileno = fileno
         self._max_bytes = max_bytes
         self._recorded = bytearray()
@@ -115,6 +116,8 @@ class RecordedOutput:
         left = memoryview(chunk)
         while left:
             left = left[os.write(self._fileno, left) :]
+        if self._copy is not None:
+            self._copy.write(chunk)
         self._recorded += chunk
         # Not for each chunk, as the rest is moved to the front.
         if self._max_bytes is not None and len(self._recorded) > 2 * self._max_bytes:

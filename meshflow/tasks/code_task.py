@@ -14,7 +14,6 @@ from copy import deepcopy
 from pkgutil import resolve_name
 from typing import Any, Unpack
 
-from meshflow.config.spelling import unspelled
 from meshflow.errors import AbortWorkflow, StopTask, UsageError
 from meshflow.interpreter import annotations
 from meshflow.models.action import Action
@@ -25,8 +24,9 @@ from meshflow.models.task_data import MultiTaskData
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 from meshflow.tasks.step import Step
+from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_result import StepFailed, StepResult
-from meshflow.tasks.variables import UnresolvedName, Variables
+from meshflow.tasks.variables import UnresolvedName
 
 _BINDABLE_KINDS = (
     inspect.Parameter.POSITIONAL_ONLY,
@@ -101,7 +101,7 @@ class FunctionTask(Step):
         if isinstance(self._func, str):
             return
         for parameter, source in self._parameters(self._func):
-            if parameter.default is parameter.empty and source not in names and source not in self._vars:
+            if parameter.default is parameter.empty and source not in (*names, *self._vars, *self._path_names):
                 raise self._unresolved(parameter.name, source)
 
     def run(
@@ -124,20 +124,21 @@ class FunctionTask(Step):
         func = self._resolve_function()
         parameters = self._parameters(func)
         bound = annotations.signature(func).bind_partial()
-        variables = Variables(unspelled(self._vars), data, store)
+        files = self.files(data, store)
+        variables = self._variables(data, store, files)
         for parameter, source in parameters:
             try:
                 bound.arguments[parameter.name] = deepcopy(variables[source])
             except KeyError:
                 if parameter.default is parameter.empty:
                     raise self._unresolved(parameter.name, source) from None
-        with self._staged(data, store) as folder, chdir(folder) if folder else nullcontext():
-            value = self._call(func, bound)
+        with self._staged(data, files) as (folder, log), chdir(folder) if folder else nullcontext(), printing_to(log):
+            value = self._call_function(func, bound)
         if self._arg is not None:
             data[self._arg] = value
         return Action(data)
 
-    def _call(self, func: Callable[..., Any], bound: inspect.BoundArguments) -> Any:
+    def _call_function(self, func: Callable[..., Any], bound: inspect.BoundArguments) -> Any:
         try:
             with _environment(self._env):
                 return func(*bound.args, **bound.kwargs)

@@ -79,7 +79,7 @@ class CommandStep(Step, ABC):
         super().check(names)
         for command in self._commands:
             for name in command.names:
-                if name not in names and name not in self._vars and name != CPUS:
+                if name not in names and name not in (*self._vars, *self._path_names, CPUS):
                     raise self._unresolved(command, name)
 
     def run(
@@ -100,13 +100,15 @@ class CommandStep(Step, ABC):
 
         And the errors of `Step._staged`.
         """
-        variables = Variables(self._vars, data, store)
+        files = self.files(data, store)
+        variables = Variables(self._vars | {name: _argument(path) for name, path in files.paths.items()}, data, store)
         commands = [command.render(self._values(command, variables)) for command in self._commands]
+        kept_bytes = MAX_RECORDED_BYTES if self._arg is None else None
         stdout: list[str] = []
         stderr: list[str] = []
-        with self._staged(data, store) as staged, self._executing(staged, abort_watch(signal)) as execute:
+        with self._staged(data, files) as (staged, log), self._executing(staged, abort_watch(signal)) as execute:
             for command in commands:
-                outputs = RecordedOutput(1, MAX_RECORDED_BYTES if self._arg is None else None), RecordedOutput(2)
+                outputs = RecordedOutput(1, kept_bytes, log), RecordedOutput(2, copy=log)
                 code = execute(guard_pipes(command) if isinstance(command, str) else guard_arguments(command), *outputs)
                 stdout.append(outputs[0].text)
                 stderr.append(outputs[1].text)
@@ -137,3 +139,10 @@ class CommandStep(Step, ABC):
             f"command {command.text!r} of task {self.name!r} has the placeholder {name!r}, for which neither the "
             f"executor nor the run has a value; write $${name} if it is a variable of the shell"
         )
+
+
+def _argument(path: str | list[str]) -> object:
+    """Paths that no program takes for options."""
+    if isinstance(path, list):
+        return [*map(_argument, path)]
+    return f"./{path}" if path.startswith("-") else path

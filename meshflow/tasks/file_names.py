@@ -1,13 +1,24 @@
-"""The names of a step's files, in which `$name` may stand for a value of the run."""
+"""The names of a step's files, in which `$name` may stand for a value of the run, and `*` for a part of a name."""
 
-from collections.abc import Collection, Mapping, Sequence
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from string import Template
-from typing import Any
+from typing import Any, Protocol
 
 from meshflow.errors import UsageError
-from meshflow.tasks.variables import UnresolvedName, Variables
+from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, validate_key
+from meshflow.volumes.keys import ALL, is_tree, validate_key
+from meshflow.volumes.patterns import Pattern, escape
+
+_BRACES = re.compile(r"(?<!\$)\{([A-Za-z_]\w*)\}", re.ASCII)
+_NAME = re.compile(r"[A-Za-z_]\w*", re.ASCII)
+
+
+class Values(Protocol):
+    """Values by name."""
+
+    def __getitem__(self, name: str, /) -> Any: ...
 
 
 class FileName:
@@ -27,42 +38,84 @@ class FileName:
         """The names of the values that it needs."""
         return self._template.get_identifiers()
 
+    @property
+    def has_star(self) -> bool:
+        """Whether it stands for the files that fit."""
+        return "*" in self.text
+
+    @property
+    def is_one_placeholder(self) -> bool:
+        """Whether it is nothing else. Then its value may be a `FileRef` too."""
+        return self._template.pattern.fullmatch(self.text) is not None and self.text != "$$"
+
     def check(self, task: str, names: Collection[str]) -> None:
         """Refuse placeholders that are not among `names`.
 
         Raises:
             UnresolvedName: the message names the file and the placeholder.
         """
-        for name in self._template.get_identifiers():
+        for name in self.placeholders:
             if name not in names:
                 raise self._unresolved(task, name)
 
-    def values(self, task: str, variables: Variables) -> dict[str, Any]:
+    def values(self, task: str, variables: Values) -> dict[str, Any]:
         """The values of its placeholders.
 
         Raises:
             UnresolvedName: a placeholder has no value.
         """
         found = {}
-        for name in self._template.get_identifiers():
+        for name in self.placeholders:
             try:
                 found[name] = variables[name]
             except KeyError:
                 raise self._unresolved(task, name) from None
         return found
 
-    def render(self, task: str, variables: Variables) -> str:
+    def render(self, task: str, variables: Values) -> str:
         """The name with its values filled in. Raises the exceptions of `values`."""
         return self._template.substitute(self.values(task, variables))
+
+    def files(self, values: Mapping[str, Any]) -> list[str | FileRef]:
+        """The files for all its values: one, or one for each element of the lists among them.
+
+        Raises:
+            UsageError: the lists have different lengths, or a result is no valid file name.
+        """
+        found: dict[str, str | FileRef] = {}
+        for each in self._each(values):
+            ref = next((one for one in each.values() if isinstance(one, FileRef) and self.is_one_placeholder), None)
+            key = self._template.substitute(each)
+            found[key] = ref or validate_key(key)
+        return list(found.values())
+
+    def patterns(self, values: Mapping[str, Any]) -> list[str]:
+        """As `files`, as texts for `Pattern`. Placeholders without a value stay."""
+        names = self.placeholders
+        unknown = {name: f"${{{name}}}" for name in names}
+        template = Template(self.text.replace("$$", "$$$$")) if "$$" in self.text else self._template
+        found = (
+            template.substitute(unknown, **{name: escape(str(value)) for name, value in each.items()})
+            for each in self._each({name: values[name] for name in names if name in values})
+        )
+        return list(dict.fromkeys(found))
 
     def static_keys(self, values: Mapping[str, Any]) -> list[str]:
         """The keys for which it stands, as far as `values` tell. Other placeholders stay, as `${name}`."""
         substitutes = {name: values.get(name, f"${{{name}}}") for name in self.placeholders}
-        for name, value in substitutes.items():
-            if self.text in (f"${name}", f"${{{name}}}"):  # A reference to a file needs no order.
-                listed = value if isinstance(value, list | tuple) else [value]
-                return [str(each) for each in listed if not isinstance(each, FileRef)]
-        return [self._template.substitute(substitutes)]
+        return [  # A reference to a file needs no order.
+            self._template.substitute(each)
+            for each in self._each(substitutes)
+            if not (self.is_one_placeholder and isinstance(next(iter(each.values())), FileRef))
+        ]
+
+    def _each(self, values: Mapping[str, Any]) -> Iterator[Mapping[str, Any]]:
+        lists = {name: value for name, value in values.items() if isinstance(value, list | tuple)}
+        if len(set(map(len, lists.values()))) > 1:
+            lengths = ", ".join(f"{name} has {len(value)}" for name, value in lists.items())
+            raise UsageError(f"the lists in the file name {self.text!r} must be equally long, but {lengths} elements")
+        for elements in zip(*lists.values(), strict=True) if lists else [()]:
+            yield {**values, **dict(zip(lists, elements, strict=True))}
 
     def _unresolved(self, task: str, name: str) -> UnresolvedName:
         return UnresolvedName(
@@ -71,16 +124,44 @@ class FileName:
         )
 
 
+def parse_name(text: str, *, is_written: bool = False) -> FileName:
+    """The name of a file on a volume, which a step reads or writes.
+
+    Raises:
+        UsageError: it is invalid, or spelt as in other systems.
+    """
+    if _BRACES.search(validate_key(text)):
+        spelling = _BRACES.sub(lambda each: _spelling(each[1], text[each.end() :]), text)
+        raise UsageError(f"the file name {text!r} has a name in braces; a placeholder is written as in {spelling!r}")
+    if "*" in text and is_written:
+        folder = text.partition("*")[0].rpartition("/")[0] or "results"
+        raise UsageError(
+            f"a step cannot write {text!r}: only inputs may have a *; write a placeholder such as $sample, or name a "
+            f"folder for all files below it, such as {folder + '/'!r}"
+        )
+    if "**" in text:
+        raise UsageError(f"the file name {text!r} has **; a * never spans a slash, and 'raw/' is all files below raw")
+    return FileName(text)
+
+
+def _spelling(name: str, rest: str) -> str:
+    return f"${{{name}}}" if re.match(r"\w", rest) else f"${name}"
+
+
 class FileNames:
     """Names of files on a volume."""
 
-    def __init__(self, names: Sequence[str]) -> None:
-        """Raises:
-        UsageError: a name is invalid, or has a dollar sign that is neither doubled nor followed by a name.
-        """
+    labels: tuple[str, ...] = ()
+    """The placeholder for each of them in commands; empty if they have none."""
+
+    def __init__(self, names: Sequence[str], *, are_written: bool = False) -> None:
+        """Raises: as `parse_name`."""
         if isinstance(names, str):
             raise UsageError(f"files are declared by a list of names, not by the text {names!r:.80}")
-        self._names = tuple(FileName(validate_key(name)) for name in names)
+        self._names = tuple(parse_name(name, is_written=are_written) for name in names)
+        for each in self._names:
+            if each.has_star and is_tree(each.text):
+                raise UsageError(f"a * matches files, and {each.text!r} names folders; write {each.text + '*'!r}")
 
     @property
     def placeholders(self) -> tuple[str, ...]:
@@ -90,31 +171,40 @@ class FileNames:
     def __bool__(self) -> bool:
         return bool(self._names)
 
+    def __iter__(self) -> Iterator[FileName]:
+        return iter(self._names)
+
     def check(self, task: str, names: Collection[str]) -> None:
         """Check each name like `FileName.check`."""
         for each in self._names:
             each.check(task, names)
 
     def static_keys(self, values: Mapping[str, Any], without: Collection[str] = ()) -> list[str]:
-        """The keys of `FileName.static_keys`, except `./` and the names in `without`."""
-        return [
-            key for each in self._names if each.text not in without for key in each.static_keys(values) if key != ALL
-        ]
+        """The keys of `FileName.static_keys`, except `./`, the names in `without`, and those with a star."""
+        names = [each for each in self._names if each.text not in without and not each.has_star]
+        return [key for each in names for key in each.static_keys(values) if key != ALL]
 
-    def render(self, task: str, variables: Variables) -> dict[str, list[str | FileRef]]:
-        """The files by the names as they are written. A name that consists only of a placeholder may represent a file,
-        or a list of files.
+    def static_patterns(self, values: Mapping[str, Any]) -> list[Pattern]:
+        """The names with a star, as far as `values` tell."""
+        return [Pattern(text) for each in self._names if each.has_star for text in each.patterns(values)]
 
-        Raises:
-            UnresolvedName: there is no value for a placeholder.
-            BadKey: the name with its values is not a valid file name.
-        """
-        found: dict[str, list[str | FileRef]] = {}
-        for each in self._names:
-            rendered: object = each.render(task, variables)
-            for name, value in each.values(task, variables).items():
-                if each.text in (f"${name}", f"${{{name}}}"):
-                    rendered = value
-            listed = rendered if isinstance(rendered, list | tuple) else [rendered]
-            found[each.text] = [file if isinstance(file, FileRef) else validate_key(str(file)) for file in listed]
-        return found
+
+class LabelledFileNames(FileNames):
+    """Names of files, each with a placeholder for its path. Nodes that lack this class refuse the step."""
+
+    def __init__(self, names: Mapping[str, str], *, are_written: bool = False) -> None:
+        """Raises: as `parse_name`."""
+        super().__init__(list(names.values()), are_written=are_written)
+        self.labels = tuple(names)
+        for label in self.labels:
+            if not isinstance(label, str) or not _NAME.fullmatch(label):
+                raise UsageError(
+                    f"{label!r:.80} cannot be a placeholder for a file; write it like {{'raw': 'raw/a.csv'}}"
+                )
+
+
+def parse_names(names: Sequence[str] | Mapping[str, str], *, are_written: bool = False) -> FileNames:
+    """The `inputs` or `outputs` of a step. Raises as `parse_name`."""
+    if isinstance(names, Mapping):
+        return LabelledFileNames(names, are_written=are_written)
+    return FileNames(names, are_written=are_written)

@@ -8,7 +8,7 @@ Each dag is passed once, in the order of its edges. The files that exist before 
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from functools import reduce
+from functools import cached_property, reduce
 from graphlib import TopologicalSorter
 from operator import or_
 from typing import NamedTuple
@@ -16,13 +16,14 @@ from typing import NamedTuple
 from meshflow.errors import WorkflowDefinitionError
 from meshflow.models.dag import Dag
 from meshflow.volumes.keys import covering, is_tree
+from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.volume import Volume
 
 _MAY_WAIT = 1
 """The bit for a task that can wait for other dags."""
 
 
-class StepFiles(NamedTuple):
+class DeclaredFiles(NamedTuple):
     """What is known of a step before the run."""
 
     name: str
@@ -31,15 +32,17 @@ class StepFiles(NamedTuple):
     outputs: Sequence[str]
     may_wait: bool
     """Whether code of the user gets its signal."""
+    patterns: Sequence[Pattern] = ()
+    """Its inputs with a star."""
 
 
 class _Output(NamedTuple):
     dag: Dag
-    step: StepFiles
+    step: DeclaredFiles
     key: str
 
 
-def check_file_order(workflow: str, dags: Mapping[Dag, Sequence[StepFiles | None]]) -> None:
+def check_file_order(workflow: str, dags: Mapping[Dag, Sequence[DeclaredFiles | None]]) -> None:
     """Check all dags of a workflow, which have no cycles. Each has an entry for each task; None if this is no step.
 
     Raises:
@@ -53,6 +56,10 @@ def check_file_order(workflow: str, dags: Mapping[Dag, Sequence[StepFiles | None
             for key in step.inputs:
                 if output := files.unordered(dag, step, key, before):
                     raise WorkflowDefinitionError(workflow, dag.name, _conflict_message(dag, step, key, output))
+            for pattern in step.patterns:
+                if output := files.unordered_match(dag, step, pattern, before):
+                    message = _conflict_message(dag, step, pattern.text, output)
+                    raise WorkflowDefinitionError(workflow, dag.name, message)
 
 
 class _OutputIndex:
@@ -74,7 +81,7 @@ class _OutputIndex:
         """The bits of these outputs."""
         return reduce(or_, (1 << self._bits[key] for key in keys), 0)
 
-    def unordered(self, dag: Dag, step: StepFiles, key: str, before: int) -> _Output | None:
+    def unordered(self, dag: Dag, step: DeclaredFiles, key: str, before: int) -> _Output | None:
         """An output of another step that the input `key` overlaps, and that no earlier step has made."""
         if step.volume is None or self._is_produced(key, before):
             return None
@@ -85,17 +92,36 @@ class _OutputIndex:
                 self._masks_below[path] = self.mask([output.key for output in self._below[path]])
             if self._masks_below[path] & ~before:
                 outputs += [output for output in self._below[path] if not self._is_produced(output.key, before)]
-        return next(
-            (each for each in outputs if each.step is not step and (each.dag is dag or not before & _MAY_WAIT)), None
-        )
+        return _first_unordered(outputs, dag, step, before)
+
+    def unordered_match(self, dag: Dag, step: DeclaredFiles, pattern: Pattern, before: int) -> _Output | None:
+        """The same for an input with a star. A placeholder in an output counts as a part of a name."""
+        if step.volume is None:
+            return None
+        start = _path(step, pattern.literals[0])
+        paths = [
+            *Pattern(escape(_path(step, "")) + pattern.text).select(self._paths),
+            *filter(is_tree, covering(start)),
+        ]
+        outputs = [each for path in paths for each in self._at.get(path, ()) if not self._is_produced(each.key, before)]
+        return _first_unordered(outputs, dag, step, before)
+
+    @cached_property
+    def _paths(self) -> list[str]:
+        return sorted(self._at)
 
     def _is_produced(self, key: str, before: int) -> bool:
         return any(before >> self._bits[each] & 1 for each in covering(key) if each in self._bits)
 
 
+def _first_unordered(outputs: Sequence[_Output], dag: Dag, step: DeclaredFiles, before: int) -> _Output | None:
+    others = (each for each in outputs if each.step is not step and (each.dag is dag or not before & _MAY_WAIT))
+    return next(others, None)
+
+
 def _with_files_before(
-    dag: Dag, steps: Sequence[StepFiles | None], files: _OutputIndex
-) -> Iterator[tuple[StepFiles, int]]:
+    dag: Dag, steps: Sequence[DeclaredFiles | None], files: _OutputIndex
+) -> Iterator[tuple[DeclaredFiles, int]]:
     """The steps of a dag, each with the bits of all tasks before it."""
     parents: dict[int, list[int]] = {index: [] for index in range(len(steps))}
     for edge in dag.edges:
@@ -114,12 +140,12 @@ def _with_files_before(
             after[index] = bits | files.mask(step.outputs if step else ())
 
 
-def _path(step: StepFiles, key: str) -> str:
+def _path(step: DeclaredFiles, key: str) -> str:
     """The place of a file, which is the same for volumes that have other names or lie in each other."""
     return key if step.volume is None else f"{step.volume.url.removeprefix('file://').rstrip('/')}/{key}"
 
 
-def _conflict_message(dag: Dag, step: StepFiles, key: str, output: _Output) -> str:
+def _conflict_message(dag: Dag, step: DeclaredFiles, key: str, output: _Output) -> str:
     writer = output.step.name
     where = "" if output.dag is dag else f" of dag {output.dag.name!r}"
     edge = f"add an edge from {writer!r} to {step.name!r}"

@@ -1,7 +1,7 @@
 """The types of the options of tasks."""
 
-from collections.abc import Callable, Sequence
-from typing import TypeAlias, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeAlias, TypeVar, cast
 
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
@@ -43,6 +43,13 @@ class TaskOptions(NeedOptions, total=False):
 class StepOptions(TaskOptions, total=False):
     """The keyword options of `Step`. Their defaults and descriptions are there."""
 
-    inputs: Sequence[str]
-    outputs: Sequence[str]
+    inputs: Sequence[str] | Mapping[str, str]
+    outputs: Sequence[str] | Mapping[str, str]
+    log: str | None
     volume: Volume | None
+    copy_inputs: bool
+
+
+def task_options(options: Mapping[str, object]) -> TaskOptions:
+    """Those of the options that every task has."""
+    return cast(TaskOptions, {name: value for name, value in options.items() if name in TaskOptions.__optional_keys__})

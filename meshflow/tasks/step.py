@@ -10,11 +10,11 @@ A step that declares files works in a new folder with its inputs, from which its
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
-from itertools import chain
 from pathlib import Path
 from types import MappingProxyType
-from typing import ClassVar, Self, Unpack
+from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, Self, Unpack
 
+from meshflow.config.spelling import unspelled
 from meshflow.errors import UsageError
 from meshflow.models import job_needs
 from meshflow.models.action import Action
@@ -22,27 +22,43 @@ from meshflow.models.dag import Dag
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.task import BaseTask
 from meshflow.models.task_data import MultiTaskData
+from meshflow.models.wiring import Cell, Handle, ValueOf, current_wiring
 from meshflow.moved import former_names
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
-from meshflow.tasks.file_names import FileNames
-from meshflow.tasks.options import TaskOptions
+from meshflow.tasks.file_names import FileName, parse_name, parse_names
+from meshflow.tasks.options import StepOptions, TaskOptions, task_options
+from meshflow.tasks.step_call import CallableStep
+from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log
+from meshflow.tasks.step_log import Log, writing_log
+from meshflow.tasks.step_rows import join_rows
 from meshflow.tasks.variables import Variables
+from meshflow.volumes.keys import ALL, is_tree
 from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name, record_outputs
+from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
+
+if TYPE_CHECKING:
+    from meshflow.volumes.staging import Staging
+
+_NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound")
 
 
 @former_names(gives="result_names")
-class Step(BaseTask):
+class Step(CallableStep):
     """A task with an executor. Derive from it, set `KINDS`, and implement `run`."""
 
     KINDS: ClassVar[tuple[str, ...]] = ()
     """The kinds of executor that can run such a task; the first is the default."""
 
-    # Most steps have no files.
-    _inputs = FileNames(())
-    _outputs = FileNames(())
+    _takes_values: ClassVar[bool] = True
+    """Whether it takes values by name, and passes on a row. A function takes and returns anything."""
+
     _volume: Volume | None = None
+    _log: Log | None = None
+    _copy_inputs = True
+    _given: TaskOptions = {}  # noqa: RUF012  # It is never changed.
+    """The options of `BaseTask` that it was given, which precede the defaults of a workflow."""
     implied_inputs: tuple[str, ...] = ()
     """Those of its inputs that it gets without having asked for them. Later steps may write to these."""
     spellings: Mapping[str, object] = MappingProxyType({})
@@ -54,9 +70,11 @@ class Step(BaseTask):
         executor: StepExecutor | None = None,
         env: Mapping[str, str | int] | None = None,
         *,
-        inputs: Sequence[str] = (),
-        outputs: Sequence[str] = (),
+        inputs: Sequence[str] | Mapping[str, str] = (),
+        outputs: Sequence[str] | Mapping[str, str] = (),
+        log: str | None = None,
         volume: Volume | None = None,
+        copy_inputs: bool | None = None,
         **options: Unpack[TaskOptions],
     ) -> None:
         """Describe the step.
@@ -67,25 +85,121 @@ class Step(BaseTask):
             env: Environment variables. They take precedence over those of the executor.
             inputs: Files that the step needs, by their paths on the volume; `docs/` means all files below that
                 directory. They are in the working folder when the step starts. `$name` is replaced by a value of the
-                run, which may also be a `FileRef`.
+                run, which may also be a `FileRef`, and `*` matches a part of a name. In a dictionary, the keys are
+                placeholders for the paths.
             outputs: Files that the step leaves in its working folder, named in the same way. They are copied to the
                 volume after it has succeeded.
+            log: A file for all that the step prints. It is copied to the volume also if the step fails.
             volume: The volume of the files. Inputs that an earlier step has made are found without it.
+            copy_inputs: False: inputs on a folder volume are links, and the step must not change them.
             **options: The options of `BaseTask`.
 
         Raises:
             UsageError: the executor is of another kind, a file name is invalid, or an option is out of its range.
         """
-        super().__init__(name, **options)
+        self._set_task_options(name, options)
         self._executor = None if executor is None else self._validate_executor(executor)
         self._own_env = {key: str(value) for key, value in (env or {}).items()}
-        if inputs:
-            self._inputs = FileNames(inputs)
-            self.declared_inputs = tuple(inputs)
-        if outputs:
-            self._outputs = FileNames(outputs)
-        if volume is not None:
+        self._set_file_options(inputs=inputs, outputs=outputs, log=log, volume=volume, copy_inputs=copy_inputs)
+
+    def _set_task_options(self, name: str, options: TaskOptions) -> None:
+        BaseTask.__init__(self, name, **options)
+        if options:
+            self._given = options
+
+    def _set_file_options(self, **options: Any) -> None:
+        """Set those that are given. Attributes with their defaults stay out of the pickle and the fingerprint."""
+        if "inputs" in options and (options["inputs"] or self._inputs):
+            self._inputs = parse_names(options["inputs"])
+            self.declared_inputs = tuple(name.text for name in self._inputs)
+        if "outputs" in options and (options["outputs"] or self._outputs):
+            self._outputs = parse_names(options["outputs"], are_written=True)
+        if "log" in options and (options["log"] is not None or self._log):
+            self._log = None if options["log"] is None else Log(parse_name(options["log"], is_written=True))
+        if (volume := options.get("volume")) is not None:
+            if not isinstance(volume, Volume):
+                raise UsageError(f"task {self.name!r}: volume is {volume!r:.80}; write Volume('lab', '/data/lab')")
             self._volume = volume
+        if (copy_inputs := options.get("copy_inputs")) is not None:
+            if not isinstance(copy_inputs, bool):
+                raise UsageError(f"task {self.name!r}: copy_inputs is {copy_inputs!r:.80}, but must be True or False")
+            self._copy_inputs = copy_inputs
+        if twice := {*self._inputs.labels} & {*self._outputs.labels}:
+            raise UsageError(f"task {self.name!r} has an input and an output named {min(twice)!r}; rename one")
+        if self._log and (is_tree(log := self._log.name.text) or log in (each.text for each in self._outputs)):
+            raise UsageError(f"the log {log!r} of task {self.name!r} must be a file that is none of its outputs")
+
+    def options(self, *, name: str | None = None, **changes: Unpack[StepOptions]) -> Self:
+        """A copy with other options: `fit.options(queue="gpu").map(rows)`. This step does not change.
+
+        Raises:
+            TypeError: there is no such option.
+            UsageError: an option is out of its range.
+        """
+        return self._changed(self.name if name is None else name, changes)
+
+    def _changed(self, name: str, changes: Mapping[str, Any]) -> Self:
+        for option in changes.keys() - StepOptions.__optional_keys__:
+            raise TypeError(
+                f"steps have no option {option!r}; there are name, {', '.join(StepOptions.__annotations__)}"
+            )
+        step = copy(self)
+        for attribute in vars(BaseTask(name, **self._given)):
+            delattr(step, attribute)
+        step._set_task_options(name, self._given | task_options(changes))
+        step._set_file_options(**changes)
+        return step
+
+    def _with_defaults(self, defaults: Mapping[str, Any]) -> Self:
+        """A copy with those defaults of a workflow for which it has no options of its own."""
+        given = {*self._given, *(name for name in ("volume", "copy_inputs") if f"_{name}" in vars(self))}
+        return self._changed(self.name, {name: value for name, value in defaults.items() if name not in given})
+
+    def __call__(self, /, *rows: Any, **values: Any) -> Handle[Any]:
+        """Create a task for this step, in the dag of the running workflow function. Its result is its row.
+
+        Positional arguments are rows, lists of rows, or tasks that will return these. A list is merged: each of its
+        names stands for the values of all rows. Keyword arguments are further values.
+
+        Raises:
+            UsageError: no workflow function runs, an argument is no row, or the step lacks a volume.
+            PickleFailed: an argument cannot be pickled.
+        """
+        return self._wire(rows, values, is_mapped=False)
+
+    def map(self, /, *lists: Any, **values: Any) -> Handle[list[Any]]:
+        """Create a task for each row of a list. Several lists are joined by position. Keyword arguments are values for
+        all rows. Raises as a call."""
+        return self._wire(lists, values, is_mapped=True)
+
+    def _wire(self, arguments: Sequence[Any], keywords: Mapping[str, Any], *, is_mapped: bool) -> Handle[Any]:
+        from meshflow.tasks.step_wiring import add_step  # Task processes do not need it.
+
+        if (wiring := current_wiring()) is None:
+            raise UsageError(
+                f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
+                "@workflow, or put it into the schema of a Dag"
+            )
+        return add_step(wiring, self._with_defaults(wiring.defaults), arguments, keywords, is_mapped=is_mapped)
+
+    def _check_call(self) -> None:
+        """Refuse what is known to be wrong before the run."""
+        join_rows(self.name, [each for each in self._arguments if not isinstance(each, ValueOf | Cell | list | tuple)])
+        for name in self._keywords.keys() & self._path_names:
+            raise UsageError(f"task {self.name!r} is given {name!r}, which is the name of one of its files; rename one")
+
+    def fingerprint_parts(self) -> dict[str, object]:
+        """As for all tasks, without its log, the steps around it, and values that it does not use."""
+        found = {name: value for name, value in super().fingerprint_parts().items() if name not in _NOT_FINGERPRINTED}
+        if self._call is not None and self._takes_values and self.has_declared_inputs_only:
+            keywords: Any = found["_keywords"]
+            found["_keywords"] = {name: keywords[name] for name in sorted(keywords) if name in (self.value_names or ())}
+        return dict(sorted(found.items())) if self._call is not None else found
+
+    def label_parts(self, content: Mapping[str, Any]) -> dict[str, object]:
+        """As for all tasks, with each keyword argument by its name."""
+        others = super().label_parts({name: value for name, value in content.items() if name != "_keywords"})
+        return others | {f"argument {name}": value for name, value in content.get("_keywords", {}).items()}
 
     @property
     def kinds(self) -> tuple[str, ...]:
@@ -105,26 +219,24 @@ class Step(BaseTask):
     @property
     def has_files(self) -> bool:
         """Whether it declares inputs or outputs, and therefore works in a separate folder."""
-        return bool(self._inputs or self._outputs)
-
-    @property
-    def result_names(self) -> tuple[str, ...]:
-        """The names of the values that it adds to the data."""
-        return ()
+        return bool(self._inputs or self._outputs or self._log)
 
     @staticmethod
     def check_order(workflow: str, dags: Sequence[Dag], arguments: Mapping[str, object]) -> None:
         """Raises: as `check_file_order`."""
-        from meshflow.tasks.file_order import StepFiles, check_file_order  # Few workflows need it.
+        from meshflow.tasks.file_order import DeclaredFiles, check_file_order  # Few workflows need it.
 
         given = {name for dag in dags for task in dag.tasks if isinstance(task, Step) for name in task.result_names}
         known = {name: value for name, value in arguments.items() if name not in given}  # Results take precedence.
 
-        def files(step: Step) -> StepFiles:
-            values = known | step._vars
+        def files(step: Step) -> DeclaredFiles:
+            constants = {name: value for name, value in step._keywords.items() if isinstance(value, str | int | float)}
+            values = ({} if step._arguments else known) | constants | step._vars  # A row may have any name.
             inputs, outputs = step._inputs.static_keys(values, step.implied_inputs), step._outputs.static_keys(values)
             may_wait = step._callback_init is not None or step._callback_finally is not None
-            return StepFiles(step.name, step._volume, inputs, outputs, may_wait)
+            return DeclaredFiles(
+                step.name, step._volume, inputs, outputs, may_wait, step._inputs.static_patterns(values)
+            )
 
         found = {dag: [files(task) if isinstance(task, Step) else None for task in dag.tasks] for dag in dags}
         check_file_order(workflow, found)
@@ -149,12 +261,15 @@ class Step(BaseTask):
         Raises:
             UnresolvedName, UsageError: the step was refused for one of these reasons.
         """
-        for files in (self._inputs, self._outputs):
-            files.check(self.name, {*names, *self._vars})
-        if self._outputs and self._volume is None:
+        self._inputs.check(self.name, {*names, *self._vars})
+        self._outputs.check(self.name, {*names, *self._vars, *self._inputs.labels})
+        self._check_volume()
+
+    def _check_volume(self) -> None:
+        if (self._outputs or self._log) and self._volume is None:
             raise UsageError(
                 f"task {self.name!r} has outputs, but no volume for them; give it one with volume=, or an executor "
-                "that names one"
+                "that names one, or write @workflow(volume=...)"
             )
 
     def _refuse_with_files(self, option: str, folder: object) -> None:
@@ -165,41 +280,102 @@ class Step(BaseTask):
                 f"{option}"
             )
 
-    @contextmanager
-    def _staged(
-        self, data: MultiTaskData, store: DataStoreDocument, report: str | None = None
-    ) -> Iterator[Path | None]:
-        """The working folder with the inputs; None if there are no files. The outputs are copied from it when the block
-        has ended without an error. `report` names an output that is copied even after an error.
+    def files(self, data: MultiTaskData, store: DataStoreDocument) -> StepFiles:
+        """Its files for this data.
 
-        Raises: as `Staging.folder`, and:
+        Raises:
             UnresolvedName: the name of a file has a placeholder for which there is no value.
+            MissingFile: a `*` matches nothing.
         """
-        if not self.has_files:
-            yield None
-            return
-        from meshflow.volumes.staging import Staging  # Few steps need it.
-
+        bound = self._bound
+        if bound is not None and bound.files is not None and not self._has_callbacks:
+            return bound.files
+        may_be_empty = bound is not None and bound.rows.merges_nothing
         variables = Variables(self._vars, data, store)
-        inputs = self._inputs.render(self.name, variables)
-        outputs = self._outputs.render(self.name, variables)
-        staging = Staging(self.name, self._volume, data)
-        with staging.folder(
-            [*chain(*inputs.values())], [str(key) for key in chain(*outputs.values())], report
-        ) as folder:
-            yield folder
-        self.staged_bytes = {
-            name: sum(staging.sizes[str(each)] for each in files) for name, files in (inputs | outputs).items()
-        }
+        search = self._search(data) if any(name.has_star for name in self._inputs) else None
+        inputs, input_paths = render_files(self.name, self._inputs, variables, search, may_be_empty=may_be_empty)
+        variables = Variables({**input_paths, **self._vars}, data, store)
+        outputs, output_paths = render_files(self.name, self._outputs, variables)
+        log = None if self._log is None else render_log(self.name, self._log.name, variables)
+        files = StepFiles(inputs, outputs, input_paths, output_paths, log)
+        if bound is not None:
+            bound.files = files
+        return files
+
+    def _search(self, data: MultiTaskData) -> FileSearch:
+        earlier = () if self._call is None else self._call.written
+        return FileSearch(self.name, self._volume, data, [*earlier, *self._written])
 
     @property
-    def value_names(self) -> tuple[str, ...] | None:
-        """The names of all values that it uses. None: they are unknown."""
-        return None
+    def _written_names(self) -> list[FileName]:
+        """Its outputs and its log."""
+        return [name for name in self._outputs if name.text != ALL] + ([self._log.name] if self._log else [])
+
+    @property
+    def _written(self) -> list[str]:
+        """The patterns that its files of any run fit. A name that is only a placeholder would fit too much."""
+        return [name.text for name in self._written_names if not name.is_one_placeholder]
+
+    @property
+    def _searched(self) -> list[Pattern]:
+        """Its inputs that stand for many files."""
+        return [Pattern(name.text) for name in self._inputs if name.has_star or is_tree(name.text)]
+
+    def _variables(self, data: MultiTaskData, store: DataStoreDocument, files: StepFiles) -> Variables:
+        """All its values, as functions and notebooks get them."""
+        return Variables({**unspelled(self._vars), **files.paths}, data, store)
+
+    def _staging(self, data: MultiTaskData) -> "Staging":
+        from meshflow.volumes.staging import Staging  # Few steps need it.
+
+        return Staging(self.name, self._volume, data)
+
+    @contextmanager
+    def _staged(
+        self, data: MultiTaskData, files: StepFiles, report: str | None = None
+    ) -> Iterator[tuple[Path | None, BinaryIO | None]]:
+        """The working folder with the inputs, and the open log; None if there is none. The outputs are copied from the
+        folder when the block has ended without an error. `report` names an output that is copied even after an error.
+
+        Raises: as `Staging.folder`.
+        """
+        if not self.has_files:
+            yield None, None
+            return
+        self._check_volume()
+        staging = self._staging(data)
+        with staging.folder(files.inputs, files.outputs, report) as folder:
+            if files.log is None or self._volume is None:
+                yield folder, None
+            else:
+                with writing_log(self.name, self._volume, folder, files.log) as log:
+                    yield folder, log
+        self.staged_bytes = {
+            name: sum(staging.sizes[str(each)] for each in own)
+            for name, own in {**files.by_input, **files.by_output}.items()
+        }
 
     @property
     def _names_in_files(self) -> tuple[str, ...]:
         return self._inputs.placeholders + self._outputs.placeholders
+
+    @property
+    def _path_names(self) -> tuple[str, ...]:
+        """The placeholders that stand for its files."""
+        return (*self._inputs.labels, *self._outputs.labels, *(["log"] if self._log else []))
+
+    @property
+    def _bound_names(self) -> Collection[str] | None:
+        if not self.has_declared_inputs_only:
+            return None
+        return [*self._key_names, *(self._log.name.placeholders if self._log else ())]
+
+    @property
+    def _key_names(self) -> list[str]:
+        """The names of the values that come from the run."""
+        in_files = {*self._inputs.placeholders} | ({*self._outputs.placeholders} - {*self._inputs.labels})
+        own = {*self._vars} | ({*self._path_names} - in_files)
+        return [name for name in self.value_names or () if name not in own]
 
     @property
     def has_declared_inputs_only(self) -> bool:
@@ -207,17 +383,23 @@ class Step(BaseTask):
         is_known = self.value_names is not None and type(self).__module__.startswith("meshflow.")
         return is_known and not self._has_callbacks
 
-    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
-        """The values that it names, and the checksums of its input files.
+    def key_values(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
+        """The values of the run that it names, each in a tuple, which is empty if there is no such value."""
+        variables = Variables({}, data, store)
+        values = {name: variables.get(name) for name in self._key_names}
+        return {name: value for name, value in values.items() if value or name != CPUS}
 
-        Raises: as `_staged`.
+    def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
+        """The values that it names, and the names and checksums of its input files.
+
+        Raises: as `files` and `_staged`.
         """
-        variables = Variables(self._vars, data, store)
-        files = self._checksums(data, variables)
+        inputs = self.files(data, store).inputs
+        checksums = sorted(self._staging(data).checksums(inputs).items()) if inputs else []
         if not self.has_declared_inputs_only:
-            return super().cache_inputs(data, store), files
-        values = [(name, variables.get(name)) for name in self.value_names or () if name not in self._vars]
-        return [value for name, value in values if value or name != CPUS], files
+            return super().cache_inputs(data, store), checksums, *([self._bound.rows.row] if self._bound else [])
+        values = self.key_values(data, store)
+        return [values[name] for name in self._key_names if name in values], checksums
 
     def from_cached_result(self, data: MultiTaskData, cached: MultiTaskData) -> MultiTaskData:
         """The result for this data of a step that `has_declared_inputs_only`, from its result for the same inputs."""
@@ -235,14 +417,6 @@ class Step(BaseTask):
 
             stale_files.warn_of_outputs(data, self.name)
         return self._finalize_result(Action(data)).data
-
-    def _checksums(self, data: MultiTaskData, variables: Variables) -> list[tuple[str, object]]:
-        if not self._inputs:
-            return []
-        from meshflow.volumes.staging import Staging  # Few steps need it.
-
-        inputs = self._inputs.render(self.name, variables)
-        return sorted(Staging(self.name, self._volume, data).checksums([*chain(*inputs.values())]).items())
 
     @property
     def _env(self) -> dict[str, str]:

@@ -15,6 +15,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from meshflow.tasks.file_finder import find_files
     from meshflow.volumes.file_ref import FileRef
     from meshflow.volumes.file_types import FileType, UnknownFileType, register_file_type
     from meshflow.volumes.files import load_file, save_file
@@ -32,30 +33,32 @@ __all__ = [
     "UnknownFileType",
     "Volume",
     "VolumeFailed",
+    "find_files",
     "load_file",
     "register_file_type",
     "save_file",
 ]
 
 _MODULES = {
-    "BadKey": "keys",
-    "BadVolume": "volume",
-    "FileChanged": "storage",
-    "FileRef": "file_ref",
-    "FileType": "file_types",
-    "MissingFile": "storage",
-    "UnknownFileType": "file_types",
-    "Volume": "volume",
-    "VolumeFailed": "storage",
-    "load_file": "files",
-    "register_file_type": "file_types",
-    "save_file": "files",
+    "BadKey": ".keys",
+    "BadVolume": ".volume",
+    "FileChanged": ".storage",
+    "FileRef": ".file_ref",
+    "FileType": ".file_types",
+    "MissingFile": ".storage",
+    "UnknownFileType": ".file_types",
+    "Volume": ".volume",
+    "VolumeFailed": ".storage",
+    "find_files": "..tasks.file_finder",
+    "load_file": ".files",
+    "register_file_type": ".file_types",
+    "save_file": ".files",
 }
 
 
 def __getattr__(name: str) -> object:
     if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value: object = getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+    value: object = getattr(import_module(_MODULES[name], __name__), name)
     globals()[name] = value
     return value

@@ -10,11 +10,13 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import cached_property
 
-from meshflow.models.task_data import MultiTaskData
+from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, covering, is_tree
+from meshflow.volumes.patterns import Pattern
 
 OUTPUTS_KEY = "meshflow.files"
 """The key in the data for the files that steps have made."""
@@ -28,7 +30,7 @@ Entries = dict[tuple[int, str, str], tuple[FileRef, ...]]
 
 def record_outputs(data: MultiTaskData, task: str, outputs: dict[str, tuple[FileRef, ...]]) -> None:
     """Add the files that a task has made, by their declared keys."""
-    entries = _entries(data)
+    entries = entries_of(data)
     number = 1 + max((number for number, _, _ in entries), default=0)
     remaining = {entry: files for entry, files in entries.items() if outputs.keys().isdisjoint(covering(entry[2]))}
     data[OUTPUTS_KEY] = remaining | {(number, task, key): files for key, files in outputs.items()}
@@ -37,12 +39,12 @@ def record_outputs(data: MultiTaskData, task: str, outputs: dict[str, tuple[File
 class OutputFiles:
     """The files in the data of a task. A search only looks at the entries that overlap its key."""
 
-    def __init__(self, data: MultiTaskData) -> None:
+    def __init__(self, data: Iterable[TaskData]) -> None:
         self._declared: dict[str, int] = {}
         """The place of the latest entry for each declared key."""
         self._below: dict[str, list[tuple[int, FileRef]]] = defaultdict(list)
         """The files that each key includes, with the places of their entries, in this order."""
-        for index, ((_, _, declared), files) in enumerate(sorted(_entries(data).items(), key=lambda item: item[0])):
+        for index, ((_, _, declared), files) in enumerate(sorted(entries_of(data).items(), key=lambda item: item[0])):
             self._declared[declared] = index
             for file in files:
                 for key in (*covering(file.key), ALL):
@@ -53,6 +55,21 @@ class OutputFiles:
         files: False if the volume may have others below a tree."""
         found = {file.key: file for place, file in self._below.get(key, ()) if place >= self._latest(file.key)}
         return found, self._latest(key) >= 0
+
+    def __bool__(self) -> bool:
+        return bool(self._declared)
+
+    def covers(self, key: str) -> bool:
+        """Whether a step has made this file, or a whole tree that it would be in."""
+        return self._latest(key) >= 0
+
+    def matching(self, pattern: Pattern) -> list[str]:
+        """The files that fit a pattern; the folders with files, if it is for folders."""
+        return [key for key in pattern.select(self._keys) if self.find(key)[0]]
+
+    @cached_property
+    def _keys(self) -> list[str]:
+        return sorted(self._below.keys() - {ALL})
 
     def _latest(self, key: str) -> int:
         """The place of the last entry that includes all of `key`; -1 if there is none."""
@@ -82,7 +99,8 @@ def without_files(data: MultiTaskData) -> dict[object, object]:
     return {key: each for key, each in values.items() if key not in (OUTPUTS_KEY, LEGACY_INPUTS_KEY)}
 
 
-def _entries(data: MultiTaskData) -> Entries:
+def entries_of(data: Iterable[TaskData]) -> Entries:
+    """The files in all datasets."""
     entries: Entries = {}
     for dataset in data:
         entries |= dataset.get(OUTPUTS_KEY, {})

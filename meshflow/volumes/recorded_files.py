@@ -8,6 +8,8 @@ from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import ABSENT, Dependency, Kind
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.file_types import type_of_name
+from meshflow.volumes.keys import ALL
+from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.storage import Storage
 from meshflow.volumes.volume import Volume
 
@@ -22,6 +24,8 @@ class Volumes:
         """The current state of a file or folder. If it is unknown, a question mark and the reason."""
         try:
             storage = self._storage(dependency.detail)
+            if dependency.kind is Kind.INPUTS and dependency.name.startswith(ALL):
+                return "\n".join(sorted(Pattern(dependency.name.removeprefix(ALL)).search(storage)))
             if dependency.kind is Kind.INPUTS:
                 return "\n".join(sorted(storage.keys_below(dependency.name)))
             return storage.checksum(dependency.name) or ABSENT

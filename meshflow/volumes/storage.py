@@ -28,7 +28,7 @@ from meshflow.errors import MeshflowError, WorkflowError
 from meshflow.pickling import pickler
 from meshflow.protocol.dependencies import Dependency, Kind
 from meshflow.system import linux
-from meshflow.volumes import checksums, file_cache
+from meshflow.volumes import checksums, file_cache, listing
 from meshflow.volumes.checksums import FileState, digest, stamp_of, unsettled_s
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.filesystems import close_filesystem, is_link, open_filesystem, put_file
@@ -148,6 +148,24 @@ class Storage:
         # Some filesystems return a file of that name, and some list markers of empty directories.
         keys = [path.removeprefix(start) for path in paths if path.startswith(top) and not path.endswith("/")]
         return [key for key in keys if key.startswith(tree)]
+
+    def names_in(self, folder: str) -> Sequence[str]:
+        """The sorted names in a directory, with a slash after those of directories; none if it does not exist. The
+        top of the volume is the empty text."""
+        path = self._path(folder)
+        with self._translate_errors(f"searched in {folder!r}"), suppress(FileNotFoundError, NotADirectoryError):
+            if self._is_local:
+                with observer.paused():
+                    return listing.names_in(path)
+            self._fs.invalidate_cache()
+            names = set()
+            for info in self._fs.ls(path, detail=True):
+                own = info["name"].rstrip("/")
+                is_folder = self._fs.isdir(own) if is_link(info) else info["type"] == "directory"
+                if own.strip("/") != path.strip("/"):  # Some filesystems list a marker of the directory itself.
+                    names.add(own.rpartition("/")[2] + "/" * is_folder)
+            return sorted(names)
+        return []
 
     def fetch(self, key: str, target: Path) -> tuple[int, str]:
         """Copy the current file under `key` into a new file of this node. Returns its size and checksum.

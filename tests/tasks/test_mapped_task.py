@@ -21,7 +21,7 @@ from meshflow.models.wiring import record_wiring
 from meshflow.packing.bundles import load_task, pack_tasks
 from meshflow.packing.datasets import dump_inline, load_data
 from meshflow.pickling.pickler import loads
-from meshflow.tasks import function_task
+from meshflow.tasks import function_task, mapping
 from meshflow.tasks.function_task import MappedTask
 from tests.tasks.task_fakes import FakeDocument
 
@@ -144,7 +144,7 @@ def test_map_over_too_many_elements_raises() -> None:
 
 def test_rows_over_total_size_limit_raise(monkeypatch: pytest.MonkeyPatch) -> None:
     made = mapped(["x" * 600, "y" * 600])
-    monkeypatch.setattr(function_task, "MAX_PAYLOAD_BYTES", 1000)
+    monkeypatch.setattr(mapping, "MAX_PAYLOAD_BYTES", 1000)
     with pytest.raises(PickleFailed, match="more than the limit of"):
         made.split(compose([], task_name="fit"))
 

@@ -39,7 +39,7 @@ from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.graph import FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -705,7 +705,7 @@ class DagRun:
         name, missing = self.tasks.names[task], self.missing.causes
         if self.tasks.shapes[task].force_run or self.tasks.shapes[task].always:
             return True
-        for parent, _ in self._parents[task]:
+        for parent in [parent for parent, slot in self._parents[task] if slot != FILES_SLOT]:
             if self.states[parent] is State.SKIPPED:
                 if not self.tasks.shapes[parent].propagate_skip:
                     return True

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.upkeep.result_generations import MAX_RESULT_BYTES, parts_name
-from meshflow.dependencies.check import are_valid_locally
+from meshflow.dependencies.check import are_valid_locally, differences
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import CodeVersion, encode_record
 from meshflow.errors import MeshflowError
@@ -32,6 +32,7 @@ from meshflow.protocol.requests import GetBlob, GetField
 from meshflow.protocol.structs import Struct, replace
 from meshflow.store.base import perform_steps
 from meshflow.system.memory_file import MemoryFile, write_memory_file
+from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
 
 CACHED = "cached"
@@ -140,6 +141,14 @@ def _key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
     return [each for each in found if each.kind in _KEY_KINDS]
 
 
+def _has_same_inputs(recorded: Iterable[Dependency]) -> bool:
+    if not (inputs := _key_inputs(recorded)):
+        return True
+    from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
+
+    return not differences(inputs, Volumes().state_of)
+
+
 def _restore_files(recorded: Iterable[Dependency]) -> bool:
     saved = [each for each in recorded if each.kind is Kind.SAVED]
     if not saved:
@@ -154,18 +163,27 @@ def _read(client: TaskClient, head: parts.Head) -> MemoryFile | None:
     return memory_file if perform_steps(client.cache, parts.read(CACHE, head, memory_file.append)) else None
 
 
-def find_reused(client: TaskClient, job: InstanceJob, row: tuple[object, ...]) -> Outcome | None:
+def find_reused(client: TaskClient, job: InstanceJob, task: Mappable, data: MultiTaskData) -> Outcome | None:
     """The result that an instance with this row had in the run that is retried; None if there is none that holds."""
     run = job.attempt.run
     with suppress(Exception):  # A user's __reduce__ may raise anything.
-        found = client.ask(GetBlob(workflow_of(run), reuse_key(dag_run_name(run), job.mapped, digest_of(row))))
+        key = reuse_key(dag_run_name(run), job.mapped, digest_of(task.row_identity))
+        found = client.ask(GetBlob(workflow_of(run), key))
         if isinstance(found, bytes):
             end = wire.decode(TaskEnded, found)
             recorded = dependencies.decode(end.dependencies).dependencies
-            if not _still_hold(client, job, recorded) or not _restore_files(recorded):
+            if not (_still_hold(client, job, recorded) and _has_same_inputs(recorded) and _restore_files(recorded)):
                 return None
             value = client.ask(GetBlob(workflow_of(run), end.value.blob)) if end.value.blob else end.value.inline
             if isinstance(value, bytes):
+                if isinstance(task, Step) and task.has_declared_inputs_only:  # The instance may have another number.
+                    task.files(data, DataStoreDocument(client.perform, workflow_of(run)))
+                    own = dump_data(
+                        task.from_cached_result(
+                            data, load_data(write_memory_file([value]) if end.value.blob else value)
+                        )
+                    )
+                    return Outcome(end.state, end.reason, own, end.limit, dependencies=end.dependencies)
                 large = write_memory_file([value]) if end.value.blob else value
                 return Outcome(end.state, end.reason, large, end.limit, dependencies=end.dependencies)
     return None

@@ -3,14 +3,15 @@
 from contextlib import suppress
 
 from meshflow.errors import PickleFailed
-from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result, returned_by
+from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result
 from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import dump_rows, row_data
 from meshflow.protocol.jobs import InstanceJob, SingleJob, TaskJob
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.records import Value
 from meshflow.system.memory_file import MemoryFile
-from meshflow.tasks.function_task import MappedTask
+from meshflow.tasks.mapping import Mappable
+from meshflow.volumes.output_files import OUTPUTS_KEY
 
 _STORED_BYTES = 16 * 1024 * 1024
 """The rows of a list up to this size are saved with the run. Those of a larger one stay on the node."""
@@ -33,24 +34,26 @@ def input_of(job: SingleJob, name: str, files: dict[str, MemoryFile]) -> MultiTa
     for each in given:
         data = empty_map_result() if each.count else load_data(content_of(each.value, files))
         if each.is_item:
-            append_instance_result(inputs[-1][2], data)
+            append_instance_result(items := inputs[-1][2], data)
+            if OUTPUTS_KEY in data:
+                items.default_dataset.data.setdefault(OUTPUTS_KEY, {}).update(data[OUTPUTS_KEY])
         else:
             inputs.append((each.task, each.slot, data))
     return compose(inputs, task_name=name)
 
 
-def bind_row(task: MappedTask, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
+def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile]) -> None:
     """Turn a mapped task into the instance of a job."""
-    elements = {each.slot: returned_by(load_data(content_of(each.value, files))) for each in job.elements}
+    elements = {each.slot: load_data(content_of(each.value, files)) for each in job.elements}
     task.bind_instance(job.name, row_data(job.row, files), elements)
 
 
 def rows_of(
-    task: MappedTask, job: TaskJob, files: dict[str, MemoryFile]
+    task: Mappable, job: TaskJob, files: dict[str, MemoryFile]
 ) -> tuple[tuple[Value, ...], MemoryFile | None, str]:
     """Split the lists of a mapped task. Returns its rows, the file that contains large ones, and their labels.
 
-    Raises the exceptions of `MappedTask.rows` and `dump_rows`.
+    Raises the exceptions of `Mappable.rows` and `dump_rows`.
     """
     rows = task.rows(input_of(job, job.name, files), {each.task: each.count for each in job.inputs if each.count})
     labels = "\n".join(task.labels(rows))

@@ -29,6 +29,7 @@ from typing import assert_never
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
 # fork server.
 import meshflow.tasks.bash_task
+import meshflow.tasks.function_task
 import meshflow.tasks.python_task  # noqa: F401
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
@@ -76,7 +77,8 @@ from meshflow.system.hot_pages import HotPages
 from meshflow.system.memory_file import MemoryFile
 from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
-from meshflow.tasks.function_task import MappedTask
+from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.step import Step
 
 _MAX_REASON_CHARS = 16 * 1024
 """The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
@@ -382,18 +384,20 @@ class TaskRunner:
 
     def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
-        if isinstance(task, MappedTask) and isinstance(job, TaskJob):
+        if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             rows, file, labels = rows_of(task, job, files)
             observer.end()
             empty = datasets.dump_inline(empty_map_result())
             return Outcome(_COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
         client, data, entry, cached = TaskClient(self._link, number), input_of(job, name, files), None, None
+        if isinstance(task, Step):
+            data = task.bind_inputs(data)
         defined_as = name
         if type(job) is InstanceJob:
             defined_as = job.mapped
             cached = (
-                cache_client.find_reused(client, job, task.row)
-                if job.is_reusing and isinstance(task, MappedTask)
+                cache_client.find_reused(client, job, task, data)
+                if job.is_reusing and isinstance(task, Mappable)
                 else None
             )
         if cached is None and task.job_options.cache:
@@ -438,7 +442,7 @@ class TaskRunner:
         task: BaseTask = bundle.task(job.mapped, True) if type(job) is InstanceJob else bundle.task(name)
         observer.record_code(digest, bundle.pop_code())
         self._state.save_path()
-        if type(job) is InstanceJob and isinstance(task, MappedTask):
+        if type(job) is InstanceJob and isinstance(task, Mappable):
             bind_row(task, job, files)
         return task
 

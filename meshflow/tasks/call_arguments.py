@@ -1,0 +1,56 @@
+"""The arguments of a call or a map in a workflow function, with placeholders instead of handles."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from meshflow.errors import PickleFailed, UsageError
+from meshflow.models.wiring import Handle, Wiring, map_leaves
+from meshflow.pickling.pickler import dumps
+from meshflow.tasks.mapping import LIST_TYPES
+
+
+def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> tuple[list[Any], dict[str, None]]:
+    """The positional arguments of `called.map()` for the task `name`, and the tasks from which they come.
+
+    Raises:
+        UsageError: there is none, or one is neither a list nor a task.
+    """
+    if not lists:
+        raise UsageError(f"{called}.map() needs something to map over; give it a list or a task as an argument")
+    for index, each in enumerate(lists, 1):
+        if not isinstance(each, (Handle, *LIST_TYPES)):
+            raise UsageError(
+                f"argument {index} of {called}.map() is {each!r:.80}, which is no list to map over; give it as "
+                "a keyword argument if all calls are to get the same"
+            )
+    parents: dict[str, None] = {}
+    wire = handle_replacer(wiring, name, parents)
+    return [wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)], parents
+
+
+def handle_replacer(wiring: Wiring, name: str, parents: dict[str, None]) -> Callable[[Any], Any]:
+    """The function that replaces handles in the arguments of the task `name`, and adds their tasks to `parents`."""
+
+    def wire(leaf: Any) -> Any:
+        if not isinstance(leaf, Handle):
+            return leaf
+        value = wiring.value_of(leaf, name)
+        parents[value.task] = None
+        return value
+
+    return wire
+
+
+def wire_argument(value: Any, wire: Callable[[Any], Any], parameter: str, task: str) -> Any:
+    """An argument in which handles were replaced by placeholders. It was checked that it can be sent."""
+    try:
+        wired = map_leaves(value, wire)
+        dumps(wired)
+    except RecursionError:
+        raise UsageError(f"argument {parameter!r} of task {task!r} is nested too deep, or contains itself") from None
+    except PickleFailed as exc:
+        if isinstance(exc.__context__, UsageError):  # A handle in a place where it is not allowed.
+            raise exc.__context__ from None
+        reason = f"{exc.reason}; make it within the task, from something that can be sent"
+        raise PickleFailed(f"argument {parameter!r} of task {task!r}", reason) from None
+    return wired

@@ -1,0 +1,118 @@
+"""`find_files`: the task that turns the files of a volume into rows."""
+
+from typing import Any, Unpack
+
+from meshflow.errors import UsageError
+from meshflow.models.action import Action
+from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.signal import TaskSignal
+from meshflow.models.task_context import TaskContext
+from meshflow.models.task_data import RETURNED, MultiTaskData
+from meshflow.models.wiring import Handle
+from meshflow.tasks.file_names import parse_name
+from meshflow.tasks.options import TaskOptions
+from meshflow.tasks.step import Step
+from meshflow.tasks.step_rows import Rows, join_rows
+from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.volume import Volume
+
+_NOT_INHERITED = ("cache", "cpus", "memory", "gpus", "duration", "needs")
+"""Defaults of a workflow that are meant for its real work."""
+
+
+class FileFinder(Step):
+    """Returns a row for each file that fits a pattern. Leftovers of earlier steps do not count, as for a `*`."""
+
+    KINDS = ("code",)
+    _takes_values = False
+
+    def __init__(self, name: str, pattern: str, allow_empty: bool, **options: Any) -> None:
+        super().__init__(name, **options)
+        self._pattern = pattern
+        self._allow_empty = allow_empty
+
+    @property
+    def result_names(self) -> tuple[str, ...]:
+        """The key for its rows."""
+        return (RETURNED,)
+
+    @property
+    def _searched(self) -> list[Pattern]:
+        return [Pattern(self._pattern)]
+
+    def run(
+        self,
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        signal: TaskSignal,
+        context: TaskContext,
+        **kwargs: object,
+    ) -> Action:
+        """Raises:
+        MissingFile: nothing fits.
+        """
+        from meshflow.volumes.storage import MissingFile  # Submissions do not need it.
+
+        pattern, search = Pattern(self._pattern), self._search(data)
+        rows = [found.groupdict() for key in search.find(pattern) if (found := pattern.match(key))]
+        if not rows and not self._allow_empty:
+            raise MissingFile(f"{search.nothing_found(pattern)}; if there may be none, write allow_empty=True")
+        distinct = {tuple(row.values()): row for row in rows}
+        data[RETURNED] = ([distinct[values] for values in sorted(distinct)],)
+        return Action(data)
+
+    def _with_defaults(self, defaults: Any) -> Any:
+        return super()._with_defaults({name: value for name, value in defaults.items() if name not in _NOT_INHERITED})
+
+    def _join(self, arguments: Any, keywords: Any) -> tuple[Rows, dict[str, Any]]:
+        return join_rows(self.name, ()), {}
+
+    def _check_call(self) -> None:
+        if self.volume is None:
+            raise UsageError(
+                f"find_files({self._pattern!r}) has no volume to search; give it volume=, or write "
+                "@workflow(volume=...)"
+            )
+
+
+def find_files(
+    pattern: str,
+    /,
+    *earlier: Handle[Any],
+    volume: Volume | None = None,
+    allow_empty: bool = False,
+    name: str = "find_files",
+    **options: Unpack[TaskOptions],
+) -> Handle[list[dict[str, str]]]:
+    """In a workflow function, a task that returns a row for each file that fits the pattern, sorted by their values.
+
+    `find_files("raw/$sample.csv")` gives `[{"sample": "a"}, {"sample": "b"}]`. Its result is never cached.
+
+    Args:
+        pattern: A path on the volume. `$name` and `*` stand for a part of a name. With a slash at the end, it finds
+            folders.
+        earlier: Tasks that must end first, such as the step that writes the files.
+        volume: None: that of the workflow.
+        allow_empty: Whether nothing may fit. Otherwise the task fails.
+        name: The name of the task.
+        **options: The options of `BaseTask`.
+
+    Raises:
+        UsageError: the pattern is invalid or has no placeholder, or there is no volume.
+    """
+    parsed = Pattern(parse_name(pattern).text)
+    if not any(parsed.wildcards):
+        raise UsageError(
+            f"find_files({pattern!r}) has no placeholder, so its rows would be empty; name the part that differs, as "
+            "in 'raw/$sample.csv'"
+        )
+    if not all(parsed.literals[1:-1]):
+        raise UsageError(
+            f"find_files({pattern!r}) has nothing between two placeholders; an underscore belongs to the name before "
+            "it, unless this is in braces: '${sample}_$lane'"
+        )
+    if not all(isinstance(each, Handle) for each in earlier):
+        raise UsageError(
+            f"find_files({pattern!r}) takes one pattern, and then only tasks; write volume=... by its name"
+        )
+    return FileFinder(name, pattern, allow_empty, volume=volume, **{**options, "cache": False})(*earlier)

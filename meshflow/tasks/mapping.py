@@ -1,0 +1,191 @@
+"""Maps of functions and of steps: how lists are split into rows, and how a copy of the task becomes an instance.
+
+The task in the dag only splits the lists. For each row, a copy of it runs. `core/run/dagrun.py` has the rules of the
+run.
+"""
+
+import copy
+import functools
+import operator
+from collections.abc import Iterable, Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, Self
+
+from meshflow.errors import UsageError
+from meshflow.models.task_data import MultiTaskData, returned_by
+from meshflow.models.wiring import Cell, ValueOf, map_leaves
+from meshflow.packing.rows import Element
+from meshflow.pickling import random_streams
+from meshflow.pickling.buffers import BorrowedValue, load
+from meshflow.pickling.pickler import MAX_PAYLOAD_BYTES, dumps
+from meshflow.system.memory_file import MemoryFile
+from meshflow.tasks.wired_task import WiredTask
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.output_files import entries_of
+
+MAX_ROWS = 100_000
+"""The maximum number of elements over which a task can be mapped. Each takes about 1 KB at the owner of the run."""
+
+LIST_TYPES = (list, tuple, range)
+_CHUNKS_HINT = "map over chunks of them instead"
+
+
+_Files = Mapping[tuple[int, str, str], tuple[FileRef, ...]]
+
+
+class Mappable(WiredTask):
+    """A task that may be mapped. In its arguments, a `Cell` is the placeholder for a part of the row."""
+
+    _lists: tuple[Any, ...] = ()
+    _splits: tuple[str, ...] | None = None
+    _row: tuple[Any, ...] = ()
+    _row_files: _Files = MappingProxyType({})
+    """The files of the instances that this one follows."""
+
+    @property
+    def splits(self) -> tuple[str, ...] | None:
+        """The parents whose values only the split needs; None: it is not mapped."""
+        return self._splits
+
+    @property
+    def follows(self) -> tuple[str, ...]:
+        """Those of them whose values are lists themselves, and not inside a list."""
+        inside = inside_lists(self._lists if self._splits else ())
+        return tuple(parent for parent in self._splits or () if parent not in inside)
+
+    @property
+    def row(self) -> tuple[Any, ...]:
+        """The elements that this instance gets."""
+        return self._row
+
+    @property
+    def row_identity(self) -> tuple[Any, ...]:
+        """What a retry compares to find the result of an earlier instance."""
+        return row_identity(self._row, self._row_files)
+
+    def split(self, data: MultiTaskData) -> list[bytes]:
+        """The rows, each pickled. Raises the exceptions of `rows` and `dump_rows`."""
+        return self.dump_rows(self.rows(data, {}))
+
+    def rows(self, data: MultiTaskData, counts: Mapping[str, int]) -> list[tuple[Any, ...]]:
+        """The rows. `counts` are the lengths of the lists of parents whose elements come later; `Element` stands for
+        each of these.
+
+        Raises:
+            UsageError: an argument of `map` is not a list, the lists have different lengths, or they are too long.
+        """
+        values = self._pop_parent_results(data) | {parent: [Element] * count for parent, count in counts.items()}
+        lists = [map_leaves(each, lambda leaf: self._substitute(leaf, values)) for each in self._lists]
+        for index, each in enumerate(lists, 1):
+            if not isinstance(each, LIST_TYPES):
+                raise UsageError(
+                    f"task {self.name!r} is mapped over {type(each).__name__} {each!r:.80} (argument {index}), which "
+                    "is no list; let the task that it comes from return a list or a tuple"
+                )
+        lengths = [len(each) for each in lists]
+        if len(set(lengths)) > 1:
+            raise UsageError(
+                f"task {self.name!r} is mapped over lists of {lengths} elements; they must be equally long"
+            )
+        if lengths[0] > MAX_ROWS:
+            raise UsageError(
+                f"task {self.name!r} is mapped over {lengths[0]} elements, more than {MAX_ROWS}; {_CHUNKS_HINT}"
+            )
+        rows = list(zip(*lists, strict=True))
+        if all(map(random_streams.are_leaves, lists)):
+            return rows
+        return [*map(functools.partial(_with_own_streams, random_streams.UseCounter()), rows)]
+
+    def labels(self, rows: Sequence[tuple[Any, ...]]) -> list[str]:
+        """A short text for each row; none if all elements come later."""
+        from meshflow.labels import labels_of
+
+        names = self._column_names() or ["row"]
+        columns = {
+            names[index] if index < len(names) else f"{names[-1]}{index}": [row[index] for row in rows]
+            for index, cell in enumerate(rows[0] if rows else ())
+            if cell is not Element
+        }
+        return labels_of(columns)
+
+    def _column_names(self) -> list[str]:
+        """The names of the lists in labels."""
+        return []
+
+    @staticmethod
+    def dump_rows(rows: Iterable[tuple[Any, ...]], max_bytes: int | None = None) -> list[bytes]:
+        """Each of these rows as bytes.
+
+        Raises:
+            PickleFailed: an element cannot be pickled, or all rows together are too large.
+        """
+        pickles: list[bytes] = []
+        remaining_bytes, last = max_bytes or MAX_PAYLOAD_BYTES, None
+        for row in rows:
+            # In a map of a map, all rows are the same.
+            is_same = last is not None and row[0] is Element and all(map(operator.is_, row, last))
+            pickles.append(pickles[-1] if is_same else dumps(row, max_bytes=remaining_bytes))
+            remaining_bytes, last = remaining_bytes - len(pickles[-1]), row
+        return pickles
+
+    def for_instances(self) -> Self:
+        """A copy without the lists that were known at the submission, of which each instance needs only its row."""
+        slim = copy.copy(self)
+        slim._lists = tuple(each if isinstance(each, ValueOf) else () for each in self._lists)
+        return slim
+
+    def bind_instance(
+        self,
+        instance: str,
+        row: bytes | MemoryFile | BorrowedValue,
+        elements: Mapping[str | None, MultiTaskData] | None = None,
+    ) -> None:
+        """Turn this copy into the instance with that name. `elements` are the results of the instances that it follows,
+        by the names of their mapped tasks.
+
+        Raises:
+            UsageError: one of them is missing.
+        """
+        cells = list(load(row))
+        for column in [column for column, cell in enumerate(cells) if cell is Element]:
+            parent: Any = self._lists[column]
+            if elements is None or parent.task not in elements:
+                raise UsageError(
+                    f"task {instance!r} has not got its element of {parent.task!r}, because a node of MeshFlow 0.1.0 "
+                    "has taken over its run; retry the run on nodes of this version"
+                )
+            cells[column] = returned_by(elements[parent.task])
+            if files := entries_of(elements[parent.task]):
+                self._row_files = {**self._row_files, **files}
+        self._name, self._row, self._lists = instance, tuple(cells), ()
+        self._shared = tuple([parent for parent in self._parents if parent not in (self._splits or ())])
+
+    def _substitute(self, leaf: Any, values: Mapping[str, Any]) -> Any:
+        return self._row[leaf.column] if isinstance(leaf, Cell) else super()._substitute(leaf, values)
+
+
+def inside_lists(lists: Iterable[object]) -> set[str]:
+    """The tasks whose results are elements of these arguments of a map, and not whole lists."""
+    inside: set[str] = set()
+    for each in lists:
+        if isinstance(each, list | tuple):
+            map_leaves(each, lambda leaf: inside.add(leaf.task) if isinstance(leaf, ValueOf) else None)
+    return inside
+
+
+def row_identity(row: tuple[Any, ...], files: _Files) -> tuple[Any, ...]:
+    """The elements of a row, and the versions of the files that came with them."""
+    return (*row, sorted({(file.key, file.sha256) for each in files.values() for file in each})) if files else row
+
+
+def _with_own_streams(uses: random_streams.UseCounter, row: tuple[Any, ...]) -> tuple[Any, ...]:
+    """The row, with other streams of the random generators that earlier rows have."""
+    if not (found := [each for cell in row for each in random_streams.generators_in(cell)]):
+        return row
+    earlier = uses.count_uses(found)
+    copies = {id(each): random_streams.copy_for_use(each, earlier[id(each)]) for each in found if earlier[id(each)]}
+
+    def own(leaf: object) -> object:
+        return copy.deepcopy(leaf, copies) if any(random_streams.generators_in(leaf)) else leaf
+
+    return tuple(map_leaves(row, own)) if copies else row

@@ -1,0 +1,225 @@
+"""Steps that are called or mapped in a workflow function: what they get from their parents, and what they pass on.
+
+A step passes on its row, with the paths of its named outputs and its results, and its files.
+
+Invariants:
+1. An instance passes on only its own files and those of the instances that it has followed; a merge passes on none of
+   the rows that it has merged. So the size of a result does not depend on the number of rows.
+2. Values are searched in the keyword arguments, in the row, and in the merged rows, in this order.
+"""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from meshflow.errors import StopTask, UsageError
+from meshflow.models.action import Action
+from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
+from meshflow.packing.rows import Element
+from meshflow.tasks.file_names import FileName, FileNames
+from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.step_files import StepFiles
+from meshflow.tasks.step_rows import Rows, RowWithFiles, join_rows
+from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
+from meshflow.volumes.patterns import Pattern
+
+
+@dataclass(frozen=True, slots=True)
+class UniqueOutputs:
+    """The outputs of a mapped step, which must differ between its rows."""
+
+    task: str
+    names: tuple[FileName, ...]
+    constants: tuple[str, ...]
+    """The names whose values are the same for all rows."""
+    is_closed: bool
+    """Whether this also holds for the names that the rows lack. Otherwise they may come from other lists."""
+
+    def check(self, rows: Sequence[Mapping[str, Any]]) -> None:
+        """Raises:
+        UsageError: two rows give the same output.
+        """
+        first: dict[str, int] = {}
+        for name in self.names:
+            varying = [each for each in name.placeholders if each not in self.constants]
+            for index, row in enumerate(rows):
+                values = {each: row[each] for each in varying if each in row}
+                for key in name.patterns(values) if self.is_closed or len(values) == len(varying) else ():
+                    if (other := first.setdefault(key, index)) != index:
+                        raise UsageError(
+                            f"rows {other} ({rows[other]!r:.200}) and {index} ({row!r:.200}) of task {self.task!r} "
+                            f"would both write {key!r}; put a placeholder for what tells them apart into {name.text!r}"
+                        )
+
+
+@dataclass(frozen=True, slots=True)
+class StepCall:
+    """What is known of the steps around a call (`step_wiring.py`). Nodes that lack this class refuse the step."""
+
+    follows: tuple[str, ...] = ()
+    """As `BaseTask.follows`."""
+    carried: tuple[str, ...] = ()
+    """The parents whose files it passes on."""
+    written: tuple[str, ...] = ()
+    """The outputs of earlier steps that its patterns may match."""
+    picks: Mapping[str, str] = field(default_factory=dict)
+    """`{keyword: name}`: the keyword argument is the row of a step, and stands for the value of this name in it."""
+    unique: tuple[UniqueOutputs, ...] = ()
+    """What its split checks: its own outputs, and those of the maps that follow it, whose rows come later."""
+
+
+@dataclass(slots=True)
+class BoundCall:
+    """What one attempt has got from its parents."""
+
+    arguments: tuple[Any, ...]
+    keywords: dict[str, Any]
+    rows: Rows
+    carried: Entries
+    files: StepFiles | None = None
+    """None: they were not needed yet."""
+
+
+class CallableStep(Mappable):
+    """The part of a `Step` that connects it with the calls around it. It does nothing in a `Dag` that is defined by a
+    schema, where a step passes on all data."""
+
+    # Most steps have no files.
+    _inputs = FileNames(())
+    _outputs = FileNames(())
+    _call: StepCall | None = None
+    _bound: BoundCall | None = None
+
+    @property
+    def result_names(self) -> tuple[str, ...]:
+        """The names of the values that it adds to the data."""
+        return ()
+
+    @property
+    def value_names(self) -> tuple[str, ...] | None:
+        """The names of all values that it uses. None: they are unknown."""
+        return None
+
+    @property
+    def _bound_names(self) -> Collection[str] | None:
+        """The names of the values that it takes from rows. None: all."""
+        return None
+
+    @property
+    def returns_result(self) -> bool:
+        """The row of a step that no other task uses is a result of the run."""
+        return self._call is not None
+
+    @property
+    def follows(self) -> tuple[str, ...]:
+        """Those of its lists of which an instance needs only one row."""
+        return () if self._call is None else self._call.follows
+
+    def rows(self, data: MultiTaskData, counts: Mapping[str, int]) -> list[tuple[Any, ...]]:
+        """As for all maps. Each row gets the files of earlier steps that its instance needs.
+
+        Raises:
+            UsageError: also if an element is no row, or two rows give the same output.
+        """
+        assert self._call is not None
+        rows = super().rows(data, counts)
+        known = [self._join([None if cell is Element else cell for cell in row], {})[0].row for row in rows]
+        present = [row for row, cells in zip(known, rows, strict=True) if not self._lacks_row(cells)]
+        for each in self._call.unique:
+            each.check(present)
+        earlier = OutputFiles(_datasets_of(data, self._splits or ()))
+        if not earlier or not self._inputs:
+            return rows
+        return [_with_files(cells, self._needed_files(row, earlier)) for row, cells in zip(known, rows, strict=True)]
+
+    def _needed_files(self, row: Mapping[str, Any], earlier: OutputFiles) -> Entries:
+        values = {name: value for name, value in row.items() if name not in self._keywords}
+        found: Entries = {}
+        for pattern in (Pattern(text) for name in self._inputs for text in name.patterns(values)):
+            for key in earlier.matching(pattern) if pattern.wildcards else pattern.literals:
+                files, is_complete = earlier.find(key)
+                whole = {key: tuple(files.values())} if is_complete else {own: (file,) for own, file in files.items()}
+                found |= {(0, "", own): each for own, each in whole.items()}
+        return found
+
+    def bind_inputs(self, data: MultiTaskData) -> MultiTaskData:
+        """The data of a call, from the results of its parents: its values by name, and the files of earlier steps.
+
+        Raises:
+            UsageError: an argument is no row, or rows contradict each other.
+        """
+        if self._call is None:
+            return data
+        files = entries_of(data)
+        _refuse_collisions(files)
+        carried = {**self._row_files, **entries_of(_datasets_of(data, self._call.carried))}
+        arguments, keywords = self._fill_arguments(data)
+        for cell in self._row:
+            files |= cell.files if isinstance(cell, RowWithFiles) else {}
+        arguments = tuple(dict(each) if isinstance(each, RowWithFiles) else each for each in arguments)
+        rows, values = self._join(arguments, keywords)
+        names = self._bound_names
+        found = rows.values(self.name, None if names is None else [name for name in names if name not in values])
+        self._bound = BoundCall(arguments, keywords, rows, carried)
+        return MultiTaskData(dataset=TaskData({**found, **values, OUTPUTS_KEY: files | carried}), aliases=[self.name])
+
+    def _join(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> tuple[Rows, dict[str, Any]]:
+        """The rows among the arguments, and the values that precede them."""
+        picks = {} if self._call is None else self._call.picks
+        values = {name: _pick(value, picks[name]) if name in picks else value for name, value in keywords.items()}
+        return join_rows(self.name, arguments), values
+
+    def _lacks_row(self, cells: Sequence[Any]) -> bool:
+        return any(cell is None for cell in cells)
+
+    def _attempt(self, arguments: Any) -> tuple[Action | None, BaseException | None]:
+        if self._lacks_row(self._row):
+            return None, StopTask("the task before it has made no row")
+        return super()._attempt(arguments)
+
+    def _finalize_result(self, action: Action) -> Action:
+        """A call passes on its row and its files. One that was stopped has no row."""
+        if (bound := self._bound) is None:
+            return super()._finalize_result(action)
+        data = action.data
+        own = {entry: files for entry, files in entries_of(data).items() if entry[1] == self.name}
+        result = {name: data[name] for name in self.result_names if name in data}
+        paths = {} if bound.files is None else bound.files.output_paths
+        is_done = len(result) == len(self.result_names) and bool(own or not any(paths.values()))
+        if is_done and not self._lacks_row(self._row) and result.get(RETURNED, (None,))[0] is None:
+            values = {name: value for name, value in result.items() if name != RETURNED}
+            result[RETURNED] = (bound.rows.row | paths | values,)
+        if files := bound.carried | own:
+            result[OUTPUTS_KEY] = files
+        return super()._finalize_result(Action(MultiTaskData(dataset=TaskData(result)), limit=action.limit))
+
+
+def _datasets_of(data: MultiTaskData, parents: Collection[str]) -> Iterator[TaskData]:
+    """The datasets of those of these parents that were not skipped."""
+    return (data(parent) for parent in parents if data.has_alias(parent))
+
+
+def _with_files(cells: tuple[Any, ...], files: Entries) -> tuple[Any, ...]:
+    at = next((index for index, cell in enumerate(cells) if type(cell) is dict), None)
+    if at is None or not files:
+        return cells
+    row = RowWithFiles(cells[at])
+    row.files = files
+    return (*cells[:at], row, *cells[at + 1 :])
+
+
+def _pick(value: Any, name: str) -> Any:
+    if isinstance(value, list):
+        return [row[name] for row in value if row is not None]
+    return None if value is None else value[name]
+
+
+def _refuse_collisions(files: Entries) -> None:
+    """A split cannot foresee the names that a function computes."""
+    writers: dict[tuple[str, str], str] = {}
+    for _, task, key in files:
+        if task.endswith("]") and (other := writers.setdefault((task.rpartition("[")[0], key), task)) != task:
+            raise UsageError(
+                f"tasks {other!r} and {task!r} have both written {key!r}; put a placeholder for what tells their rows "
+                "apart into the name"
+            )

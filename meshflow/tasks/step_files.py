@@ -1,0 +1,146 @@
+"""The files of one attempt at a step: its names with their values, and the files that each `*` matches.
+
+A `*` matches the files of earlier steps of the run, and those on the volume, except for *leftovers*: files that fit the
+outputs of the step or of an earlier one, and are not of this run.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from meshflow.errors import UsageError
+from meshflow.models.task_data import MultiTaskData
+from meshflow.protocol.dependencies import Kind
+from meshflow.tasks.file_names import FileName, FileNames, Values
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.keys import ALL, format_keys, validate_key
+from meshflow.volumes.output_files import OutputFiles
+from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.volume import Volume
+
+if TYPE_CHECKING:
+    from meshflow.volumes.storage import Storage
+
+Paths = dict[str, str | list[str]]
+
+
+@dataclass(frozen=True, slots=True)
+class StepFiles:
+    """What a step reads and writes."""
+
+    by_input: Mapping[str, Sequence[str | FileRef]]
+    by_output: Mapping[str, Sequence[str | FileRef]]
+    """The files by the names as they are written."""
+    input_paths: Paths
+    output_paths: Paths
+    """The values of the placeholders that stand for files."""
+    log: str | None = None
+
+    @property
+    def inputs(self) -> list[str | FileRef]:
+        """All inputs."""
+        return [*chain(*self.by_input.values())]
+
+    @property
+    def outputs(self) -> list[str]:
+        """All outputs."""
+        return [str(each) for each in chain(*self.by_output.values())]
+
+    @property
+    def paths(self) -> Paths:
+        """All placeholders for files, with `log`."""
+        return ({} if self.log is None else {"log": self.log}) | self.input_paths | self.output_paths
+
+
+class FileSearch:
+    """Finds the files that fit patterns."""
+
+    def __init__(self, task: str, volume: Volume | None, data: MultiTaskData, written: Sequence[str]) -> None:
+        """`written` are the patterns of leftovers."""
+        self._task, self._volume, self._data = task, volume, data
+        self._written = [Pattern(text) for text in written]
+
+    def find(self, pattern: Pattern) -> list[str]:
+        """The keys that fit. What the volume has becomes a dependency of the task."""
+        found = self._earlier.matching(pattern)
+        if self._volume is not None:
+            listed = pattern.search(self._storage)
+            self._storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(sorted(listed)))
+            found += [key for key in listed if not self._earlier.covers(key) and not self._is_written(key)]
+        return pattern.ordered(set(found))
+
+    def nothing_found(self, pattern: Pattern) -> str:
+        """A sentence about the folder in which nothing fits the pattern."""
+        if self._volume is None:
+            return f"no earlier step has made a file like {pattern.text!r}, and the task has no volume"
+        start = f"no file on volume {self._volume.name!r} fits {pattern.text!r}"
+        if leftovers := pattern.search(self._storage):
+            return f"{start}, except outputs that are not of this run: {format_keys(leftovers)}"
+        folder = pattern.literals[0][: pattern.literals[0].rfind("/") + 1]
+        while folder and not self._storage.names_in(folder):
+            folder = folder[: folder.rfind("/", 0, -1) + 1]
+        names = [name for name in self._storage.names_in(folder) if not name.startswith(".")]
+        return (
+            f"{start}: {self._volume.url.rstrip('/')}/{folder} {f'has {format_keys(names)}' if names else 'is empty'}"
+        )
+
+    def _is_written(self, key: str) -> bool:
+        return any(each.covers(key) for each in self._written)
+
+    @cached_property
+    def _earlier(self) -> OutputFiles:
+        return OutputFiles(self._data)
+
+    @cached_property
+    def _storage(self) -> "Storage":
+        from meshflow.volumes.storage import Storage  # Few steps need it.
+
+        assert self._volume is not None
+        return Storage(self._volume)
+
+
+def render_files(
+    task: str, names: FileNames, variables: Values, search: FileSearch | None = None, *, may_be_empty: bool = False
+) -> tuple[dict[str, Sequence[str | FileRef]], Paths]:
+    """The files by the names as they are written, and their paths by their labels.
+
+    Raises:
+        UnresolvedName: there is no value for a placeholder.
+        UsageError: a name with its values is not a valid file name.
+        MissingFile: a `*` matches nothing, unless it `may_be_empty`.
+    """
+    found: dict[str, Sequence[str | FileRef]] = {}
+    paths: Paths = {}
+    for index, name in enumerate(names):
+        values = name.values(task, variables)
+        is_search = search is not None and name.has_star
+        files = _matches(task, name, values, search, may_be_empty) if search and is_search else name.files(values)
+        found[name.text] = files
+        if names.labels:
+            is_list = is_search or any(isinstance(each, list | tuple) for each in values.values())
+            paths[names.labels[index]] = [*map(str, files)] if is_list else str(files[0])
+    return found, paths
+
+
+def render_log(task: str, name: FileName, variables: Values) -> str:
+    """Raises as `render_files`."""
+    files = name.files(name.values(task, variables))
+    if len(files) != 1:
+        raise UsageError(f"the log {name.text!r} of task {task!r} stands for {len(files)} files, but must be one")
+    return str(files[0])
+
+
+def _matches(
+    task: str, name: FileName, values: Mapping[str, Any], search: FileSearch, may_be_empty: bool
+) -> Sequence[str | FileRef]:
+    from meshflow.volumes.storage import MissingFile  # Few steps need it.
+
+    found: dict[str, None] = {}
+    for pattern in map(Pattern, map(validate_key, name.patterns(values))):
+        keys = search.find(pattern)
+        if not keys and not may_be_empty:
+            raise MissingFile(f"task {task!r} was not started: {search.nothing_found(pattern)}")
+        found |= dict.fromkeys(keys)
+    return list(found)

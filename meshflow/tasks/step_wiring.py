@@ -1,0 +1,160 @@
+"""Adds a call or a map of a step to the dag of a workflow function.
+
+Results stay small (`step_call.py`), so the files of an earlier step may not reach a later one. Most are then read from
+the volume. But if an input stands for many files, only the earlier step can tell its files from leftovers, so it
+becomes a parent too.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, cast
+
+from meshflow.errors import UsageError
+from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring
+from meshflow.tasks.call_arguments import handle_replacer, wire_argument, wire_lists
+from meshflow.tasks.mapping import inside_lists
+from meshflow.tasks.step_call import CallableStep, StepCall, UniqueOutputs
+from meshflow.tasks.wired_task import WiredTask
+from meshflow.volumes.keys import ALL
+from meshflow.volumes.patterns import Pattern
+
+if TYPE_CHECKING:
+    from meshflow.tasks.step import Step
+
+
+def add_step(
+    wiring: Wiring, step: "Step", arguments: Sequence[Any], keywords: Mapping[str, Any], *, is_mapped: bool
+) -> Handle[Any]:
+    """Connect `step`, which is a copy for this call, and record it.
+
+    Raises:
+        UsageError: an argument is wrong, or the step lacks a volume.
+        PickleFailed: an argument cannot be pickled.
+    """
+    called, step._name = step.name, wiring.unique_name(step.name)
+    shared: dict[str, None] = {}
+    wire = handle_replacer(wiring, step.name, shared)
+    lists, listed = wire_lists(wiring, step.name, called, arguments) if is_mapped else ([], {})
+    given = map(Cell, range(len(lists))) if is_mapped else arguments
+    step._arguments = tuple(wire_argument(each, wire, str(at), step.name) for at, each in enumerate(given, 1))
+    step._keywords = {name: wire_argument(each, wire, name, step.name) for name, each in keywords.items()}
+    step._parents = tuple(wiring.ordered(listed | shared))
+    step._check_call()
+    step._check_volume()
+    splits = [parent for parent in listed if parent not in shared]
+    follows = [parent for parent in splits if parent not in inside_lists(lists)]
+    if not _has_foreseeable_outputs(wiring, step, follows):
+        follows = []
+    sources = _sources(wiring, step)
+    reached = {each.name for parent in (step._parents if sources else ()) for each in _carried(wiring, parent)}
+    extra = [each.name for each in sources if each.name not in reached]
+    if is_mapped:
+        if any(_is_mapped(wiring, each) for each in extra):
+            follows = []  # The split must know the rows, to give each its files.
+        is_following = any(_is_mapped(wiring, each) for each in follows)
+        step._lists, step._splits = tuple(lists), (*splits, *([] if is_following else extra))
+    carried = [] if is_mapped else [parent for parent in step._parents if not _is_mapped(wiring, parent)]
+    written = [text for each in sources for text in each._written]
+    step._call = StepCall(tuple(follows), tuple(carried), tuple(written), _picks(wiring, step))
+    if is_mapped:
+        _require_unique_outputs(wiring, step)
+    return wiring.add(step, step._parents, extra)
+
+
+def _is_mapped(wiring: Wiring, name: str) -> bool:
+    return wiring.task(name).splits is not None
+
+
+def _step(wiring: Wiring, name: str) -> "Step | None":
+    task = wiring.task(name)
+    return cast("Step", task) if isinstance(task, CallableStep) else None
+
+
+def _followed(wiring: Wiring, follows: Sequence[str]) -> list[str]:
+    return [name for name in follows if _is_mapped(wiring, name)]
+
+
+def _carried(wiring: Wiring, name: str) -> Iterator["Step"]:
+    """The steps whose files are in the result of a task."""
+    names, seen = [name], {name}
+    for each in names:
+        if (step := _step(wiring, each)) is not None and step._call is not None:
+            yield step
+            new = [one for one in (*step._call.carried, *_followed(wiring, step.follows)) if one not in seen]
+            names += new
+            seen.update(new)
+
+
+def _sources(wiring: Wiring, step: "Step") -> list["Step"]:
+    """The earlier steps whose outputs the step cannot simply read from its volume."""
+    patterns = step._searched
+    if step.volume not in wiring.volumes:
+        wiring.volumes.append(step.volume)
+    if not patterns and (len(wiring.volumes) == 1 or not step._inputs):
+        return []
+    inputs = [Pattern(name.text) for name in step._inputs]
+    names, seen = [*step._parents], {*step._parents}
+    found = []
+    for name in names:
+        task = wiring.task(name)
+        new = [each for each in task._parents if each not in seen] if isinstance(task, WiredTask) else []
+        names += new
+        seen.update(new)
+        if (earlier := _step(wiring, name)) is not None:
+            wanted = patterns if earlier.volume == step.volume else [*patterns, *inputs]
+            texts = [*(name.text for name in earlier._outputs), *earlier._written]
+            if any(ALL in (each.text, text) or each.may_overlap(Pattern(text)) for each in wanted for text in texts):
+                found.append(earlier)
+    return found
+
+
+def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
+    """A step as a keyword argument stands for its result or output of that name, or for its only one."""
+    picks = {}
+    for keyword, value in step._keywords.items() if step._takes_values else ():
+        parent = _step(wiring, value.task) if isinstance(value, ValueOf) else None
+        if parent is None or not parent._takes_values or keyword not in (step.value_names or (keyword,)):
+            continue
+        own = (*parent.result_names, *parent._outputs.labels)
+        if keyword not in own and len(own) != 1 and step.value_names is not None:
+            raise UsageError(
+                f"task {step.name!r} uses {keyword!r}, and is given the step {parent.name!r} for it, whose results and "
+                f"named outputs are: {', '.join(own) or 'none'}; use the name of one of them as the keyword"
+            )
+        if keyword in own or len(own) == 1:
+            picks[keyword] = keyword if keyword in own else own[0]
+    return picks
+
+
+def _chain(wiring: Wiring, follows: Sequence[str]) -> list[str]:
+    """The maps that a map follows, directly or not."""
+    found = _followed(wiring, follows)
+    for name in found:
+        found += [each for each in _followed(wiring, wiring.task(name).follows) if each not in found]
+    return found
+
+
+def _has_foreseeable_outputs(wiring: Wiring, step: "Step", follows: Sequence[str]) -> bool:
+    """Whether the names of its outputs are known before the maps that it follows have run. If not, it waits for all
+    their rows, because two of them may give the same output."""
+    names = {each for name in step._written_names for each in name.placeholders} - step._keywords.keys()
+    if not names:
+        return True
+    direct = [_step(wiring, name) for name in _followed(wiring, follows)]
+    chain = [_step(wiring, name) for name in _chain(wiring, follows)]
+    return all(direct) and all(each is None or names.isdisjoint(each.result_names) for each in chain)
+
+
+def _require_unique_outputs(wiring: Wiring, step: "Step") -> None:
+    """The outputs are checked by each split that knows a part of the rows."""
+    chain = [_step(wiring, name) for name in _chain(wiring, step.follows)]
+    steps = [step, *filter(None, chain)]
+    paths = {*step._inputs.labels, *(label for each in steps[1:] for label in each._outputs.labels)}
+    names = tuple(name for name in step._written_names if paths.isdisjoint(name.placeholders))
+    roots = [each for each in steps if len(_followed(wiring, each.follows)) < len(each._lists)]
+    is_closed = len(roots) == 1 and all(each is not None and each._takes_values for each in chain)
+    for root in roots if names else ():
+        assert root._call is not None
+        is_whole = is_closed and not _followed(wiring, root.follows)
+        unique = UniqueOutputs(step.name, names, (*step._keywords, *step._vars), is_whole)
+        root._call = replace(root._call, unique=(*root._call.unique, unique))

@@ -1,0 +1,62 @@
+"""The base class of tasks that are made by a call in a workflow function, whose arguments may be results of others."""
+
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
+from typing import Any
+
+from meshflow.models.task import BaseTask
+from meshflow.models.task_data import RETURNED, MultiTaskData
+from meshflow.models.wiring import ValueOf, map_leaves
+from meshflow.pickling import random_streams
+
+
+class WiredTask(BaseTask):
+    """In its arguments, a `ValueOf` is the placeholder for the result of one of its parents."""
+
+    _arguments: tuple[Any, ...] = ()
+    _keywords: Mapping[str, Any] = MappingProxyType({})
+    _parents: tuple[str, ...] = ()
+    _shared: tuple[str, ...] = ()
+    """The parents whose results other tasks get too."""
+
+    def fingerprint_parts(self) -> dict[str, object]:
+        """The same as for all tasks, except that parents are described by their positions, because their names may
+        change."""
+        positions = {parent: ValueOf(str(index)) for index, parent in enumerate(self._parents)}
+
+        def by_position(leaf: Any) -> Any:
+            return positions[leaf.task] if isinstance(leaf, ValueOf) else leaf
+
+        found = super().fingerprint_parts()
+        for name in ("_parents", "_splits", "_shared"):  # The edges of the dag already describe the parents.
+            found.pop(name, None)
+        return {name: map_leaves(value, by_position) if positions else value for name, value in found.items()}
+
+    def mark_shared(self, parents: Sequence[str]) -> None:
+        """The random generators in their results give this task its own streams."""
+        self._shared = tuple(parents)
+
+    def _pop_parent_results(self, data: MultiTaskData) -> dict[str, Any]:
+        """The results of the parents, by name. They are removed from the data, so that a stopped task does not pass on
+        the result of a parent as its own."""
+        values = {}
+        for parent in self._parents:
+            if data.has_alias(parent) and RETURNED in data(parent):
+                (values[parent],) = data(parent)[RETURNED]
+                del data(parent)[RETURNED]
+        if self._shared:
+            random_streams.reseed_shared(map(values.get, self._shared))
+        return values
+
+    def _fill_arguments(self, data: MultiTaskData) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """The arguments and keywords, with the results that are taken from the data. A missing result is None."""
+        values = self._pop_parent_results(data)
+
+        def fill(leaf: Any) -> Any:
+            return self._substitute(leaf, values)
+
+        return map_leaves(self._arguments, fill), map_leaves(self._keywords, fill)
+
+    def _substitute(self, leaf: Any, values: Mapping[str, Any]) -> Any:
+        """A part of the arguments, with the values of the parents filled in."""
+        return values.get(leaf.task) if isinstance(leaf, ValueOf) else leaf
