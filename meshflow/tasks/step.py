@@ -328,7 +328,7 @@ class Step(CallableStep):
     def _staging(self, data: MultiTaskData) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
-        return Staging(self.name, self._volume, data)
+        return Staging(self.name, self._volume, data, copy_inputs=self._copy_inputs)
 
     @contextmanager
     def _staged(
@@ -342,7 +342,8 @@ class Step(CallableStep):
         if not self.has_files:
             yield None, None
             return
-        self._check_volume()
+        if self._log:
+            self._check_volume()
         staging = self._staging(data)
         with staging.folder(files.inputs, files.outputs, report) as folder:
             if files.log is None or self._volume is None:
