@@ -54,6 +54,8 @@ class AsyncSchedules(AsyncWrapper[Schedules]):
     pause = awaitable(Schedules.pause)
     remove = awaitable(Schedules.remove)
     resume = awaitable(Schedules.resume)
+    watch = copies_arguments(awaitable(Schedules.watch))
+    watch_packed = copies_arguments(awaitable(Schedules.watch_packed))
 
 
 class AsyncDocument(AsyncWrapper[DataStoreDocument]):

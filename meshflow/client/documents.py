@@ -333,6 +333,7 @@ def plan_document(plan: "Plan") -> Document:
         plan.id,
         workflow=plan.workflow,
         cron=plan.schedule.cron,
+        files=plan.files,
         timezone=plan.schedule.timezone,
         missed=plan.schedule.missed.value,
         overlaps=plan.schedule.overlaps,

@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import date
 from pathlib import Path
@@ -66,9 +66,12 @@ _START = "import sys; sys.path[:] = sys.argv[2:]; from meshflow.client.load_task
 _log = logging.getLogger(__name__)
 
 
-def with_loader(submission: Submission, variables: Mapping[str, str | None]) -> Submission:
+def with_loader(
+    submission: Submission, variables: Mapping[str, str | None], deferred: Sequence[str] = ()
+) -> Submission:
     """A submission whose only definition is that of a dag which makes the others. It is unchanged if no code of the
-    user makes them. `variables` are those that this code has read; None: it was not set.
+    user makes them. `variables` are those that this code has read; None: it was not set. `deferred` are the
+    arguments that it finds in the document of each run.
 
     Raises:
         PickleFailed: an argument or the workflow function cannot be sent to a node.
@@ -87,6 +90,8 @@ def with_loader(submission: Submission, variables: Mapping[str, str | None]) -> 
     else:
         task, code = LoadFunction(submission, recipe, variables, queue), recipe.code
         _warn_of_dates(recipe.workflow)
+    if deferred:
+        task.row = dict.fromkeys(deferred)
     (loader,) = pack_dag(spec.name, Dag(LOADER, queue=spec.dag_queues[0], schema={task: None}), code=code).dags.values()
     spec = replace(spec, dags=(*spec.dags, LOADER), dag_queues=(*spec.dag_queues, spec.dag_queues[0]), loader=LOADER)
     return replace(submission, spec=spec, dags={LOADER: replace(loader, spec=replace(loader.spec, result=""))})
@@ -107,6 +112,9 @@ def _warn_of_dates(workflow: Workflow) -> None:
 class LoadTask(BaseTask):
     """What all kinds of workflows share."""
 
+    row: Mapping[str, object] = {}
+    """The arguments that differ from run to run. They have their values while it runs."""
+
     def __init__(self, submission: Submission, recipe: Recipe, variables: Mapping[str, str | None], queue: str) -> None:
         super().__init__(LOADER, queue=queue)
         self._first_arguments = submission.arguments
@@ -123,6 +131,7 @@ class LoadTask(BaseTask):
         """
         if not os.path.isdir(self._folder):
             print(f"{self._folder}, where the schedule was added, is not on this host", file=sys.stderr)
+        self.row = {name: store.get(name) for name in self.row}
         with working_in(self._folder), replay_variables(self._variables):
             result = self._pack()
         while True:
@@ -194,7 +203,8 @@ class LoadFunction(LoadTask):
 
     def _pack(self) -> Submission:
         workflow = Workflow.from_function(self._function, clear_data_store=self._clears)
-        return pack(workflow, self._arguments, base_folder=self._folder, code=CodeSource(*pickler.loads(self._code)))
+        code = CodeSource(*pickler.loads(self._code))
+        return pack(workflow, {**self._arguments, **self.row}, base_folder=self._folder, code=code)
 
 
 class LoadScript(LoadTask):
@@ -238,7 +248,7 @@ class LoadScript(LoadTask):
         with script.import_context():
             arguments = pickler.loads(self._arguments)
         workflow = Workflow(clear_data_store=self._clears)
-        workflow.load_script(script, arguments)
+        workflow.load_script(script, {**arguments, **self.row})
         return pack(workflow, warm=self._is_warm, base_folder=self._folder)
 
 

@@ -6,7 +6,7 @@ Invariant: all errors in a workflow or its arguments are found before anything i
 
 import os
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -140,12 +140,14 @@ def prepare(
     queue: str = "workflow",
     keep_data: bool = False,
     warm: bool = False,
+    deferred: Sequence[str] = (),
     on_load: Callable[[Workflow], None] = lambda _: None,
     connect: "Connect | None" = None,
 ) -> Submission:
     """A packed workflow, ready to be sent. A flow always keeps its data.
 
     Args:
+        deferred: as in `pack`.
         on_load: is called with the workflow of a script, before it is packed.
         connect: gives a connection, if the workflow can only be a registered one. None: it is not found.
 
@@ -157,14 +159,19 @@ def prepare(
         case Script():
             loaded = load_script(source, config, arguments, queue=queue, keep_data=keep_data)
             on_load(loaded)
-            return pack(loaded, warm=warm)
+            return pack(loaded, warm=warm, deferred=deferred)
         case Function(function):
             check_not_importing(function.function.__code__.co_filename)
             function.check_known(arguments or {})
             loaded = Workflow.from_function(function, queue=queue, clear_data_store=not keep_data)
-            return pack(loaded, arguments, warm=warm)
+            return pack(loaded, arguments, warm=warm, deferred=deferred)
         case Loaded(loaded):
-            return pack(loaded, arguments, warm=warm)
+            return pack(loaded, arguments, warm=warm, deferred=deferred)
+        case _ if deferred:
+            raise UsageError(
+                f"a watch needs a Python script or function, and {str(workflow)!r} is neither; a program can submit "
+                "it for each file, with --id"
+            )
         case Composition() | Template():
             _refuse_warm(workflow, warm)
             return pack_file(source, config, arguments, queue)

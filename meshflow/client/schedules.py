@@ -3,29 +3,43 @@
     with Client() as client:
         client.schedules.add("0 6 * * mon-fri", "calibrate", timezone="Europe/Berlin")
 
-What they do is in `core/upkeep/schedules.py`. The code of the workflow is stored when the schedule is made, so
-neither this program nor its file has to be there at the times of the runs (`load_task.py`).
+What they do is in `core/upkeep/schedules.py` and `watches.py`. The code of the workflow is stored when the schedule
+is made, so neither this program nor its file has to be there for the runs (`load_task.py`).
 """
 
+import dataclasses
 import math
 import os
 import random
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import date, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from meshflow.client.load_task import with_loader
 from meshflow.client.resolver import find_and_pack
+from meshflow.client.watches import MAX_PARALLEL, QUIET_S, existing_runs, make_watch, row_names
 from meshflow.config.cron import CronCalendar, check_steps, find_zone
 from meshflow.core.reasons import Reason, of_schedule
 from meshflow.core.upkeep.schedules import as_schedule, last_run
+from meshflow.core.upkeep.watches import EXISTING, STATUS, reason_of
 from meshflow.errors import StoreUnavailable, UsageError
 from meshflow.ids import SCHEDULES, RunId, new_run_id
 from meshflow.interpreter.variable_reads import record_variable_reads
-from meshflow.protocol.records import Missed, RunRecord, Schedule, State
-from meshflow.protocol.requests import CreateRun, ListRuns, LoadRun, Refused, RemoveRun, UpdateRun
+from meshflow.protocol import wire
+from meshflow.protocol.records import FolderWatch, Missed, RunRecord, Schedule, State, WatchStatus
+from meshflow.protocol.requests import (
+    CreateRun,
+    GetBlob,
+    ListRuns,
+    LoadRun,
+    PutBlob,
+    Refused,
+    RemoveRun,
+    Request,
+    UpdateRun,
+)
 from meshflow.protocol.structs import Struct, replace
 from meshflow.session.connection.mesh import NoMesh
 from meshflow.session.runs.creation import creation_requests, save_code
@@ -52,11 +66,19 @@ class Plan(Struct):
     arguments: dict[str, object]
     is_paused: bool
     next_at: datetime | None
-    """The time of the next run, in the time zone of the schedule; None: the schedule is paused."""
+    """The time of the next run, in the time zone of the schedule; None: it is paused, or a watch."""
     last: RunRecord | None
     """The last run; None: there was no run yet, or it was removed."""
     reason: Reason
     """Why it starts no run now."""
+    existing_count: int = 0
+    """For a watch that was just added: the number of files that were there before it."""
+
+    @property
+    def files(self) -> str | None:
+        """The pattern of the files that it watches; None: it has times."""
+        watch = self.schedule.watch
+        return None if watch is None else os.path.join(watch.folder, watch.pattern)
 
 
 class Schedules:
@@ -76,6 +98,7 @@ class Schedules:
         overlaps: bool = True,
         queue: str = "workflow",
         keep_data: bool = False,
+        keep_going: bool = False,
     ) -> Plan:
         """Run a workflow at all times of a cron expression, from now on. Its script or function runs now, as a check,
         and again at each time.
@@ -88,11 +111,19 @@ class Schedules:
 
         Raises:
             UsageError: the expression, the time zone or `missed` is invalid.
-            Others: as `Client.submit` for the workflow, its arguments, `queue` and `keep_data`.
+            Others: as `Client.submit` for the workflow, its arguments, `queue`, `keep_data` and `keep_going`.
         """
         with record_variable_reads() as variables:
             packed = find_and_pack(self._client, workflow, arguments, queue=queue, keep_data=keep_data)
-        return self.add_packed(cron, packed, timezone=timezone, missed=missed, overlaps=overlaps, variables=variables)
+        return self.add_packed(
+            cron,
+            packed,
+            timezone=timezone,
+            missed=missed,
+            overlaps=overlaps,
+            variables=variables,
+            keep_going=keep_going,
+        )
 
     def add_packed(
         self,
@@ -103,6 +134,7 @@ class Schedules:
         missed: str = "latest",
         overlaps: bool = True,
         variables: Mapping[str, str | None] | None = None,
+        keep_going: bool = False,
     ) -> Plan:
         """The same for a packed workflow. Its code finds `variables` in its environment at each time."""
         if missed not in [each.value for each in Missed]:
@@ -113,12 +145,71 @@ class Schedules:
         if CronCalendar().next_time(schedule, int(now)) == math.inf:
             raise UsageError(f"{cron!r} names no time within the next fifty years")
         check_steps(cron)
-        record, requests = creation_requests(submission, new_run_id(random.SystemRandom()), now)
+        return _plan(self._create(new_run_id(random.SystemRandom()), submission, schedule, keep_going), None)
+
+    def watch(
+        self,
+        files: str | Path,
+        workflow: "str | Path | Workflow | WorkflowFunction[...]",
+        arguments: Mapping[str, Any] | None = None,
+        *,
+        ready: str | None = None,
+        quiet_for: float = QUIET_S,
+        existing: bool = False,
+        max_parallel: int = MAX_PARALLEL,
+        queue: str = "workflow",
+        keep_data: bool = False,
+        keep_going: bool = False,
+    ) -> Plan:
+        """Run a workflow once for each complete file that fits a pattern, such as `/data/raw/$sample.h5`. The
+        placeholders become arguments of the run. A node that serves `queue` looks at the folder.
+
+        Args:
+            ready: A file is complete when this marker is beside it, such as `$sample.done`.
+            quiet_for: Without a marker, a file is complete when it has not changed for so many seconds.
+            existing: Whether the files that are there already get runs too.
+            max_parallel: The maximum number of its runs that are open at a time.
+
+        Raises:
+            UsageError: the pattern or an option is invalid, or the folder cannot be read.
+            WorkflowArgumentError: a placeholder is no parameter of the workflow.
+            Others: as `add`.
+        """
+        watch = make_watch(files, ready, quiet_for, max_parallel)
+        with record_variable_reads() as variables:
+            options = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watch)}
+            packed = find_and_pack(self._client, workflow, arguments, **options)
+        return self.watch_packed(watch, packed, existing=existing, variables=variables, keep_going=keep_going)
+
+    def watch_packed(
+        self,
+        watch: FolderWatch,
+        submission: "Submission",
+        *,
+        existing: bool = False,
+        variables: Mapping[str, str | None] | None = None,
+        keep_going: bool = False,
+    ) -> Plan:
+        """The same for a workflow that was packed without the arguments from the names of files."""
+        names, id = row_names(watch), new_run_id(random.SystemRandom())
+        if twice := [name for name in names if submission.recipe and name in submission.recipe.arguments]:
+            raise UsageError(f"{twice[0]!r} comes from the name of each file, so it cannot be given too")
+        submission = with_loader(submission, variables or {}, names)
+        arguments = {name: value for name, value in submission.arguments.items() if name not in names}
+        schedule, there = Schedule("", "UTC", tuple(submission.dags), watch=watch), existing_runs(id, watch)
+        notes = [] if existing else [PutBlob(id, EXISTING, "\n".join(there).encode())]
+        record = self._create(id, dataclasses.replace(submission, arguments=arguments), schedule, keep_going, notes)
+        return replace(_plan(record, None), existing_count=len(there))
+
+    def _create(
+        self, id: RunId, submission: "Submission", schedule: Schedule, keep_going: bool, first: Sequence[Request] = ()
+    ) -> RunRecord:
+        record, requests = creation_requests(submission, id, time.time(), keep_going=keep_going)
         record = as_schedule(replace(record, arguments=_fixed_arguments(record.arguments, submission)), schedule)
         self._client.mesh.connect()  # Without a node, nothing was stored, and the error need not mention the schedule.
         save_code(self._client, submission)
         try:
-            for request in requests:
+            for request in (*first, *requests):
                 answer = self._client.ask(
                     replace(request, record=record) if isinstance(request, CreateRun) else request
                 )
@@ -127,22 +218,26 @@ class Schedules:
         except (NoMesh, StoreUnavailable) as problem:
             problem.message += "; whether the schedule was kept is not known, so look first: meshflow schedule list"
             raise
-        return _plan(record, None)
+        return record
 
     def all(self) -> list[Plan]:
         """All schedules, the newest first."""
-        records = self._records()
-        last = self._client.mesh.perform([LoadRun(last_run(record)) for record in records])
+        return self._plans(self._records())
+
+    def _plans(self, records: Sequence[RunRecord]) -> list[Plan]:
+        perform = self._client.mesh.perform
+        blobs = perform([GetBlob(record.run, STATUS) for record in records])
+        reports = [wire.decode(WatchStatus, blob) if isinstance(blob, bytes) else None for blob in blobs]
+        pairs = list(zip(records, reports, strict=True))
+        last = perform([LoadRun((status and status.last_run) or last_run(record)) for record, status in pairs])
         return [
-            _plan(record, run if isinstance(run, RunRecord) else None)
-            for record, run in zip(records, last, strict=True)
+            _plan(record, run if isinstance(run, RunRecord) else None, status)
+            for (record, status), run in zip(pairs, last, strict=True)
         ]
 
     def explain(self, reference: str) -> Reason:
         """Why a schedule starts no run now. Raises: as `remove`."""
-        record = self._find(reference)
-        last = self._client.ask(LoadRun(last_run(record)))
-        return _plan(record, last if isinstance(last, RunRecord) else None).reason
+        return self._plans([self._find(reference)])[0].reason
 
     def remove(self, reference: str) -> RunId:
         """Remove a schedule, given by its id, the beginning of it, or the name of its workflow. Returns its id.
@@ -162,8 +257,8 @@ class Schedules:
         return self._set_state(reference, State.STOPPED)
 
     def resume(self, reference: str) -> RunId:
-        """Continue a paused schedule, and return its id. Times during the pause do not count as missed. Raises: as
-        `remove`."""
+        """Continue a paused schedule, and return its id. Times during the pause do not count as missed; files that
+        have arrived get their runs. Raises: as `remove`."""
         return self._set_state(reference, State.COMPLETED)
 
     def _set_state(self, reference: str, state: State) -> RunId:
@@ -199,10 +294,14 @@ def _fixed_arguments(arguments: dict[str, object], submission: "Submission") -> 
     return {name: value for name, value in arguments.items() if name in recipe.arguments or name not in dates}
 
 
-def _plan(record: RunRecord, last: RunRecord | None) -> Plan:
+def _plan(record: RunRecord, last: RunRecord | None, status: WatchStatus | None = None) -> Plan:
     assert record.schedule is not None, record
     is_paused = record.state is State.STOPPED
-    next_at = math.inf if is_paused else CronCalendar().next_time(record.schedule, int(time.time()))
+    if record.schedule.watch is not None:
+        next_at, reason = math.inf, reason_of(record, status, time.time())
+    else:
+        next_at = math.inf if is_paused else CronCalendar().next_time(record.schedule, int(time.time()))
+        reason = of_schedule(record, last, CronCalendar().next_time(record.schedule, record.epoch), time.time())
     return Plan(
         id=record.run,
         workflow=record.name,
@@ -211,7 +310,7 @@ def _plan(record: RunRecord, last: RunRecord | None) -> Plan:
         is_paused=is_paused,
         next_at=None if next_at == math.inf else datetime.fromtimestamp(next_at, find_zone(record.schedule.timezone)),
         last=last,
-        reason=of_schedule(record, last, CronCalendar().next_time(record.schedule, record.epoch), time.time()),
+        reason=reason,
     )
 
 

@@ -24,6 +24,8 @@ CODES = {
     "node_draining": "The only nodes that serve the queue are draining.",
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
     "limit_reached": "A schedule waits for its last run, or a node waits until the store has saved its logs.",
+    "watching": "A watch waits for files.",
+    "watch_problem": "A watch cannot read its folder, or a file in it.",
     "paused_run": "The run is paused, so no task starts.",
     "starting": "A node is about to take it.",
     "store_unreachable": "The store does not answer. All runs pause until it does.",

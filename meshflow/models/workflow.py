@@ -189,6 +189,13 @@ class Workflow:
             name: dag if isinstance(dag, Dag) else self._build_dag(dag, arguments) for name, dag in self._dags.items()
         }
 
+    def outline_dags(self) -> dict[str, Dag]:
+        """The same without calling decorated functions. Their dags have no tasks."""
+        return {
+            name: dag if isinstance(dag, Dag) else Dag(name, queue=dag.queue, schema={})
+            for name, dag in self._dags.items()
+        }
+
     def _build_dag(self, function: WorkflowFunction[...], arguments: Mapping[str, Any]) -> Dag:
         try:
             dag = function.make_dag(arguments)

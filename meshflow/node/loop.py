@@ -17,7 +17,7 @@ from functools import partial
 from meshflow.core.caller.caller_settings import MARGIN_BYTES
 from meshflow.core.node import Node
 from meshflow.event_log import log_event, log_problem
-from meshflow.ids import is_calls, workflow_of
+from meshflow.ids import SCHEDULES, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.key_manager import KeyManager
@@ -78,6 +78,8 @@ _POLL_S = 1.0
 s."""
 
 
+_ALL_SCHEDULES = ListRuns(parent=SCHEDULES)
+
 _ALONE_S = 5.0
 """After this time, the reason why no node answers is known, because `connect_timeout_s` is over."""
 
@@ -109,6 +111,8 @@ class NodeLoop:
         """Called with the end of each workflow run that this node has managed."""
         self.on_open_runs: Callable[[Sequence[RunRecord]], None] | None = None
         """Called with the open runs whenever this node has read them for itself."""
+        self.on_schedules: Callable[[Sequence[RunRecord]], None] = lambda _: None
+        """Called with all schedules whenever this node has read them."""
         self._loop = loop
         self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
@@ -296,6 +300,8 @@ class NodeLoop:
             self._perform(self.node.answered(token, answers, self._now()))
             if self.on_open_runs is not None and requests and _is_scan(requests[0]) and isinstance(answers[0], tuple):
                 self.on_open_runs(answers[0])
+            elif requests and requests[0] == _ALL_SCHEDULES and isinstance(answers[0], tuple):
+                self.on_schedules(answers[0])
             self._wake()
 
         def refuse(problem: str) -> None:

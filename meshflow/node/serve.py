@@ -40,6 +40,7 @@ from meshflow.node.loop import NodeLoop
 from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
+from meshflow.node.watchers import Watchers
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
 from meshflow.protocol import wire
@@ -233,6 +234,8 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
         monitoring.ended,
         monitoring.check_open_runs if monitoring.wants_runs else None,
     )
+    watchers = Watchers(options.key_file or "", lambda: node.membership.me, node.membership.alive)
+    shell.on_schedules = watchers.update
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
     try:
         shell.start([seed for seed in dict.fromkeys(seeds) if seed != member.address], member.slots)
@@ -246,7 +249,7 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
         if registering is not None:
             registering.cancel()
         shell.on_open_runs = None
-        await asyncio.gather(redis.stop(), monitoring.finish_reading(_NOTIFY_GRACE_S))
+        await asyncio.gather(redis.stop(), watchers.close(), monitoring.finish_reading(_NOTIFY_GRACE_S))
         folder.unregister(me)
         await shell.close(_CLOSE_GRACE_S)
         shelf.close()

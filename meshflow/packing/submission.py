@@ -6,7 +6,7 @@ duplicate names, dags without a schema, objects that cannot be pickled, and miss
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from types import MappingProxyType
@@ -98,6 +98,7 @@ def pack(
     base_folder: str = "",
     program_code: CodeSource | None = None,
     code: CodeSource | None = None,
+    deferred: Sequence[str] = (),
 ) -> Submission:
     """Prepare `workflow` for a run with `arguments` (None: the arguments with which it was loaded).
 
@@ -105,6 +106,7 @@ def pack(
     The variables and settings in `program_code` hold unless the script makes others.
     `base_folder` is the folder at which relative paths in the arguments start; empty: the current one. `code` is from
     the `Recipe` of a function that another process has packed; None: it is a function or script of this process.
+    `deferred` names arguments that each run of a schedule gets later. Then workflow functions are not called.
 
     Raises:
         WorkflowArgumentError: an argument is missing, cannot be converted, or is none of those that functions take.
@@ -116,12 +118,7 @@ def pack(
     """
     class_ids.reset()
     given = workflow.provided_arguments if arguments is None else arguments
-    if workflow.dag_names and not workflow.dags:  # Other dags may look for any argument in the data store.
-        workflow.parameters.check_known(given, f"workflow {workflow.name!r}")
-    require_arguments(workflow.name, workflow.parameters, given)
-    for name in given:
-        if not all(map(is_field_name, name.split("."))):
-            raise WorkflowArgumentError(f"{name!r} is no name for an argument: it becomes a field of the data store")
+    _check_arguments(workflow, given, deferred)
     script = workflow.script
     base_folder = (base_folder or current_folder()) if relative_path_arguments(workflow.parameters, given) else ""
     if base_folder and script is not None and script.working_folder:
@@ -130,7 +127,7 @@ def pack(
     persist = not workflow.clear_data_store
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
-        dags = workflow.make_dags(given)
+        dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
         code = code or _code_of(workflow, warm)
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
@@ -139,7 +136,7 @@ def pack(
             name: _definition(workflow.name, dag, max_bytes, persist, code, base_folder) for name, dag in dags.items()
         }
     _check_files(workflow.name, [*dags.values()], workflow.parameters.document(given))
-    submitted = workflow.submitted_as(given)
+    submitted = workflow.submitted_as([*given, *deferred])
     if submitted is not None:
         installed = () if code.snapshot is None else code.snapshot.installed
         submitted = submitted._replace(
@@ -159,6 +156,18 @@ def pack(
     return Submission(
         spec, definitions, native, False, (), code.snapshot, code.script, recipe, code.origin, import_context
     )
+
+
+def _check_arguments(workflow: Workflow, given: Mapping[str, Any], deferred: Sequence[str]) -> None:
+    what = f"workflow {workflow.name!r}"
+    if workflow.dag_names and not workflow.dags:  # Other dags may look for any argument in the data store.
+        workflow.parameters.check_known(given, what)
+    if workflow.parameters or not workflow.dags:
+        workflow.parameters.check_known(deferred, what)
+    require_arguments(workflow.name, workflow.parameters, {**given, **dict.fromkeys(deferred)})
+    for name in given:
+        if not all(map(is_field_name, name.split("."))):
+            raise WorkflowArgumentError(f"{name!r} is no name for an argument: it becomes a field of the data store")
 
 
 def _code_of(workflow: Workflow, warm: bool) -> CodeSource:

@@ -73,8 +73,37 @@ class Missed(Enum):
     ALL = "all"
 
 
+class FolderWatch(Struct, tag=79):
+    """The files for which a schedule starts runs (`watches.py`)."""
+
+    folder: str
+    pattern: str
+    """The names of the files below the folder, with placeholders."""
+    ready: str
+    """The name of the marker which says that a file is complete, relative to its folder; empty: there is none."""
+    quiet_s: float
+    """A file is complete when it has not changed for this time."""
+    max_parallel: int
+    """The maximum number of its runs that are open."""
+    host: str
+    """The host on which it was added."""
+
+
+class WatchStatus(Struct, tag=85):
+    """What the watcher on `node` has seen at the time `at` (wall clock)."""
+
+    node: str
+    at: float
+    problem: str = ""
+    growing_count: int = 0
+    """The number of files that are not complete yet."""
+    queued_count: int = 0
+    """The number of complete files that wait for the end of other runs."""
+    last_run: RunId | None = None
+
+
 class Schedule(Struct, tag=76):
-    """The times of regular runs (`schedules.py`)."""
+    """The times of regular runs (`schedules.py`), or their files."""
 
     cron: str
     """Minute, hour, day of month, month, day of week. With six fields, the first one is seconds."""
@@ -85,6 +114,8 @@ class Schedule(Struct, tag=76):
     missed: Missed = Missed.LATEST
     overlaps: bool = True
     """Whether a run starts before the previous one has ended. If not, its time counts as missed."""
+    watch: FolderWatch | None = None
+    """If it is set, there are no times, and `cron` is empty."""
 
 
 class RunRecord(Struct, tag=69):

@@ -31,7 +31,7 @@ def test_documented_commands_succeed_in_order(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()
     commands = [shlex.split(line) for line in re.findall(r"^    meshflow (.*)$", TEXT, re.MULTILINE)]
-    assert len(commands) == 8
+    assert len(commands) == 9
     for command in commands:
         done = mesh.cli(*command)
         assert done.returncode == 0, (command, done.stderr)

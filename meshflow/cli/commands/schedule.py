@@ -1,11 +1,11 @@
 """`meshflow schedule`: runs workflows regularly."""
 
 import time
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from meshflow.cli.arguments import workflow_arguments
+from meshflow.cli.arguments import keep_going_option, workflow_arguments
 from meshflow.cli.base import SETTINGS, Command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.listings import show_reason
 from meshflow.cli.output import print_json, table
@@ -32,7 +32,7 @@ def _check_quoted(ctx: click.Context, parameter: click.Parameter, value: str) ->
 
 @click.group("schedule", context_settings=SETTINGS)
 def schedule() -> None:
-    """Run workflows regularly. Any node can start them, and each scheduled time gets one run."""
+    """Run workflows regularly, or for files that arrive. Each time or file gets one run, whichever node dies."""
 
 
 @schedule.command("add", cls=Command)
@@ -48,6 +48,7 @@ def schedule() -> None:
 )
 @click.option("--no-overlap", is_flag=True, help="Do not start a run before the previous one has ended.")
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
+@keep_going_option
 @output_option
 @mesh_options
 def add(
@@ -60,6 +61,7 @@ def add(
     missed: str,
     no_overlap: bool,
     keep_data: bool,
+    keep_going: bool,
     output: str,
 ) -> None:
     """Run WORKFLOW at all times that match CRON: minute, hour, day of month, month, day of week.
@@ -78,13 +80,92 @@ def add(
         submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data)
     with open_client(config) as client:
         plan = client.schedules.add_packed(
-            cron, submission, timezone=timezone, missed=missed, overlaps=not no_overlap, variables=variables
+            cron,
+            submission,
+            timezone=timezone,
+            missed=missed,
+            overlaps=not no_overlap,
+            variables=variables,
+            keep_going=keep_going,
         )
     if output == "json":
         print_json(plan_document(plan))
         return
     click.echo(plan.id)
     hint(f"{plan.workflow} will run next at {_next(plan)}      end this: meshflow schedule remove {plan.id}")
+
+
+@schedule.command("watch", cls=Command)
+@click.argument("files")
+@workflow_arguments
+@click.option(
+    "--quiet-for", default="5s", show_default=True, metavar="TIME", help="How long a complete file is unchanged."
+)
+@click.option("--ready", metavar="PATTERN", help="A marker beside each complete file: '$sample.done'.")
+@click.option("--existing", is_flag=True, help="Also start runs for the files that are there already.")
+@click.option(
+    "--max-parallel",
+    type=click.IntRange(min=1),
+    default=20,
+    show_default=True,
+    metavar="N",
+    help="The most runs that are open at a time.",
+)
+@click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of completed runs.")
+@keep_going_option
+@output_option
+@mesh_options
+def watch(
+    files: str,
+    workflow: str,
+    pairs: tuple[str, ...],
+    more: tuple[str, ...],
+    queue: str,
+    quiet_for: str,
+    ready: str | None,
+    existing: bool,
+    max_parallel: int,
+    keep_data: bool,
+    keep_going: bool,
+    output: str,
+) -> None:
+    """Run WORKFLOW once for each complete file that fits FILES. The placeholders become its arguments.
+
+    \b
+      meshflow schedule watch '/data/raw/$sample.h5' reduce
+
+    Files that arrive while no node is up get their runs later. The watch contains a copy of the script. Prints its id.
+    """
+    from meshflow.client.watches import make_watch, row_names
+    from meshflow.interpreter.variable_reads import record_variable_reads
+
+    watched, config = make_watch(files, ready, _seconds(quiet_for), max_parallel), load_config()
+    with record_variable_reads() as variables:
+        options: dict[str, Any] = {"queue": queue, "keep_data": keep_data, "deferred": row_names(watched)}
+        submission = load_submission(config, workflow, [*pairs, *more], **options)
+    with open_client(config) as client:
+        plan = client.schedules.watch_packed(
+            watched, submission, existing=existing, variables=variables, keep_going=keep_going
+        )
+    if output == "json":
+        print_json(plan_document(plan))
+        return
+    click.echo(plan.id)
+    if plan.existing_count:
+        hint(
+            f"files that are there already: {plan.existing_count}; "
+            + ("they get runs" if existing else "only --existing gives them runs")
+        )
+    hint(f"{plan.workflow} will run for each new {plan.files}      end this: meshflow schedule remove {plan.id}")
+
+
+def _seconds(text: str) -> float:
+    from meshflow.session.runs.start_times import parse_delay
+
+    try:
+        return float(text)
+    except ValueError:
+        return parse_delay(text).total_seconds()
 
 
 @schedule.command("list", cls=Command)
@@ -101,7 +182,7 @@ def list_(output: str) -> None:
         [
             plan.id,
             plan.workflow,
-            plan.schedule.cron,
+            plan.files or plan.schedule.cron,
             _next(plan),
             "" if plan.last is None else plan.last.run,
             "" if plan.last is None else plan.last.state.value,
@@ -111,7 +192,7 @@ def list_(output: str) -> None:
     if rows:
         table(["SCHEDULE", "WORKFLOW", "CRON", "NEXT", "LAST RUN", "STATE"], rows)
         for plan in plans:
-            if plan.reason.code == "limit_reached":
+            if plan.reason.code in ("limit_reached", "watch_problem", "no_node_for_queue"):
                 show_reason(plan.reason, time.time())
     else:
         hint('there is no schedule; make one: meshflow schedule add "0 6 * * *" WORKFLOW')
@@ -145,4 +226,6 @@ def resume(reference: str) -> None:
 
 
 def _next(plan: "Plan") -> str:
+    if plan.files and not plan.is_paused:
+        return "next file"
     return "paused" if plan.next_at is None else plan.next_at.strftime(_TIME_FORMAT)

@@ -81,6 +81,34 @@ def as_schedule(record: RunRecord, schedule: Schedule) -> RunRecord:
     )
 
 
+def run_record(schedule: RunRecord, run: RunId, wall_at: float) -> RunRecord:
+    """The record of a run that a schedule starts."""
+    return RunRecord(
+        run=run,
+        name=schedule.name,
+        workflow=schedule.workflow,
+        queue=schedule.queue,
+        created_at=wall_at,
+        arguments=schedule.arguments,
+        scheduled_by=schedule.run,
+        has_parts=schedule.has_parts,
+        snapshot=schedule.snapshot,
+        source=schedule.source,
+        keep_going=schedule.keep_going,
+    )
+
+
+def meta_of(record: RunRecord) -> dict[str, object]:
+    """The `meta` section in the document of a new run."""
+    return {"name": record.name, "queue": record.queue, "start_time": instant(record.created_at)}
+
+
+def definition_keys(record: RunRecord) -> list[str]:
+    """The keys of the blobs that each run of a schedule gets from it."""
+    assert record.schedule is not None, record
+    return ["workflow", *(f"dag/{name}" for name in record.schedule.dags)]
+
+
 class Schedules:
     """Manages all schedules, together with other nodes. `calendar` None: this node does not take part."""
 
@@ -135,6 +163,8 @@ class Schedules:
         for record in records if isinstance(records, tuple) else ():
             if not isinstance(record, RunRecord) or record.schedule is None or record.state is not State.COMPLETED:
                 continue
+            if record.schedule.watch is not None:
+                continue
             try:
                 next_at = self._next_time(record, record.schedule, known.get(record.run), wall_at)
                 fallback_s = 0.0 if owner_of(record.run, self._candidates) == self._me else _FALLBACK_S
@@ -186,27 +216,13 @@ class Schedules:
         purpose = ScheduledCreation(record.run, run)
         if self._asks.is_pending(purpose):
             return []
-        created = RunRecord(
-            run=run,
-            name=record.name,
-            workflow=record.workflow,
-            queue=record.queue,
-            created_at=wall_at,
-            arguments=record.arguments,
-            start_at=float(times[0]),
-            scheduled_by=record.run,
-            has_parts=record.has_parts,
-            snapshot=record.snapshot,
-            source=record.source,
-            keep_going=record.keep_going,
-        )
-        meta = {"name": record.name, "queue": record.queue, "start_time": instant(wall_at)}
+        created = replace(run_record(record, run, wall_at), start_at=float(times[0]))
         return [
             self._asks.ask(
                 purpose,
-                *(CopyBlob(run, record.run, key) for key in ("workflow", *(f"dag/{name}" for name in schedule.dags))),
+                *(CopyBlob(run, record.run, key) for key in definition_keys(record)),
                 CopyDocument(run, record.run),
-                SetFields(run, "meta", meta),
+                SetFields(run, "meta", meta_of(created)),
                 CreateScheduled(created, record.run, times[0]),
             )
         ]

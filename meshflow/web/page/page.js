@@ -292,7 +292,7 @@ const places = {
     return [
       h("div", { class: "bar" }, h("h1", {}, "Schedules")),
       found.items.length ? h("div", { class: "sheet flat" }, table(["Workflow", "When", "Next run", "Last run.wide", "Arguments.wide", "Action.number"], found.items.map(each => h("tr", { "data-key": each.id },
-        td("", link(`/runs?workflow=${part(each.workflow)}`, each.workflow)), td("mono", `${each.cron}  ${each.timezone}`), td("text", each.is_paused ? state("paused") : each.explanation.code === "limit_reached" ? why(each.explanation) : when(each.next_at)),
+        td("", link(`/runs?workflow=${part(each.workflow)}`, each.workflow)), td("mono", each.files ?? `${each.cron}  ${each.timezone}`), td("text", each.is_paused ? state("paused") : each.files || each.explanation.code === "limit_reached" ? why(each.explanation) : when(each.next_at)),
         td("wide", each.last_run ? link(`/runs/${each.last_run}`, state(each.last_state)) : "none yet"), td("wide text mono", written(each.arguments)), td("number", turn(each, each.is_paused ? "resume" : "pause"))))))
         : h("div", { class: "sheet empty" }, "Nothing is scheduled. ", command('meshflow schedule add "0 6 * * mon-fri" WORKFLOW')),
     ];

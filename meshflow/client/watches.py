@@ -1,0 +1,65 @@
+"""Checks what a user gives for a watch, and finds the files that are there already."""
+
+import math
+import os
+import socket
+from collections.abc import Collection
+from string import Template
+
+from meshflow.core.upkeep.watches import run_for
+from meshflow.errors import UsageError
+from meshflow.ids import RunId
+from meshflow.protocol.records import FolderWatch
+from meshflow.volumes.patterns import Pattern
+from meshflow.volumes.watched_folder import WatchedFolder
+
+QUIET_S = 5.0
+MAX_PARALLEL = 20
+
+
+def make_watch(files: str | os.PathLike[str], ready: str | None, quiet_for: float, max_parallel: int) -> FolderWatch:
+    """The watch for the files with this pattern. The arguments are those of `Schedules.watch`.
+
+    Raises:
+        UsageError: one of them is invalid, or the folder cannot be read.
+    """
+    text = os.path.expanduser(os.fspath(files))
+    pattern = Pattern(text)
+    if not any(pattern.wildcards):
+        hint = "write $sample, not {sample}" if "{" in text else "the shell may have replaced it; use single quotes"
+        raise UsageError(f"{text!r} has no placeholder, as in '/data/raw/$sample.h5'; {hint}")
+    depth = pattern.literals[0].count("/")
+    folder = os.path.abspath(pattern.literals[0].rpartition("/")[0] + "/" * bool(depth))
+    if isinstance(quiet_for, bool) or not isinstance(quiet_for, int | float) or not 0 <= quiet_for < math.inf:
+        raise UsageError(f"quiet_for is {quiet_for!r}, but must be a number of seconds, 0 or more")
+    if isinstance(max_parallel, bool) or not isinstance(max_parallel, int) or max_parallel < 1:
+        raise UsageError(f"max_parallel is {max_parallel!r}, but must be a whole number, 1 or more")
+    if ready is not None:
+        _check_marker(ready, pattern.wildcards)
+    elif text.endswith("/"):
+        raise UsageError("nobody can see when a folder is complete; name a marker beside it: --ready '$sample.done'")
+    try:
+        os.scandir(folder).close()
+    except OSError as problem:
+        raise UsageError(f"the folder {folder} cannot be watched: {problem.strerror}") from None
+    return FolderWatch(
+        folder, text.split("/", depth)[-1], ready or "", float(quiet_for), max_parallel, socket.gethostname()
+    )
+
+
+def _check_marker(ready: str, names: Collection[str]) -> None:
+    marker = Template(ready)
+    if not marker.is_valid() or "*" in ready or not marker.get_identifiers():
+        raise UsageError(f"the marker {ready!r} needs a placeholder and no star; use single quotes: '$sample.done'")
+    if unknown := [name for name in marker.get_identifiers() if name not in names]:
+        raise UsageError(f"the marker {ready!r} has the placeholder {unknown[0]!r}, which the watched files lack")
+
+
+def row_names(watch: FolderWatch) -> tuple[str, ...]:
+    """The arguments that each run gets from the name of its file."""
+    return tuple(dict.fromkeys(filter(None, Pattern(watch.pattern).wildcards)))
+
+
+def existing_runs(id: RunId, watch: FolderWatch) -> list[RunId]:
+    """The runs that the watch with this id would start for the files that are there now."""
+    return [run_for(id, name, version) for name, (version, _) in WatchedFolder(watch).look().items()]

@@ -1,0 +1,135 @@
+"""The process that lists the folder of one watch for a node, and creates the runs (`node/watchers.py`).
+
+It unpickles nothing: the first task of each run makes the dags for its file (`client/load_task.py`). The rules are in
+`core/upkeep/watches.py`.
+"""
+
+import os
+import sys
+import threading
+import time
+from collections.abc import Mapping, Sequence
+
+from meshflow.config.settings import MeshSettings, Settings
+from meshflow.core.upkeep.schedules import definition_keys, meta_of, run_record
+from meshflow.core.upkeep.watches import EXISTING, REPORT_S, STATUS, Arrivals, Sighting, done_key, run_for, watch_of
+from meshflow.errors import MeshflowError, UsageError
+from meshflow.ids import RunId
+from meshflow.node.watchers import WatcherSetup
+from meshflow.protocol import wire
+from meshflow.protocol.messages import RunOpen
+from meshflow.protocol.records import RunRecord, State, WatchStatus
+from meshflow.protocol.requests import CreateRun, GetBlob, GetField, ListRuns, LoadRun, PutBlob, Refused
+from meshflow.protocol.structs import msgspec, replace
+from meshflow.session.connection.connect import open_mesh
+from meshflow.session.connection.mesh import Mesh
+from meshflow.volumes.watched_folder import WatchedFolder
+
+_PAUSE_S = 1.0
+"""The pause between two looks, unless they would take more than `_BUSY_SHARE` of the time."""
+_BUSY_SHARE = 0.1
+_LIMITED_PAUSE_S = 0.2
+"""The pause while files wait for the end of other runs."""
+_ASKED_COUNT = 500
+
+
+def main() -> None:
+    """Watch until standard input ends, which it does with the node at the latest."""
+    setup = msgspec.json.decode(sys.stdin.buffer.readline(), type=WatcherSetup)
+    threading.Thread(target=_end_with_node, daemon=True).start()
+    try:
+        mesh = open_mesh(Settings(mesh=MeshSettings(setup.mesh, key_file=setup.key_file)), setup.address)
+        watcher = Watcher(mesh, setup.watch, setup.node)
+        while True:
+            time.sleep(watcher.turn())
+    except MeshflowError as problem:  # The node starts another process.
+        print(problem, flush=True)
+        os._exit(1)
+
+
+def _end_with_node() -> None:
+    sys.stdin.buffer.read()
+    os._exit(0)
+
+
+class Watcher:
+    """The watch with this id, on the node with this name.
+
+    Its methods raise a MeshflowError if the mesh or its store does not answer, or if there is no such watch.
+    """
+
+    def __init__(self, mesh: Mesh, watch: RunId, node: str) -> None:
+        self._mesh = mesh
+        record, data, existing, status = mesh.perform(
+            [LoadRun(watch), GetField(watch, "data", ""), GetBlob(watch, EXISTING), GetBlob(watch, STATUS)]
+        )
+        if not isinstance(record, RunRecord) or (found := watch_of(record)) is None or not isinstance(data, tuple):
+            raise UsageError(f"there is no watch {watch}")
+        keys = definition_keys(record)
+        blobs = mesh.perform([GetBlob(watch, key) for key in keys])
+        self._blobs = {key: blob for key, blob in zip(keys, blobs, strict=True) if isinstance(blob, bytes)}
+        self._record, self._watch, self._data = record, found, data[1]
+        self._existing = set(existing.decode().split()) if isinstance(existing, bytes) else set()
+        self._folder, self._arrivals = WatchedFolder(found), Arrivals(found.quiet_s)
+        self._last_run = wire.decode(WatchStatus, status).last_run if isinstance(status, bytes) else None
+        self._status = WatchStatus(node, 0.0)
+
+    def turn(self) -> float:
+        """Look at the folder, and start the runs that are due. Returns the seconds until the next turn."""
+        began_at = time.monotonic()
+        try:
+            files = self._folder.look()
+            ended_at = time.monotonic()
+            self._without_done(self._arrivals.unknown(files), files)
+            complete = self._arrivals.complete(files, began_at, ended_at)
+            queued_count = self._start_runs(complete, files) if complete else 0
+        except OSError as problem:
+            self._report(f"{self._watch.folder} cannot be read ({problem.strerror}); the watch waits for it", 0, 0)
+            return _PAUSE_S
+        self._report(self._folder.problem, self._arrivals.count - queued_count, queued_count)
+        return max(_LIMITED_PAUSE_S if queued_count else _PAUSE_S, (ended_at - began_at) / _BUSY_SHARE)
+
+    def _without_done(self, names: Sequence[str], files: Mapping[str, Sighting]) -> list[str]:
+        """Those of the files of which the store knows no run."""
+        watch, left = self._record.run, list[str]()
+        for start in range(0, len(names), _ASKED_COUNT):
+            runs = {name: run_for(watch, name, files[name].version) for name in names[start : start + _ASKED_COUNT]}
+            asked = [name for name, run in runs.items() if run not in self._existing]
+            notes = self._mesh.perform([GetBlob(watch, done_key(runs[name])) for name in asked])
+            new = {name: None for name, note in zip(asked, notes, strict=True) if note is None}
+            left += new
+            for name in runs.keys() - new:
+                self._arrivals.note_done(name, files[name].version)
+        return left
+
+    def _start_runs(self, names: Sequence[str], files: Mapping[str, Sighting]) -> int:
+        """Start runs for as many of these files as the limit allows. Returns the number of the others."""
+        watch = self._record.run
+        record, runs = self._mesh.perform([LoadRun(watch), ListRuns(is_open=True, workflow=self._record.workflow)])
+        if not isinstance(record, RunRecord) or record.state is not State.COMPLETED or not isinstance(runs, tuple):
+            return 0
+        room = max(0, self._watch.max_parallel - sum(run.scheduled_by == watch for run in runs))
+        for name in self._without_done(names[:room], files):  # Another watcher may have been faster.
+            if self._folder.is_unchanged(name, version := files[name].version):
+                self._create_run(run_for(watch, name, version), self._folder.row(name))
+                self._arrivals.note_done(name, version)
+        return len(names[room:])
+
+    def _create_run(self, run: RunId, row: Mapping[str, str]) -> None:
+        now = time.time()
+        record = replace(run_record(self._record, run, now), arguments={**self._record.arguments, **row})
+        document: dict[str, object] = {"meta": meta_of(record), "data": {**self._data, **row}}
+        for request in (CreateRun(record, self._blobs, document), PutBlob(self._record.run, done_key(run), b"1")):
+            if isinstance(answer := self._mesh.perform([request])[0], Refused):
+                raise UsageError(f"the store refuses the run for {row}: {answer.reason}")
+        self._mesh.hint(RunOpen(run))
+        self._last_run = run
+
+    def _report(self, problem: str, growing_count: int, queued_count: int) -> None:
+        last, now = self._status, time.time()
+        status = WatchStatus(last.node, last.at, problem, growing_count, queued_count, self._last_run)
+        if problem and problem != last.problem:
+            print(problem, flush=True)
+        if status != last or not 0 <= now - last.at < REPORT_S:
+            self._status = replace(status, at=now)
+            self._mesh.perform([PutBlob(self._record.run, STATUS, wire.encode(self._status))])
