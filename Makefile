@@ -49,7 +49,7 @@ unit: WORKERS = auto
 unit: $(VENV)/.test ## Run the tests that need no mesh, server or long simulation: in a minute
 	@$(PYTEST) $(PARALLEL) -m "not system and not slow" $(addprefix --ignore ,$(NOT_UNIT))
 
-test: lint ## All checks and all tests; the summary says what skipped tests need
+test: lint ## Run the checks and the tests; the summary says what skipped tests need
 	@$(BIN)/mypy --no-error-summary & types=$$!; \
 	$(PYTEST) $(PARALLEL); status=$$?; \
 	wait $$types || { echo "mypy has failed; to see why: make check"; exit 1; }; \

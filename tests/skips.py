@@ -17,6 +17,7 @@ from tests.patience import IS_LONG
 
 REMEDIES = {
     "MESHFLOW_LONG": "MESHFLOW_LONG=1 make test",
+    "MESHFLOW_STRESS": "MESHFLOW_STRESS=1 make test, as CI does",
     "bash": "apt install bash",
     "busybox": "apt install busybox-static",
     "cc": "apt install gcc python3-dev",
@@ -58,6 +59,9 @@ needs_root = pytest.mark.skipif(os.geteuid() != 0, reason=needs("root"))
 
 LONG = pytest.mark.skipif(not IS_LONG, reason=needs("MESHFLOW_LONG"))
 """Marks further seeds, larger sizes, and tests that take minutes."""
+
+STRESS = pytest.mark.skipif(not (IS_LONG or os.environ.get("MESHFLOW_STRESS")), reason=needs("MESHFLOW_STRESS"))
+"""Marks tests that put a whole mesh under faults or load for many seconds. CI runs them."""
 
 
 def missing_thing(reason: str) -> str | None:

@@ -40,6 +40,7 @@ from tests.core.membership_builders import (
     status_of,
     suspect,
 )
+from tests.skips import STRESS
 
 Sent = tuple[float, NodeId, Probe]
 """When a probe was sent, to whom, and the probe."""
@@ -123,6 +124,7 @@ def test_swim_3_1_every_ping_is_answered() -> None:
 
 
 @pytest.mark.slow
+@STRESS
 def test_swim_3_1_the_time_to_first_detection_does_not_depend_on_the_size() -> None:
     """The expected number of periods in which a failed member is not pinged by anyone is the same in any group: whole
     periods up to the one that detects it are e/(e-1), 1.58, in the mean. Members that are not in step ping it after 1

@@ -14,7 +14,7 @@ from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.measures import executed_between, longest_idle_wait_s, messages_about_runs
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 from meshflow.testing.sim.workloads import flat
-from tests.skips import LONG
+from tests.skips import LONG, STRESS
 
 ROUND_TRIP_S = 0.004
 
@@ -67,6 +67,7 @@ def test_prefetched_jobs_are_returned_soon_when_tasks_turn_slow(count: int) -> N
     assert longest_idle_wait_s(cluster) < 0.02 + 2 * 6 * ROUND_TRIP_S
 
 
+@STRESS
 def test_messages_per_job_do_not_grow_with_the_mesh() -> None:
     """Neither for one owner nor for four that share the nodes."""
     per_job: dict[tuple[int, int], float] = {}

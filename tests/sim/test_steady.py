@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from meshflow.testing.sim.steady import Load, Outcome, SteadyMesh, Tasks, ideal_starts
-from tests.skips import LONG
+from tests.skips import LONG, STRESS
 
 ROUND_TRIP_S = 0.004
 
@@ -60,6 +60,7 @@ def test_short_task_latency_is_within_1_5_times_that_of_ideal_scheduler(
     assert late < 1.5 * best
 
 
+@STRESS
 def test_messages_per_job_do_not_depend_on_mesh_size() -> None:
     """If owners are as many in proportion, and chance does not fill a small one. One mesh alone may be unlucky."""
     per_job = {}

@@ -25,6 +25,7 @@ from meshflow.session.connection import loop
 from meshflow.session.connection.call_results import CallFailed
 from meshflow.views.references import NotFound
 from tests.patience import PATIENCE_S, promised
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually
 
 pytestmark = pytest.mark.system
@@ -56,6 +57,7 @@ def done_count(mesh: RealMesh, name: str) -> int:
 # --- nodes ---
 
 
+@STRESS
 def test_calls_complete_while_nodes_are_killed_drained_and_added(mesh: RealMesh) -> None:
     for name in ("a", "b", "c"):
         mesh.start(name)

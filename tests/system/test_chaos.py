@@ -15,7 +15,7 @@ from meshflow.testing.chaos.faults import apply
 from meshflow.testing.chaos.hosts import Host, Hosts, run
 from meshflow.testing.chaos.schedule import CELLS, Fault
 from tests.patience import PATIENCE_S
-from tests.skips import LONG, needs
+from tests.skips import LONG, STRESS, needs
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, is_running
 
@@ -53,6 +53,7 @@ def need_sandbox() -> None:
         pytest.skip(needs("namespaces", reason))
 
 
+@STRESS
 def test_kill_partition_full_disk_and_store_outage_lose_nothing(shell: RealMesh) -> None:
     """A short matrix: four faults, three victims."""
     need_sandbox()
@@ -105,6 +106,7 @@ def test_aborted_chaos_run_reports_reason_and_checks_partial_history(shell: Real
     assert said["broken_off"] in told
 
 
+@STRESS
 def test_latency_fault_delays_traffic_until_healed(tmp_path: Path) -> None:
     """Both ways, by others as by the experiment, and frames that the kernel has yet to cut up pass, too."""
     need_sandbox()

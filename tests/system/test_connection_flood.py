@@ -4,6 +4,7 @@ import pytest
 
 from tests.patience import IS_LONG, promised
 from tests.siege import Siege, besiege, descriptor_count, run_one, start_pair
+from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import eventually
 
@@ -16,6 +17,7 @@ MEMORY_MB = 200.0
 
 
 @pytest.mark.parametrize("at_large_results", [False, True], ids=["messages", "large results"])
+@STRESS
 def test_mesh_keeps_working_under_unauthenticated_connection_flood(make_mesh: MakeMesh, at_large_results: bool) -> None:
     mesh = make_mesh()
     start_pair(mesh)

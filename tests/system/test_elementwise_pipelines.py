@@ -15,6 +15,7 @@ from meshflow.client.async_client import AsyncClient
 from meshflow.errors import StopTask
 from meshflow.protocol.records import State, TaskEnded
 from meshflow.protocol.requests import ReadLog
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually, finish, words
 
 pytestmark = pytest.mark.system
@@ -150,6 +151,7 @@ def test_rows_of_large_list_reference_parts_of_value_held_by_node(mesh: RealMesh
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])
+@STRESS
 def test_large_rows_outlive_their_node(tmp_path: Path, end: str) -> None:
     @task
     def size(frame: Any, folder: str) -> int:

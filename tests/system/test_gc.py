@@ -10,6 +10,7 @@ from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from meshflow.views.references import NotFound
 from meshflow.views.run import RunView
+from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
 
@@ -85,6 +86,7 @@ def test_gc_on_live_mesh_removes_finished_runs_and_open_run_completes(mesh: Real
     assert size_of(mesh) < before - 8 * MEGABYTE
 
 
+@STRESS
 def test_next_gc_removes_leftovers_of_killed_gc(mesh: RealMesh) -> None:
     mesh.start("a")
     mesh.await_ready()

@@ -12,7 +12,7 @@ from benchmarks import huge_results
 from meshflow.client.client import Client
 from meshflow.protocol.parts import MAX_WHOLE_BYTES
 from meshflow.protocol.records import State
-from tests.skips import LONG
+from tests.skips import LONG, STRESS
 from tests.system.conftest import FIRST
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually, finish
@@ -115,6 +115,7 @@ def test_result_over_blob_limit_reaches_next_task_without_store(mesh: RealMesh) 
 
 
 @pytest.mark.parametrize("way", ["task to task", "call to call"])
+@STRESS
 def test_a_huge_array_is_in_memory_once(way: str) -> None:
     memory, _ = huge_results.measure(0.3, ways=[way]).figures
     assert memory.median < 1.5

@@ -23,6 +23,7 @@ from meshflow.protocol.records import State
 from meshflow.session.connection.connect import open_mesh
 from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S, promised
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, events, eventually
 
 pytestmark = pytest.mark.system
@@ -122,6 +123,7 @@ def ring(mesh: RealMesh) -> KeyRing:
     return KeyRing(runtime_folder("default", mesh.environment), state_path("default", mesh.environment))
 
 
+@STRESS
 def test_key_rotates_twice_under_load_and_old_key_is_rejected(mesh: RealMesh) -> None:
     """Once from the command line, and once with an old connection held open to each node."""
     for name in NODES:

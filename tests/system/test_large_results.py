@@ -9,6 +9,7 @@ import pytest
 
 from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.protocol.records import State
+from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually, finish, printed
 from tests.system.test_spool import spool_files
@@ -67,6 +68,7 @@ def spooled_bytes(mesh: RealMesh) -> int:
     return sum(status.st_size for status in spool_files(mesh))
 
 
+@STRESS
 def test_large_results_spool_to_disk_during_store_outage_and_are_recorded_once(make_mesh: MakeMesh) -> None:
     mesh = make_mesh(environment=HONEST)
     mesh.start("driver", ("workflow", "dag"), 1)

@@ -17,6 +17,7 @@ from meshflow.core.caller.caller import Caller
 from meshflow.core.caller.lease_supply import LeaseSupply
 from meshflow.protocol.records import State
 from meshflow.session.connection.call_results import CallFailed
+from tests.skips import STRESS
 from tests.system.real_mesh import PATIENCE_S, RealMesh, eventually, finish, is_running
 
 numpy = pytest.importorskip("numpy")
@@ -121,6 +122,7 @@ def test_process_forked_by_call_neither_replies_nor_takes_calls(client: Client) 
         assert client.gather(client.map(forks, range(200))) == list(range(200))
 
 
+@STRESS
 def test_calls_survive_kill_of_one_node_and_wait_when_all_are_killed(mesh: RealMesh) -> None:
     for name in ("a", "b"):
         mesh.start(name)
@@ -251,6 +253,7 @@ def test_arguments_over_message_limit_work_on_same_host(client: Client) -> None:
     assert client.submit(len, bytes(70 * 1024 * 1024)).result(PATIENCE_S) == 70 * 1024 * 1024
 
 
+@STRESS
 def test_thousands_of_arrays_may_be_held_at_once(client: Client) -> None:
     """More than a program may have descriptors."""
     before = len(os.listdir("/proc/self/fd"))

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.skips import STRESS
 from tests.system.conftest import FIRST, MakeMesh
 from tests.system.network import replace_address
 from tests.system.real_mesh import eventually
@@ -15,6 +16,7 @@ pytestmark = pytest.mark.system
 MOVED, FIRST_MOVED = "10.213.77.33", "10.213.77.34"
 
 
+@STRESS
 def test_a_node_whose_host_gets_another_address_stays_in_the_mesh(
     hosts: list[str], make_mesh: MakeMesh, tmp_path: Path
 ) -> None:

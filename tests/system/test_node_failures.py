@@ -13,6 +13,7 @@ from meshflow.protocol.records import State
 from meshflow.session.connection.call_results import CallFailed
 from meshflow.session.runs.handle import RunHandle
 from tests.patience import PATIENCE_S, promised
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, events, eventually, finish, is_running, printed
 
 pytestmark = pytest.mark.system
@@ -165,6 +166,7 @@ def test_new_node_finishes_runs_after_all_nodes_were_killed(mesh: RealMesh) -> N
         assert_recorded_once(mesh, each)
 
 
+@STRESS
 def test_late_result_of_worker_presumed_dead_is_ignored(mesh: RealMesh) -> None:
     """A worker is stopped until its task was run elsewhere; when it goes on, its late result is not recorded."""
     mesh.expect_silence()
@@ -181,6 +183,7 @@ def test_late_result_of_worker_presumed_dead_is_ignored(mesh: RealMesh) -> None:
     assert finish(again := mesh.submit("simple")) is State.COMPLETED, again.reason
 
 
+@STRESS
 def test_owner_presumed_dead_does_not_disturb_run_when_it_resumes(mesh: RealMesh) -> None:
     """The run is taken over while its owner is stopped; when that goes on, it stands down."""
     mesh.expect_silence()

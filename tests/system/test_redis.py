@@ -12,6 +12,7 @@ import pytest
 
 from meshflow.testing.chaos.hosts import free_port
 from tests.patience import PATIENCE_S
+from tests.skips import STRESS
 from tests.suites.deaths import play
 from tests.system.conftest import MakeMesh
 from tests.system.real_mesh import RealMesh, eventually
@@ -123,6 +124,7 @@ def request_stop(port: int, run: str, monkeypatch: pytest.MonkeyPatch) -> uuid.U
     return request.uid
 
 
+@STRESS
 def test_keys_survive_node_kill_and_full_restart(mesh: RealMesh) -> None:
     first, second = started(mesh, "a", "b")
     client = connected(first)
@@ -179,6 +181,7 @@ def test_public_bind_without_password_is_rejected(make_mesh: MakeMesh) -> None:
     assert "password" in refused.stderr
 
 
+@STRESS
 def test_nothing_is_lost_when_clients_and_nodes_die() -> None:
     """`python -m tests.suites.deaths` does it for longer."""
     _, gone = play(30)

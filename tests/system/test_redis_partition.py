@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.patience import PATIENCE_S
+from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.network import plug
 from tests.system.real_mesh import eventually
@@ -27,6 +28,7 @@ def ask(host: str, *words: str) -> str:
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S).stdout.strip()
 
 
+@STRESS
 def test_minority_partition_rejects_writes_and_catches_up_after_heal(
     three_hosts: dict[str, str], make_mesh: MakeMesh
 ) -> None:

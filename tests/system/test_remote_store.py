@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.skips import LONG
+from tests.skips import LONG, STRESS
 from tests.system.conftest import FIRST
 from tests.system.network import ADDRESSES
 from tests.system.real_mesh import RealMesh, eventually
@@ -39,6 +39,7 @@ d.define({{make_task: PythonTask(name="tell", callback=tell, queue="there")}})
         pytest.param(0, True, id="persist, read beside the store", marks=LONG),
     ],
 )
+@STRESS
 def test_huge_value_of_leaving_node_is_not_recomputed(
     pair: tuple[RealMesh, RealMesh], side: int, persist: bool
 ) -> None:

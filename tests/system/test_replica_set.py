@@ -9,7 +9,7 @@ import pymongo
 import pytest
 
 from meshflow.protocol.records import State
-from tests.skips import needs_program
+from tests.skips import STRESS, needs_program
 from tests.store.mongod import run_command, running_mongod
 from tests.system.real_mesh import RealMesh, events, eventually, finish, printed
 
@@ -43,6 +43,7 @@ def servers(tmp_path: Path) -> Iterator[dict[int, subprocess.Popen[bytes]]]:
         yield started
 
 
+@STRESS
 def test_runs_complete_and_write_once_when_primary_is_killed(mesh: RealMesh, servers) -> None:
     """The option with `@` does not change the database."""
     url = f"mongodb://{','.join(f'127.0.0.1:{port}' for port in servers)}/scans?replicaSet=lab&appName=me@lab"

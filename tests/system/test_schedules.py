@@ -10,6 +10,7 @@ import pytest
 
 from meshflow.client.schedules import Plan
 from meshflow.protocol.records import RunRecord, State
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually, finish
 
 pytestmark = pytest.mark.system
@@ -59,6 +60,7 @@ def schedule(mesh: RealMesh, path: Path, missed: str) -> Plan:
     return mesh.client().schedules.add("* * * * * *", path, missed=missed, timezone="Europe/Berlin")
 
 
+@STRESS
 def test_each_scheduled_time_gets_one_run_despite_kills_and_full_restart(mesh: RealMesh) -> None:
     for name in NODES:
         mesh.start(name)

@@ -12,6 +12,7 @@ from meshflow.core.worker.worker_settings import WorkerSettings
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import ReadOutput, WriteOutput
 from meshflow.session.runs.handle import RunHandle
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually, finish
 from tests.system.test_store_outage import executions, locked, recorded
 
@@ -105,6 +106,7 @@ def test_spooled_results_are_recorded_once_when_store_recovers(mesh: RealMesh) -
     eventually(lambda: not spool_files(mesh), "the disk has its space back")
 
 
+@STRESS
 def test_a_node_that_is_killed_leaves_nothing_on_disk_and_its_tasks_run_again(mesh: RealMesh) -> None:
     run = begun(mesh)
     before = named_files(mesh)

@@ -19,6 +19,7 @@ from meshflow.protocol.requests import ReadLog
 from meshflow.session.runs.handle import RunHandle
 from meshflow.store.sqlite import SqliteStore
 from tests.patience import IS_LONG
+from tests.skips import STRESS
 from tests.system.conftest import MakeMesh
 from tests.system.network import ADDRESSES, plug
 from tests.system.real_mesh import DEFAULT_QUEUES, RealMesh, events, eventually, finish
@@ -90,6 +91,7 @@ def ends(run: RunHandle) -> list[str]:
     return sorted(event.name for event in events(run) if event.type == "task" and event.word == "succeeded")
 
 
+@STRESS
 def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[str], make_mesh: MakeMesh) -> None:
     """Two hosts that share a store lose sight of each other: each takes the other for dead and its runs over. The store
     takes the entries of one owner at a time, so every task has one recorded end all the same. The tasks are long enough
@@ -123,6 +125,7 @@ def test_owners_on_both_sides_of_partition_are_fenced(hosts: list[str], make_mes
     assert len(epochs) > 1
 
 
+@STRESS
 def test_results_of_attempts_suspended_past_takeover_are_not_recorded(mesh: RealMesh) -> None:
     """A worker and its task are stopped until others have run the task again; then it goes on and ends, too."""
     mesh.expect_silence()

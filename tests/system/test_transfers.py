@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.patience import promised
+from tests.skips import STRESS
 from tests.system.network import ADDRESSES, narrow, plug, widen
 from tests.system.real_mesh import RealMesh, eventually
 
@@ -85,6 +86,7 @@ def test_transfer_survives_brief_network_outage(
     check(under_way, pair[0], 1)
 
 
+@STRESS
 def test_value_is_recomputed_if_holder_stays_unreachable(
     pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
 ) -> None:
@@ -94,6 +96,7 @@ def test_value_is_recomputed_if_holder_stays_unreachable(
     check(under_way, first, 2)
 
 
+@STRESS
 def test_stopped_receiver_does_not_wait_for_unneeded_transfer(
     pair: tuple[RealMesh, RealMesh], hosts: list[str], under_way: str
 ) -> None:

@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from tests.patience import PATIENCE_S
+from tests.skips import STRESS
 from tests.system.conftest import FIRST, MakeMesh
 from tests.system.network import ADDRESSES, plug
 from tests.system.real_mesh import RealMesh, eventually
@@ -54,6 +55,7 @@ def test_client_without_key_is_denied(hosts: list[str], make_mesh: MakeMesh) -> 
     assert "key" in result.stderr
 
 
+@STRESS
 def test_run_completes_after_host_regains_network(pair: tuple[RealMesh, RealMesh], hosts: list[str]) -> None:
     """While the cable is out nothing is lost; once it is in again, the run ends."""
     first, second = pair

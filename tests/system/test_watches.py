@@ -9,6 +9,7 @@ import pytest
 
 from meshflow.protocol.records import State
 from tests.patience import IS_LONG, PATIENCE_S
+from tests.skips import STRESS
 from tests.system.real_mesh import RealMesh, eventually
 
 pytestmark = pytest.mark.system
@@ -46,6 +47,7 @@ def scans_of(mesh: RealMesh) -> list[int]:
     return sorted(int(each.arguments["scan"]) for each in records)
 
 
+@STRESS
 def test_each_file_gets_one_run_despite_kills_a_full_stop_and_gc(mesh: RealMesh, raw: Path) -> None:
     count, rng = 1000 if IS_LONG else 8, random.Random(1)
     (raw / "scan 5000.txt").write_text("before the watch")
