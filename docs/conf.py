@@ -42,7 +42,8 @@ html_copy_source = False
 
 # Members that other parts of MeshFlow call, and users do not.
 INTERNAL = """
-    KINDS abandon add_packed apply_to ask cache_inputs call calling check_known check_order connections declared_inputs
+    KINDS abandon add_packed apply_to ask bind_inputs bind_instance dump_rows for_instances key_values row_identity
+    cache_inputs call calling check_known check_order connections declared_inputs
     describe document_form ended ended_as ending epoch fingerprint_parts flow_env flow_image follows from_json give_to
     give_up gives has_files has_free_name has_parts is_observed is_of is_redacted_default kinds label_parts labelled
     listen listeners load_script loop made_of make_dag make_dags mark_shared mesh narrow of_function options_here owner

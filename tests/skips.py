@@ -19,7 +19,9 @@ REMEDIES = {
     "MESHFLOW_LONG": "MESHFLOW_LONG=1 make test",
     "MESHFLOW_STRESS": "MESHFLOW_STRESS=1 make test, as CI does",
     "bash": "apt install bash",
+    "bcftools": "apt install bcftools",
     "busybox": "apt install busybox-static",
+    "bwa": "apt install bwa",
     "cc": "apt install gcc python3-dev",
     "chromium": "apt install chromium",
     "dash": "apt install dash",
@@ -30,6 +32,7 @@ REMEDIES = {
     "podman": "apt install podman runc",
     "redis-server": "apt install redis-server",
     "root": "run as root",
+    "samtools": "apt install samtools",
     "small libraries": "make extras",
     "test.test_concurrent_futures": "apt install libpython3.11-testsuite, or that of your version",
 }

@@ -76,6 +76,7 @@ DAGS = {
     "template": {"letters": ["count", "tell"]},
     "timing": {"main_dag": ["sleep_task_1", "sleep_task_2", "sleep_task_3", "print_task"]},
     "use_by": {"use_by": ["plan"]},
+    "variants": {"variants": ["find_files", "align", "index", "index_bam", "call"]},
 }
 
 STARTED_BY_A_TASK = {"print_dag", "plate_dag", "field_dag", "sub_dag"}

@@ -1,6 +1,7 @@
 """A task that runs commands in containers."""
 
 import os
+import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -18,6 +19,9 @@ from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
 
+_MAX_ARGUMENT_BYTES = 100_000
+"""Linux limits a single argument to 128 KiB."""
+
 
 class ContainerTask(CommandStep):
     """Runs commands, each in a new container of one image, until one fails.
@@ -30,6 +34,7 @@ class ContainerTask(CommandStep):
     """
 
     KINDS = ("docker",)
+    _FOLDER_OPTION = "workspace"
 
     def __init__(  # type: ignore[misc]  # Here `memory` and `cpus` are limits too.
         self,
@@ -87,7 +92,7 @@ class ContainerTask(CommandStep):
             raise UsageError(f"time_limit of task {name!r} is {time_limit!r}, but must be above 0")
         self._image = image
         self._workspace = workspace
-        self._refuse_with_files("workspace", workspace)
+        self._refuse_own_folder()
         self._mounts = tuple(mounts)
         self._set_limits()
         self._time_limit_s = time_limit
@@ -121,9 +126,9 @@ class ContainerTask(CommandStep):
         runtime = find_runtime(self._runtime)
 
         def execute(command: Command, stdout: Sink, stderr: Sink) -> int:
-            program = ("/bin/sh", "-c", command) if isinstance(command, str) else command
-            spec = self._spec(image, program, folder)
-            return run_container(runtime, spec, stdout, stderr, stop=stop, limit_s=self._time_limit_s)
+            with _program(command, folder) as program:
+                spec = self._spec(image, program, folder)
+                return run_container(runtime, spec, stdout, stderr, stop=stop, limit_s=self._time_limit_s)
 
         with self._folder(staged) as folder:
             yield execute
@@ -156,3 +161,17 @@ class ContainerTask(CommandStep):
         if not folder.is_dir():
             raise WorkflowError(f"the workspace {str(folder)!r} of task {self.name!r} is not a folder on this node")
         yield str(folder)
+
+
+@contextmanager
+def _program(command: Command, workspace: str) -> Iterator[tuple[str, ...]]:
+    """The program and the arguments for a command. A long text for the shell is a file in the workspace meanwhile."""
+    if not isinstance(command, str):
+        yield command
+    elif len(text := os.fsencode(command)) <= _MAX_ARGUMENT_BYTES:
+        yield "/bin/sh", "-c", command
+    else:
+        with tempfile.NamedTemporaryFile(prefix=".meshflow-command-", dir=workspace) as script:
+            script.write(text)
+            script.flush()
+            yield "/bin/sh", f"./{os.path.basename(script.name)}"

@@ -39,6 +39,7 @@ class NotebookTask(Step):
     """
 
     KINDS = ("notebook", "nbdocker")
+    _FOLDER_OPTION = "workspace"
 
     def __init__(
         self,
@@ -94,7 +95,7 @@ class NotebookTask(Step):
         self._results = tuple(results)
         self._kernel = kernel or ""
         self._workspace = workspace
-        self._refuse_with_files("workspace", workspace)
+        self._refuse_own_folder()
         if image is not None and (os.path.isabs(self._output.text) or ".." in Path(self._output.text).parts):
             raise UsageError(f"the output of task {name!r} is {self._output.text!r}, which its container cannot see")
 

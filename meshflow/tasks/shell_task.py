@@ -40,6 +40,7 @@ class ShellTask(CommandStep):
     """
 
     KINDS = ("subprocess",)
+    _FOLDER_OPTION = "cwd"
 
     def __init__(
         self,
@@ -74,7 +75,7 @@ class ShellTask(CommandStep):
         super().__init__(name, commands, arg, env, executor, **options)
         self._inherit = tuple(inherit)
         self._cwd = cwd
-        self._refuse_with_files("cwd", cwd)
+        self._refuse_own_folder()
 
     @property
     def _vars(self) -> dict[str, object]:

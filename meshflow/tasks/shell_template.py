@@ -1,8 +1,8 @@
 """Commands with the placeholders `$name` or `${name}`, in which a value is always one argument.
 
-A value never becomes part of the text that the shell parses. It is assigned to a shell variable before the command, and
-the placeholder becomes this variable, with the right quotes for its position. So no value can start a command, whatever
-it contains. `$$` is a dollar sign for the shell: `$$HOME`, `$$(date)`.
+No special character of a value becomes part of the command. A value is assigned to a shell variable before the command,
+and the placeholder becomes this variable, with the right quotes for its position. So no value can start a command,
+whatever it contains. `$$` is a dollar sign for the shell: `$$HOME`, `$$(date)`.
 
 Quotes are parsed as in the shell, including `$(...)`, backquotes and arithmetic. Placeholders in a here-document are
 refused, because they cannot be quoted correctly there.
@@ -17,6 +17,10 @@ from meshflow.errors import UsageError
 
 _DOLLAR = re.compile(r"\$(?:(?P<escaped>\$)|(?P<named>[A-Za-z_]\w*)|\{(?P<braced>[A-Za-z_]\w*)\})", re.ASCII)
 _WORD_SEPARATORS = " \t\n;&|("
+
+_MANY_VALUES = 100
+_PLAIN = re.compile(r"[\w./+-]+", re.ASCII)
+"""Such elements of a longer list are written into the text, because dash needs quadratic time for many variables."""
 
 
 class Place(NamedTuple):
@@ -61,7 +65,11 @@ class ShellTemplate:
             match place.quote:
                 case "":
                     items = value if isinstance(value, list | tuple) else [value]
-                    return " ".join(f'"{expansion(str(item))}"' for item in items)
+                    is_long = len(items) > _MANY_VALUES
+                    texts = (
+                        each if is_long and _PLAIN.fullmatch(each) else expansion(each) for each in map(str, items)
+                    )
+                    return " ".join(f'"{text}"' for text in texts)
                 case "'":
                     return f"""'"{expansion(_join(value))}"'"""
                 case _:

@@ -31,7 +31,7 @@ from meshflow.tasks.options import StepOptions, TaskOptions, task_options
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log
 from meshflow.tasks.step_log import Log, writing_log
-from meshflow.tasks.step_rows import join_rows
+from meshflow.tasks.step_rows import check_rows
 from meshflow.tasks.variables import Variables
 from meshflow.volumes.keys import ALL, is_tree
 from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name, record_outputs
@@ -51,6 +51,8 @@ class Step(CallableStep):
     KINDS: ClassVar[tuple[str, ...]] = ()
     """The kinds of executor that can run such a task; the first is the default."""
 
+    _FOLDER_OPTION: ClassVar[str] = ""
+    """Its option for a working folder, which is also an attribute; empty: it has none."""
     _takes_values: ClassVar[bool] = True
     """Whether it takes values by name, and passes on a row. A function takes and returns anything."""
 
@@ -103,7 +105,7 @@ class Step(CallableStep):
         self._set_file_options(inputs=inputs, outputs=outputs, log=log, volume=volume, copy_inputs=copy_inputs)
 
     def _set_task_options(self, name: str, options: TaskOptions) -> None:
-        BaseTask.__init__(self, name, **options)
+        super().__init__(name, **options)
         if options:
             self._given = options
 
@@ -148,6 +150,7 @@ class Step(CallableStep):
             delattr(step, attribute)
         step._set_task_options(name, self._given | task_options(changes))
         step._set_file_options(**changes)
+        step._refuse_own_folder()
         return step
 
     def _with_defaults(self, defaults: Mapping[str, Any]) -> Self:
@@ -184,7 +187,9 @@ class Step(CallableStep):
 
     def _check_call(self) -> None:
         """Refuse what is known to be wrong before the run."""
-        join_rows(self.name, [each for each in self._arguments if not isinstance(each, ValueOf | Cell | list | tuple)])
+        given = [*self._arguments, *self._lists]
+        listed = [one for each in given for one in (each if isinstance(each, list | tuple | range) else [each])]
+        check_rows(self.name, [each for each in listed if not isinstance(each, ValueOf | Cell | list | tuple)])
         for name in self._keywords.keys() & self._path_names:
             raise UsageError(f"task {self.name!r} is given {name!r}, which is the name of one of its files; rename one")
 
@@ -272,9 +277,10 @@ class Step(CallableStep):
                 "that names one, or write @workflow(volume=...)"
             )
 
-    def _refuse_with_files(self, option: str, folder: object) -> None:
+    def _refuse_own_folder(self) -> None:
         """Refuse an option that sets another working folder than the one with the files."""
-        if folder is not None and self.has_files:
+        option = self._FOLDER_OPTION
+        if option and (folder := getattr(self, f"_{option}")) is not None and self.has_files:
             raise UsageError(
                 f"task {self.name!r} has files, so it works in a new folder, but {option} is {folder!r}; leave out "
                 f"{option}"

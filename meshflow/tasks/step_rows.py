@@ -6,6 +6,7 @@ Rows are joined into one. A list is merged: each name that all its rows have sta
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import filterfalse
 from typing import Any
 
 from meshflow.errors import UsageError
@@ -64,19 +65,24 @@ def is_rows(value: object) -> bool:
     return all(each is None or isinstance(each, Mapping) for each in listed)
 
 
-def join_rows(task: str, arguments: Sequence[Any]) -> Rows:
+def check_rows(task: str, arguments: Sequence[Any]) -> None:
     """Raises:
     UsageError: an argument is neither a row nor a list of rows.
     """
+    for each in filterfalse(is_rows, arguments):
+        raise UsageError(
+            f"task {task!r} is given {each!r:.80}, but a step takes rows such as {{'sample': 'a'}}, or lists of them; "
+            "give other values as keyword arguments"
+        )
+
+
+def join_rows(task: str, arguments: Sequence[Any]) -> Rows:
+    """Raises: as `check_rows`."""
     row: dict[str, Any] = {}
     conflicts: dict[str, tuple[Any, Any]] = {}
     lists = []
+    check_rows(task, arguments)
     for each in arguments:
-        if not is_rows(each):
-            raise UsageError(
-                f"task {task!r} is given {each!r:.80}, but a step takes rows such as {{'sample': 'a'}}, or lists of "
-                "them; give other values as keyword arguments"
-            )
         if isinstance(each, list | tuple):
             lists.append([one for one in each if one is not None])
         for name, value in each.items() if isinstance(each, Mapping) else ():

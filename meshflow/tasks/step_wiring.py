@@ -39,6 +39,8 @@ def add_step(
     step._arguments = tuple(wire_argument(each, wire, str(at), step.name) for at, each in enumerate(given, 1))
     step._keywords = {name: wire_argument(each, wire, name, step.name) for name, each in keywords.items()}
     step._parents = tuple(wiring.ordered(listed | shared))
+    if is_mapped:
+        step._lists = tuple(lists)
     step._check_call()
     step._check_volume()
     splits = [parent for parent in listed if parent not in shared]
@@ -52,7 +54,7 @@ def add_step(
         if any(_is_mapped(wiring, each) for each in extra):
             follows = []  # The split must know the rows, to give each its files.
         is_following = any(_is_mapped(wiring, each) for each in follows)
-        step._lists, step._splits = tuple(lists), (*splits, *([] if is_following else extra))
+        step._splits = (*splits, *([] if is_following else extra))
     carried = [] if is_mapped else [parent for parent in step._parents if not _is_mapped(wiring, parent)]
     written = [text for each in sources for text in each._written]
     step._call = StepCall(tuple(follows), tuple(carried), tuple(written), _picks(wiring, step))

@@ -68,6 +68,13 @@ def test_24_a_file_at_the_top_of_the_workspace_is_visible_and_outputs_belong_to_
         assert (path.stat().st_uid, path.stat().st_gid) == (os.geteuid(), os.getegid())
 
 
+def test_a_command_may_be_longer_than_an_argument(contain: Contain, tmp_path: Path, data: MultiTaskData) -> None:
+    data["names"] = [f"{number:0100}" for number in range(1500)]
+    (workspace := tmp_path / "workspace").mkdir()
+    contain("set -- $names; echo $$#", workspace=workspace, arg="count")
+    assert (data["count"], list(workspace.iterdir())) == ("1500", [])
+
+
 def test_24_the_command_runs_in_the_named_image(contain: Contain, node: Node, data: MultiTaskData) -> None:
     if not node.is_real:
         with pytest.raises(WorkflowError, match="no such image"):

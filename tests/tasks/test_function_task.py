@@ -90,6 +90,7 @@ def test_decorator_accepts_all_task_options() -> None:
         "priority": 7,
         "cache": True,
         "persist": True,
+        "always": True,
         "callback_init": print,
         "callback_finally": print,
     }
@@ -98,7 +99,8 @@ def test_decorator_accepts_all_task_options() -> None:
         assert decorated().name == "fit"
     [made] = wiring.dag("dag").tasks
     assert vars(made) == vars(DecoratedTask("fit", one.function, (), {}, (), **options))
-    assert set(options) == set(inspect.signature(BaseTask).parameters) - {"name", "at_most_once"}
+    others = {"name", "at_most_once", "skip_failed", "resources"}
+    assert set(options) == set(inspect.signature(BaseTask).parameters) - others
     assert task(at_most_once=True)(one.function)
 
 

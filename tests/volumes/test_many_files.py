@@ -1,0 +1,314 @@
+"""Steps that are called and mapped in workflow functions, on a mesh: what docs/files.md shows and says."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import meshflow
+from meshflow import task, workflow
+from meshflow.client.client import Client
+from meshflow.config.config import EXAMPLES
+from meshflow.models import Action
+from meshflow.protocol.records import State
+from meshflow.session.runs.handle import RunHandle
+from meshflow.tasks import FunctionTask, NotebookTask, ShellTask
+from meshflow.volumes import Volume, find_files
+from tests.patience import PATIENCE_S
+from tests.skips import needs_program
+from tests.source_tree import ROOT
+from tests.system.real_mesh import eventually
+
+pytestmark = pytest.mark.system
+
+PAGE = re.findall(r"^```python\n(.*?)^```", (ROOT / "docs/files.md").read_text(), re.MULTILINE | re.DOTALL)
+
+PROGRAMS = {
+    "denoise": 'tr a-z A-Z < "$1"',
+    "peakfit": 'echo "fitting $5" >&2; ! grep -q BAD "$5" && echo "$4 $(cat "$5")"',
+    "bwa": f'if [ -e "$0.hold" ]; then touch "$0.held"; exec sleep {PATIENCE_S}; fi; exec {shutil.which("bwa")} "$@"',
+}
+
+Submit = Callable[..., RunHandle]
+
+clean = ShellTask(
+    "clean", "denoise $raw > $out", inputs={"raw": "raw/$sample.csv"}, outputs={"out": "clean/$sample.csv"}
+)
+
+
+@pytest.fixture(scope="module")
+def programs(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("programs")
+    for name, text in PROGRAMS.items():
+        (folder / name).write_text(f"#!/bin/sh\n{text}\n")
+        (folder / name).chmod(0o755)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def client(programs: Path) -> Iterator[Client]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", f"{programs}:{os.environ['PATH']}")
+        with meshflow.local(2) as client:
+            yield client
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Path:
+    write(tmp_path / "lab", {"raw/a.csv": "one", "raw/b.csv": "two words"})
+    return tmp_path / "lab"
+
+
+@pytest.fixture
+def submit(client: Client, lab: Path) -> Submit:
+    """Runs a function as a workflow on the volume, or a block of the page by its number."""
+
+    def submit(what: Any, state: State = State.COMPLETED, **arguments: Any) -> RunHandle:
+        if isinstance(what, int):
+            (path := lab.parent / f"page{what}.py").write_text(PAGE[what].replace("/data/lab", str(lab)))
+        run = client.submit(
+            path if isinstance(what, int) else workflow(volume=Volume("lab", str(lab)))(what), arguments
+        )
+        return ended(run, state)
+
+    return submit
+
+
+def write(folder: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(f"{text}\n")
+
+
+def ended(run: RunHandle, state: State = State.COMPLETED) -> RunHandle:
+    assert run.wait(PATIENCE_S) is state, run.reason
+    return run
+
+
+def executed(run: RunHandle) -> list[str]:
+    """The steps and instances that have really run, with their labels."""
+    [dag] = run.view().dags.values()
+    own = [
+        each for each in dag.tasks if each.instances is None and each.state is State.COMPLETED and not each.is_reused
+    ]
+    titles = [
+        each.title for each in own if not each.reason.startswith(("cached", "kept")) and each.name != "find_files"
+    ]
+    return sorted(re.sub(r"\[\d+\]| sample=", lambda found: " " * (found[0][0] == " "), each) for each in titles)
+
+
+def test_the_table_has_the_samples_that_there_are_now(submit: Submit, lab: Path) -> None:
+    write(lab, {"raw/-c 'é' $x*.csv": "odd", "raw/.a.csv": "hidden", "raw/deep/d.csv": "deep"})
+    run = submit(0)
+    assert (lab / "table.json").read_text() == "0.5 ODD\n0.5 ONE\n0.5 TWO WORDS\n"
+    assert (lab / "logs/a.txt").read_text() == "fitting clean/a.csv\n"
+    assert run.result("fit")[1] == {"sample": "a", "clean": "clean/a.csv", "fit": "fits/a.json"}
+    assert {each.file.key for each in run.files()} >= {"clean/a.csv", "fits/b.json", "table.json"}
+    (lab / "raw/a.csv").unlink()
+    (lab / "logs/b.txt").unlink()
+    assert executed(submit(0)) == ["table"]
+    assert (lab / "table.json").read_text() == "0.5 ODD\n0.5 TWO WORDS\n"
+    assert (lab / "fits/a.json").exists()
+
+
+def test_the_log_of_a_failed_step_is_kept(submit: Submit, lab: Path) -> None:
+    write(lab, {"raw/b.csv": "bad"})
+    assert "sample=b" in submit(0, State.FAILED).reason
+    assert (lab / "logs/b.txt").read_text() == "fitting clean/b.csv\n"
+    assert not (lab / "fits/b.json").exists()
+
+
+def test_a_retry_finds_new_and_changed_files_without_a_cache(client: Client, lab: Path) -> None:
+    write(lab, {"raw/c.csv": "three"})
+    (script := lab.parent / "plain.py").write_text(PAGE[0].replace("/data/lab", str(lab)).replace(", cache=True", ""))
+    first = ended(client.submit(script, keep_data=True))
+    write(lab, {"raw/0.csv": "new", "raw/b.csv": "changed"})
+    second = ended(first.retry())
+    assert executed(second) == ["clean 0", "clean b", "fit 0", "fit b", "table"]
+    assert (lab / "table.json").read_text() == "0.5 NEW\n0.5 ONE\n0.5 CHANGED\n0.5 THREE\n"
+
+
+def test_functions_with_files(submit: Submit, lab: Path) -> None:
+    write(lab, {"counts/gone.txt": "leftover"})
+    assert submit(1).result() == ["a: 1", "b: 2"]
+
+
+def test_grouping_and_crossing(submit: Submit, lab: Path) -> None:
+    write(lab, {"raw/c.csv": "three", "samples.csv": "sample,group\na,x\nb,y\nc,x"})
+    submit(2)
+    found = {path.name: path.read_text() for path in (lab / "sweep").iterdir()}
+    assert found == {
+        f"{group}-{width}.json": f"{width} {text}\n"
+        for group, text in (("x", "ONE\nTHREE"), ("y", "TWO WORDS"))
+        for width in (0.5, 2)
+    }
+
+
+def test_an_instance_waits_only_for_its_own_row(submit: Submit, lab: Path) -> None:
+    wait = f"for _ in $$(seq {PATIENCE_S * 20:.0f}); do [ $sample = a -o -e {lab}/a.second ] && break; sleep 0.05; done"
+    first = ShellTask(
+        "first", f"{wait}; [ $sample = a -o -e {lab}/a.second ] && touch $one", outputs={"one": "$sample"}
+    )
+    second = ShellTask("second", "cp $one $two", inputs=["$one"], outputs={"two": "$sample.second"})
+    submit(lambda: second.map(first.map([{"sample": "a"}, {"sample": "b"}])))
+
+
+def test_rows_are_joined_by_position_and_must_agree(submit: Submit) -> None:
+    count = ShellTask("count", "wc -w < $raw", arg="words", inputs={"raw": "raw/$sample.csv"})
+    both = ShellTask("both", "echo $sample $words $unit $$(cat $out)", arg="line", inputs=["$out"])
+    unit = ShellTask("unit", "echo w", arg="text")
+
+    def joined() -> object:
+        rows = find_files("raw/$sample.csv")
+        return both.map(clean.map(rows), count.map(rows), unit=unit())
+
+    assert [row["line"] for row in submit(joined).result()] == ["a 1 w ONE", "b 2 w TWO WORDS"]
+    run = submit(lambda: both.map(clean.map([{"sample": "a"}]), count.map([{"sample": "b"}]), unit=1), State.FAILED)
+    assert "uses 'sample', but joins a row in which this is 'a' with one in which it is 'b'" in run.reason
+
+
+def test_two_rows_with_one_output_fail_before_any_instance_of_the_chain(submit: Submit, lab: Path) -> None:
+    lanes = ShellTask("lanes", "touch $out", outputs={"out": "lanes/$sample-$lane"})
+    rows = [{"sample": "a", "lane": 1}, {"sample": "b", "lane": 1}, {"sample": "a", "lane": 2}]
+    run = submit(lambda: clean.map(lanes.map(rows)), State.FAILED)
+    assert f"rows 0 ({rows[0]}) and 2 ({rows[2]}) of task 'clean' would both write 'clean/a.csv'" in run.reason
+    assert not (lab / "lanes").exists()
+
+
+def test_computed_rows_with_one_output_fail_too(submit: Submit, lab: Path) -> None:
+    row = task(lambda number: {"sample": "a", "number": number})
+    assert "would both write 'clean/a.csv'" in submit(lambda: clean.map(row.map([1, 2])), State.FAILED).reason
+    assert not (lab / "clean").exists()
+
+
+def test_a_star_finds_a_file_beside_new_outputs_but_not_its_own_output(submit: Submit, lab: Path) -> None:
+    write(lab, {"genome.fa": "", "genome.fa.old.idx": "leftover", "genome.fa.list": "leftover"})
+    index = ShellTask("index", "touch $idx", outputs={"idx": "genome.fa.$kind.idx"})
+    use = ShellTask("use", "echo $all > $list", inputs={"all": "genome.fa*"}, outputs={"list": "genome.fa.list"})
+    submit(lambda: use(index(kind="new")))
+    assert (lab / "genome.fa.list").read_text() == "genome.fa genome.fa.new.idx\n"
+
+
+def test_a_star_knows_the_files_of_a_step_behind_a_function(submit: Submit, lab: Path) -> None:
+    write(lab, {"clean/ax.csv": "leftover"})
+    groups = task(lambda rows: [{"start": row["sample"]} for row in rows])
+    pool = ShellTask("pool", "cat $all", arg="text", inputs={"all": "clean/$start*.csv"})
+    run = submit(lambda: pool.map(groups(clean.map(find_files("raw/$sample.csv")))))
+    assert [row["text"] for row in run.result()] == ["ONE", "TWO WORDS"]
+
+
+def test_a_step_that_needs_earlier_files_can_still_be_skipped(submit: Submit) -> None:
+    choose = task(lambda rows: Action.of({}, limit=[]))
+    merge = ShellTask("merge", "cat $all", inputs={"all": "clean/*.csv"})
+    run = submit(lambda: merge(choose(clean.map(find_files("raw/$sample.csv")))))
+    [dag] = run.view().dags.values()
+    assert [each.state for each in dag.tasks if each.name == "merge"] == [State.SKIPPED]
+
+
+def test_files_that_a_step_has_written_become_rows(submit: Submit, lab: Path) -> None:
+    write(lab, {"parts/old.txt": "leftover"})
+    split = ShellTask("split", "echo 1 > parts/x.txt; echo 2 > parts/y.txt", outputs=["parts/"])
+    read = FunctionTask("read", lambda path: Path(path).read_text(), arg="text", inputs={"path": "parts/$part.txt"})
+    run = submit(lambda: read.map(find_files("parts/$part.txt", split())))
+    assert run.result() == [{"part": "x", "text": "1\n"}, {"part": "y", "text": "2\n"}]
+
+
+def test_no_files_are_an_error_unless_allowed(submit: Submit, lab: Path) -> None:
+    reason = submit(lambda: find_files("raw/$sample.txt"), State.FAILED).reason
+    assert f"{lab}/raw/ has a.csv, b.csv; if there may be none, write allow_empty=True" in reason
+    write(lab, {"clean/old.csv": "leftover"})
+    merge = ShellTask("merge", "cat $all > all", inputs={"all": "clean/*.csv"}, outputs=["all"])
+    submit(lambda: merge(clean.map(find_files("raw/$sample.txt", allow_empty=True))))
+    assert (lab / "all").read_text() == ""
+    assert "fits 'cleen/*.csv'" in submit(lambda: merge.options(inputs={"all": "cleen/*.csv"})(), State.FAILED).reason
+
+
+def test_a_merge_gets_the_rows_that_succeeded_and_passes_none_on(submit: Submit, lab: Path) -> None:
+    write(lab, {"clean/missing.csv": "leftover"})
+    merge = ShellTask("merge", "echo $sample; cat $all", arg="text", inputs={"all": "clean/*.csv"})
+    rows = [{"sample": name} for name in ("a", "missing", "b")]
+    assert submit(lambda: merge(clean.options(skip_failed=True).map(rows))).result() == {"text": "a b\nONE\nTWO WORDS"}
+
+
+def test_a_function_logs_what_it_prints_and_raises(submit: Submit, lab: Path) -> None:
+    @task(log="logs/$sample.txt")
+    def check(sample: str) -> None:
+        print("checking", sample)
+        raise ValueError("too noisy")
+
+    submit(lambda: check.map(["a"]), State.FAILED)
+    assert (lab / "logs/a.txt").read_text() == "checking a\nValueError: too noisy\n"
+
+
+def test_a_notebook_is_mapped(submit: Submit, lab: Path) -> None:
+    pytest.importorskip("nbclient")
+    pytest.importorskip("ipykernel")
+    nbformat = pytest.importorskip("nbformat")
+    cell = nbformat.v4.new_code_cell("text = open(raw).read()")
+    nbformat.write(nbformat.v4.new_notebook(cells=[cell]), lab / "read.ipynb")
+    files = {"raw": "raw/$sample.csv", "notebook": "read.ipynb"}
+    read = NotebookTask("read", "read.ipynb", output="$sample.ipynb", params=["raw"], results=["text"], inputs=files)
+    assert submit(lambda: read.map([{"sample": "a"}])).result() == [{"sample": "a", "text": "one\n"}]
+    assert (lab / "a.ipynb").exists()
+
+
+@needs_program("bwa")
+@needs_program("samtools")
+@needs_program("bcftools")
+def test_the_daily_moves_on_the_example_variants(
+    client: Client, programs: Path, lab: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(lab)
+    planted: set[str] = set()
+
+    def sequence(*samples: str) -> None:
+        command = [sys.executable, EXAMPLES / "programs/simulate_reads.py", *samples]
+        planted.update(subprocess.check_output(command, text=True, timeout=PATIENCE_S).splitlines())
+
+    def start(quality: int = 20) -> RunHandle:
+        return client.submit(EXAMPLES / "variants.py", {"quality": quality}, keep_going=True)
+
+    def called() -> set[str]:
+        names, *rows = [line.split("\t") for line in Path("calls.vcf").read_text().splitlines() if line[:2] != "##"]
+        cells = [(name, row, cell) for row in rows for name, cell in zip(names, row, strict=True)]
+        return {f"{name} has {row[4]} at {row[1]}" for name, row, cell in cells if cell.startswith("1/1")}
+
+    sequence("A", "B")
+    assert executed(ended(start())) == ["align A", "align B", "call", "index", "index_bam A", "index_bam B"]
+    assert called() == planted
+    assert executed(ended(start())) == []
+
+    sequence("C")
+    assert executed(ended(start())) == ["align C", "call", "index_bam C"]
+    assert called() == planted
+
+    assert executed(ended(start(quality=999))) == ["call"]
+    assert called() == set()
+
+    Path("aligned/B.bam").unlink()
+    assert {*executed(ended(start()))} - {"call"} == {"align B"}
+    assert called() == planted
+
+    sequence("D", "E")
+    Path("reads/D.fq.gz").write_bytes(Path("reads/D.fq.gz").read_bytes()[:5000] + b"damaged" * 100)
+    failed = ended(start(), State.FAILED)
+    assert "sample=D" in failed.reason
+    assert executed(failed) == ["align E", "index_bam E"]
+    assert Path("logs/D.txt").read_text()
+
+    sequence("D")
+    (programs / "bwa.hold").touch()
+    interrupted = start()
+    eventually((programs / "bwa.held").exists)
+    interrupted.cancel()
+    ended(interrupted, State.CANCELLED)
+    (programs / "bwa.hold").unlink()
+    assert not Path("aligned/D.bam").exists()
+    assert executed(ended(start())) == ["align D", "call", "index_bam D"]
+    assert called() == planted

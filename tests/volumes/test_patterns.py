@@ -1,0 +1,36 @@
+"""Patterns find the same files on every kind of volume."""
+
+from pathlib import Path
+
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume, save_file
+from meshflow.volumes.patterns import Pattern, escape
+from meshflow.volumes.storage import Storage
+from tests.volumes.conftest import MakeVolume, Run
+
+
+def test_search(make_volume: MakeVolume) -> None:
+    volume = make_volume("lab")
+    for key in ("raw/a/a.txt", "raw/a/b.txt", "raw/a-1/$*.txt", "raw/.hidden/a.txt", "raw/c.txt", "top.txt"):
+        save_file("", key, volume)
+
+    def found(text: str) -> list[str]:
+        return Pattern(text).ordered(Pattern(text).search(Storage(volume)))
+
+    assert found("raw/$day/$sample.txt") == ["raw/a/a.txt", "raw/a/b.txt", "raw/a-1/$*.txt"]
+    assert found("raw/$same/$same.txt") == ["raw/a/a.txt"]
+    assert found("raw/$day/") == ["raw/a/", "raw/a-1/"]
+    assert found("raw/.*/a.txt") == ["raw/.hidden/a.txt"]
+    assert found(f"*/*/{escape('$*')}.txt") == ["raw/a-1/$*.txt"]
+    assert found("*") == ["top.txt"]
+    assert found("gone/*") == found("top.txt/*") == []
+
+
+def test_a_command_gets_more_paths_than_fit_into_one_argument(run: Run, tmp_path: Path) -> None:
+    names = [f"-{number:03}{'x '[: number % 3] * 100}" for number in range(1000)]
+    (tmp_path / "lab").mkdir()
+    for name in names:
+        (tmp_path / "lab" / f"{name}{'y' * 40}.txt").write_text(f"{name[1:4]}\n")
+    lab = Volume("lab", str(tmp_path / "lab"))
+    step = ShellTask("merge", "cat $all | cat", arg="text", inputs={"all": "*.txt"}, volume=lab, copy_inputs=False)
+    assert run(step)["text"].split() == [name[1:4] for name in names]
