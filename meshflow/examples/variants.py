@@ -18,7 +18,7 @@ from meshflow.volumes import Volume, find_files
 index = ShellTask("index", "bwa index -p index/genome genome.fa", inputs=["genome.fa"], outputs=["index/"])
 align = ShellTask(
     "align",
-    r'bwa mem -t $cpus -R "@RG\tID:$sample\tSM:$sample" index/genome $reads | samtools sort -o $bam',
+    r'zcat $reads | bwa mem -t $cpus -R "@RG\tID:$sample\tSM:$sample" index/genome - | samtools sort -o $bam',
     inputs={"reads": "reads/$sample.fq.gz", "index": "index/"},
     outputs={"bam": "aligned/$sample.bam"},
     log="logs/$sample.txt",
@@ -26,9 +26,9 @@ align = ShellTask(
 index_bam = ShellTask("index_bam", "samtools index $bam", inputs=["$bam"], outputs=["aligned/$sample.bam.bai"])
 call = ShellTask(
     "call",
-    "bcftools mpileup -f genome.fa $bam | bcftools call -mv | bcftools view -e 'QUAL<$quality' -o calls.vcf",
+    "bcftools mpileup -f genome.fa $bam | bcftools call -mv | bcftools view -e 'QUAL<$quality' -o $calls",
     inputs=["genome.fa", "aligned/*.bam*"],
-    outputs=["calls.vcf"],
+    outputs={"calls": "calls.vcf"},
 )
 
 

@@ -39,8 +39,9 @@ class FunctionStep(Step):
 
     @property
     def value_names(self) -> tuple[str, ...]:
-        """The names in its files."""
-        return self._names_in_files
+        """The names in its files; of those in its log, only the ones that the function gets."""
+        in_log = self._log.name.placeholders if self._log else ()
+        return (*self._names_in_files, *(name for name in in_log if name in signature_of(self._function).parameters))
 
     @property
     def has_declared_inputs_only(self) -> bool:
@@ -77,7 +78,7 @@ class FunctionStep(Step):
         for name, parameter in bound.signature.parameters.items():
             if name in given:
                 bound.arguments[name] = given[name]
-            elif name in files.paths or (name in self._names_in_files and parameter.default is parameter.empty):
+            elif name in files.paths or (name in self.value_names and parameter.default is parameter.empty):
                 bound.arguments[name] = variables[name]
         present = {"store": store, "signal": signal, "context": context}
         injected = {name: present[name] for name in injected_of(self._function)}
@@ -97,7 +98,7 @@ class FunctionStep(Step):
 
     def _by_parameter(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> dict[str, Any]:
         """The arguments that the function gets from the call."""
-        placeholders = self._names_in_files
+        placeholders = self.value_names
         whole = signature_of(self._function)
         parameters = [each for name, each in whole.parameters.items() if name not in self._path_names]
         kinds = [each.kind for each in parameters if each.name not in keywords]
@@ -114,7 +115,7 @@ class FunctionStep(Step):
         }
 
     def _join(self, arguments: Sequence[Any], keywords: Mapping[str, Any]) -> tuple[Rows, dict[str, Any]]:
-        placeholders, parameters = self._names_in_files, signature_of(self._function).parameters
+        placeholders, parameters = self.value_names, signature_of(self._function).parameters
         named = zip(self._column_names(), arguments, strict=False)
         own = {name: value for name, value in named if name in placeholders and not is_rows(value)}
         defaults = {

@@ -186,6 +186,7 @@ class TaskFunction(Generic[T]):
         """
         wiring = self._current_wiring()
         if self._step is not None:
+            wiring.record_call(self.name, cast(FunctionType, self.function))
             return self._step(*arguments, **keywords)
         name = wiring.unique_name(self.name)
         bound, parents = self._wire_call(wiring, name, arguments, keywords)
@@ -204,6 +205,7 @@ class TaskFunction(Generic[T]):
         """
         wiring = self._current_wiring()
         if self._step is not None:
+            wiring.record_call(self.name, cast(FunctionType, self.function))
             return self._step.map(*lists, **keywords)
         name = wiring.unique_name(self.name)
         columns, splits = wire_lists(wiring, name, self.name, lists)

@@ -20,6 +20,7 @@ from meshflow.tasks.file_names import FileName, FileNames
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_rows import Rows, RowWithFiles, join_rows
+from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
 from meshflow.volumes.patterns import Pattern
 
@@ -35,14 +36,14 @@ class UniqueOutputs:
     is_closed: bool
     """Whether this also holds for the names that the rows lack. Otherwise they may come from other lists."""
 
-    def check(self, rows: Sequence[Mapping[str, Any]]) -> None:
+    def check(self, rows: Mapping[int, Mapping[str, Any]]) -> None:
         """Raises:
         UsageError: two rows give the same output.
         """
         first: dict[str, int] = {}
         for name in self.names:
             varying = [each for each in name.placeholders if each not in self.constants]
-            for index, row in enumerate(rows):
+            for index, row in rows.items():
                 values = {each: row[each] for each in varying if each in row}
                 for key in name.patterns(values) if self.is_closed or len(values) == len(varying) else ():
                     if (other := first.setdefault(key, index)) != index:
@@ -123,10 +124,13 @@ class CallableStep(Mappable):
         """
         assert self._call is not None
         rows = super().rows(data, counts)
-        known = [self._join([None if cell is Element else cell for cell in row], {})[0].row for row in rows]
-        present = [row for row, cells in zip(known, rows, strict=True) if not self._lacks_row(cells)]
-        for each in self._call.unique:
-            each.check(present)
+        names = {name for each in self._call.unique for file in each.names for name in file.placeholders}
+        names = (names | {*self._inputs.placeholders}) - self._keywords.keys()
+        joined = (self._join([None if cell is Element else cell for cell in row], {})[0] for row in rows)
+        known = [each.row | each.values(self.name, names) for each in joined]
+        present = {index: row for index, row in enumerate(known) if not self._lacks_row(rows[index])}
+        for unique in self._call.unique:
+            unique.check(present)
         earlier = OutputFiles(_datasets_of(data, self._splits or ()))
         if not earlier or not self._inputs:
             return rows
@@ -185,7 +189,8 @@ class CallableStep(Mappable):
         own = {entry: files for entry, files in entries_of(data).items() if entry[1] == self.name}
         result = {name: data[name] for name in self.result_names if name in data}
         paths = {} if bound.files is None else bound.files.output_paths
-        is_done = len(result) == len(self.result_names) and bool(own or not any(paths.values()))
+        outputs = [name.text for name in self._outputs] if bound.files is None else bound.files.outputs
+        is_done = len(result) == len(self.result_names) and bool(own or {*outputs} <= {ALL})
         if is_done and not self._lacks_row(self._row) and result.get(RETURNED, (None,))[0] is None:
             values = {name: value for name, value in result.items() if name != RETURNED}
             result[RETURNED] = (bound.rows.row | paths | values,)

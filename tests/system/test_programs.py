@@ -137,6 +137,12 @@ def test_flow_of_flows(environment: dict[str, str], tmp_path: Path) -> None:
     ]
 
 
+def test_simulate_reads(environment: dict[str, str], tmp_path: Path) -> None:
+    lines = output([str(PROGRAMS / "simulate_reads.py"), "A"], environment, tmp_path)
+    assert (len(lines), lines[0]) == (5, "A has C at 1371")
+    assert (tmp_path / "reads/A.fq.gz").is_file()
+
+
 def test_with_mesh(environment: dict[str, str], tmp_path: Path) -> None:
     options = ["-q", "-p", "no:cacheprovider", "-c", os.devnull, "--rootdir", str(tmp_path)]
     lines = output(["-m", "pytest", *options, str(PROGRAMS / "test_with_mesh.py")], environment, tmp_path)

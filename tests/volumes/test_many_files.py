@@ -15,7 +15,7 @@ import meshflow
 from meshflow import task, workflow
 from meshflow.client.client import Client
 from meshflow.config.config import EXAMPLES
-from meshflow.models import Action
+from meshflow.models import Action, StopTask
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
 from meshflow.tasks import FunctionTask, NotebookTask, ShellTask
@@ -233,7 +233,27 @@ def test_a_merge_gets_the_rows_that_succeeded_and_passes_none_on(submit: Submit,
     write(lab, {"clean/missing.csv": "leftover"})
     merge = ShellTask("merge", "echo $sample; cat $all", arg="text", inputs={"all": "clean/*.csv"})
     rows = [{"sample": name} for name in ("a", "missing", "b")]
-    assert submit(lambda: merge(clean.options(skip_failed=True).map(rows))).result() == {"text": "a b\nONE\nTWO WORDS"}
+    run = submit(lambda: merge(clean.options(skip_failed=True).map(rows)), State.FAILED)
+    assert run.result("merge") == {"text": "a b\nONE\nTWO WORDS"}
+
+
+def test_a_list_of_rows_for_each_instance_is_merged(submit: Submit, lab: Path) -> None:
+    pool = ShellTask("pool", "echo $sample > $out", outputs={"out": "$group.txt"})
+    submit(lambda: pool.map([[{"group": group, "sample": name} for name in "ab"] for group in "xy"]))
+    assert [(lab / name).read_text() for name in ("x.txt", "y.txt")] == ["a b\n"] * 2
+
+
+def test_a_stopped_instance_gives_no_row_to_later_steps(submit: Submit, lab: Path) -> None:
+    write(lab, {"made/a": "old"})
+
+    @task(outputs=["made/$sample"])
+    def make(sample: str) -> None:
+        if sample == "a":
+            raise StopTask("not this one")
+        Path("made", sample).write_text("new")
+
+    read = ShellTask("read", "cat made/$sample", arg="text", inputs=["made/$sample"])
+    assert submit(lambda: read.map(make.map(["a", "b"]))).result() == [None, {"sample": "b", "text": "new"}]
 
 
 def test_a_function_logs_what_it_prints_and_raises(submit: Submit, lab: Path) -> None:

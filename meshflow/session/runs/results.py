@@ -266,7 +266,8 @@ def files_of(ask: Ask, view: RunView, fetch: "Fetch | None" = None) -> list[RunF
 
     found: list[RunFile] = []
     for name, dag in view.dags.items():
-        steps = [] if dag.spec is None else [task.name for task in dag.spec.tasks if task.has_files]
+        own = [] if dag.spec is None else [dag.tasks[at] for at, task in enumerate(dag.spec.tasks) if task.has_files]
+        steps = [each.name for task in own for each in (task, *map(dag.tasks.__getitem__, task.instances or ()))]
         results = available_results(ask, view, name, {*steps}, fetch=fetch) if steps else {}
         found += [
             RunFile(name, step, file) for step, data in results.items() for file in outputs_of(load_data(data), step)
