@@ -325,7 +325,7 @@ def test_the_daily_moves_on_the_example_variants(
     sequence("D")
     (programs / "bwa.hold").touch()
     interrupted = start()
-    eventually((programs / "bwa.held").exists)
+    eventually((programs / "bwa.held").exists, "bwa has started")
     interrupted.cancel()
     ended(interrupted, State.CANCELLED)
     (programs / "bwa.hold").unlink()
