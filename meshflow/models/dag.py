@@ -15,7 +15,7 @@ from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.task import BaseTask
 from meshflow.models.task_series import find_series, singleton_series, split_series
-from meshflow.protocol.graph import DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
+from meshflow.protocol.graph import AFTER_SLOT, RETURN_SLOT, DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
 
 if TYPE_CHECKING:
     import networkx
@@ -138,6 +138,7 @@ class Dag:
         names = [task.name for task in graph.tasks]
         parents = {edge.parent for edge in graph.edges}
         has_one_sink = len(parents) == len(names) - 1
+        used = {edge.parent for edge in graph.edges if edge.slot not in (AFTER_SLOT, RETURN_SLOT)}
         result = self.result_task or (names[min(set(range(len(names))) - parents)] if has_one_sink else "")
         rows = _series(graph.tasks, series or find_series(graph.tasks, names), payloads)
         tasks = [graph.tasks[indices[0]] for indices in rows]
@@ -150,8 +151,11 @@ class Dag:
         for indices, task, (fingerprint, _) in zip(rows, tasks, found, strict=True):
             options, index = task.job_options, indices[0]
             if task.runs_always and task.splits is not None:
-                raise UsageError(f"task {names[index]!r} has always=True, and cannot be mapped; give it the whole list")
-            is_result = task.returns_result and (index not in parents or names[index] == result)
+                raise UsageError(
+                    f"task {names[index]!r} has always=True or stands in `finally`, and so cannot be mapped; give the "
+                    "whole list to one task"
+                )
+            is_result = task.returns_result and (index not in used or names[index] == result)
             shape = TaskSpec(
                 name="",
                 queue=task.queue,

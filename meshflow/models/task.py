@@ -236,6 +236,10 @@ class BaseTask:
         """Whether the task runs after a failure or a stop too."""
         return self._runs_always
 
+    def run_always(self) -> None:
+        """Give the task the option `always`."""
+        self._runs_always = True
+
     @property
     def skips_failed(self) -> bool:
         """For a mapped task: whether its successors go on without the instances that have failed."""

@@ -3,20 +3,22 @@
 Invariants:
 1. A task is recorded after all tasks whose values it uses, so a cycle is impossible.
 2. A handle is valid only in the wiring that has created it. A task is pickled with a `ValueOf`, never with a handle.
+3. A task that is called in a `finally` clause runs after all tasks that were called before it, however they end.
 """
 
 import sys
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from types import FunctionType
+from types import FrameType, FunctionType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.errors import UsageError
+from meshflow.models.call_site import try_statements, unpacked_count
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
-from meshflow.protocol.graph import FILES_SLOT
+from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, RETURN_SLOT
 from meshflow.sources.state.changed_globals import UsedGlobals
 
 T_co = TypeVar("T_co", covariant=True)
@@ -30,6 +32,48 @@ class ValueOf:
 
     task: str
 
+    def value_in(self, results: Mapping[str, Any]) -> Any:
+        """What it stands for, given the results of tasks by name; None if its task has no result."""
+        return results.get(self.task)
+
+
+@dataclass(frozen=True, slots=True)
+class Unpacked:
+    """The value at `index` of a result that is unpacked to `count` names."""
+
+    index: int
+    count: int
+
+
+@dataclass(frozen=True, slots=True)
+class PartOf(ValueOf):
+    """The placeholder for a part of such a result."""
+
+    path: tuple[object, ...]
+    """Keys, indexes and `Unpacked`, from the outside to the inside."""
+
+    def value_in(self, results: Mapping[str, Any]) -> Any:
+        """Raises:
+        UsageError: the result has no such part.
+        """
+        value: Any = results.get(self.task)
+        for key in self.path if self.task in results else ():
+            try:
+                value = _unpack(value, key) if isinstance(key, Unpacked) else value[key]
+            except (LookupError, TypeError, ValueError) as problem:
+                wanted = f"be unpacked to {key.count} names" if isinstance(key, Unpacked) else f"give [{key!r:.80}]"
+                raise UsageError(
+                    f"what task {self.task!r} has returned cannot {wanted}: it is {value!r:.80} "
+                    f"({type(problem).__name__}: {problem})"
+                ) from None
+        return value
+
+
+def _unpack(value: Any, key: Unpacked) -> Any:
+    if len(values := tuple(value)) != key.count:
+        raise ValueError(f"it has {len(values)} values")
+    return values[key.index]
+
 
 @dataclass(frozen=True, slots=True)
 class Cell:
@@ -40,11 +84,13 @@ class Cell:
 
 
 class Handle(Generic[T_co]):
-    """A task that was called in a workflow function. As an argument of other tasks, it represents its future result."""
+    """A task that was called in a workflow function. As an argument of other tasks, it represents its future result.
+    `handle["peak"]` and `a, b = handle` give handles of parts of this result."""
 
-    def __init__(self, name: str, wiring: "Wiring") -> None:
+    def __init__(self, name: str, wiring: "Wiring", path: tuple[object, ...] = ()) -> None:
         self._name = name
         self._wiring = wiring
+        self._path = path
 
     @property
     def name(self) -> str:
@@ -53,6 +99,18 @@ class Handle(Generic[T_co]):
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self._name!r})"
+
+    def __getitem__(self, key: object) -> "Handle[Any]":
+        parts = key if isinstance(key, tuple) else (key.start, key.stop, key.step) if isinstance(key, slice) else [key]
+        if any(isinstance(each, Handle) for each in parts):
+            self._refuse("indexed with another result", "pass both to a task that does this")
+        return Handle(self._name, self._wiring, (*self._path, key))
+
+    def __iter__(self) -> Iterator[Any]:
+        if (count := unpacked_count(sys._getframe(1))) is None:
+            each = f"for a task for each element, write OTHER.map({self._name}(...))"
+            self._refuse("iterated over", f"{each}; for some of them, `a, b = ...` or `[0]` and `[1:]`")
+        return (self[Unpacked(index, count)] for index in range(count))
 
     # Without these methods, the operations would return True or False, or fail without a reason.
     def __bool__(self) -> bool:
@@ -63,21 +121,18 @@ class Handle(Generic[T_co]):
 
     __hash__ = object.__hash__
 
-    def __iter__(self) -> Iterator[Any]:
-        self._refuse("iterated over", f"for a task for each element, write OTHER.map({self._name}(...))")
-
     def __format__(self, spec: str) -> str:
         self._refuse("put into a text")
 
     if not TYPE_CHECKING:  # mypy must report that a handle does not have these.
 
-        def __getitem__(self, key: object) -> NoReturn:
-            self._refuse("taken apart")
-
         def __getattr__(self, name: str) -> NoReturn:
             if name.startswith("_"):  # Many libraries check whether an object has an attribute of theirs.
                 raise AttributeError(name)
             self._refuse(f"asked for its {name!r}")
+
+        def __contains__(self, value: object) -> NoReturn:
+            self._refuse("searched", _BRANCH_HINT)
 
         def _compare(self, other: object) -> NoReturn:
             self._refuse("compared", _BRANCH_HINT)
@@ -85,8 +140,12 @@ class Handle(Generic[T_co]):
         def _calculate(self, other: object) -> NoReturn:
             self._refuse("calculated with")
 
+        def _order(self, other: object) -> NoReturn:
+            self._refuse("shifted", f"for an order without data, write OTHER(after={self._name}(...))")
+
         __lt__ = __le__ = __gt__ = __ge__ = _compare
         __add__ = __sub__ = __mul__ = __truediv__ = __radd__ = __rsub__ = __rmul__ = __rtruediv__ = _calculate
+        __rshift__ = __rrshift__ = __lshift__ = __rlshift__ = _order
 
     def __reduce__(self) -> NoReturn:
         raise UsageError(
@@ -102,9 +161,14 @@ class Handle(Generic[T_co]):
 
 
 class Wiring:
-    """The tasks that one workflow function has called so far, with the children of each task."""
+    """The tasks that one workflow function has called so far, with the children of each task. `root` is the frame
+    that calls the function."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, root: FrameType | None = None) -> None:
+        self._root = root
+        self._last: dict[str, None] = {}
+        """The tasks without children."""
+        self._has_warned = False
         self.defaults: Mapping[str, Any] = {}
         """The options of the tasks that are called now, unless they have their own."""
         self.volumes: list[object] = []
@@ -159,18 +223,57 @@ class Wiring:
                 f"task {user!r} of dag {self._name!r} is given {handle!r} of dag {handle._wiring._name!r}; call that "
                 f"task in the function of {self._name!r} too: values go from task to task within one dag only"
             )
-        return ValueOf(handle.name)
+        return PartOf(handle.name, handle._path) if handle._path else ValueOf(handle.name)
 
     def add(self, task: BaseTask, parents: Iterable[str], file_parents: Iterable[str] = ()) -> Handle[Any]:
         """Record a task that is given the values of `parents`, and the files of `file_parents`."""
         self._indices[task.name] = len(self._tasks)
         self._tasks[task.name] = task
         self._children[task.name] = {}
+        handle = Handle[Any](task.name, self)
+        self.connect(parents, handle, None)
+        self.connect(file_parents, handle, FILES_SLOT)
+        if self._is_in_finally(task.name):
+            task.run_always()
+            self.connect([*self._last], handle, AFTER_SLOT)
+        self._last[task.name] = None
+        return handle
+
+    def connect(self, parents: Iterable[str], child: Handle[Any], slot: str | None) -> None:
+        """Add edges with this slot, where there are none yet."""
+        task = self._tasks[child.name]
         for parent in parents:
-            self._children[parent][task] = None
-        for parent in file_parents:
-            self._children[parent][task] = FILES_SLOT
-        return Handle(task.name, self)
+            self._children[parent].setdefault(task, slot)
+            self._last.pop(parent, None)
+
+    def order(self, child: Handle[T_co], after: object) -> Handle[T_co]:
+        """Let a task wait for `after`, which is a handle or a list of handles, without getting their results.
+
+        Raises:
+            UsageError: it is something else.
+        """
+        listed: Sequence[Any] = after if isinstance(after, list | tuple) else [] if after is None else [after]
+        for each in [each for each in listed if not isinstance(each, Handle)]:
+            raise UsageError(
+                f"task {child.name!r} is to run after {each!r:.80}; give what the call of a task returns, or a list "
+                "of these"
+            )
+        self.connect([self.value_of(each, child.name).task for each in listed], child, AFTER_SLOT)
+        return child
+
+    def _is_in_finally(self, task: str) -> bool:
+        """Whether the task is being called in such a clause. Warns once of `except`, which cannot work for tasks."""
+        is_final = False
+        for frame, statement in try_statements(sys._getframe(1), self._root):
+            is_final |= frame.f_lineno in statement.final
+            if frame.f_lineno in statement.guarded and not self._has_warned:
+                self._has_warned = True
+                print(
+                    f"warning: {frame.f_code.co_filename}:{frame.f_lineno}: `except` does not get failures of task "
+                    f"{task!r}, which runs later; catch them in the task, or use retries=, `finally` or always=True",
+                    file=sys.stderr,
+                )
+        return is_final
 
     def dag(self, queue: str, returned: object = None) -> Dag:
         """The dag of all tasks. If the function has returned the handle of a task, the result of this task is the
@@ -179,18 +282,19 @@ class Wiring:
             each.check()
         shared: dict[str, list[str]] = {}
         for parent, children in self._children.items():
-            for child in children if len(children) > 1 else ():
+            users = [child for child, slot in children.items() if slot not in (AFTER_SLOT, RETURN_SLOT)]
+            for child in users if len(users) > 1 else ():
                 shared.setdefault(child.name, []).append(parent)
         for name, parents in shared.items():
             self._tasks[name].mark_shared(parents)
         dag = Dag(self._name, queue=queue)
         if isinstance(returned, Handle):
             dag.result_task = self.value_of(returned, "return").task
-        elif returned is not None and sum(not children for children in self._children.values()) == 1:
-            last = next(name for name, children in self._children.items() if not children)
+        elif returned is not None and len(self._last) == 1:
+            (last,) = self._last
             print(
                 f"warning: the workflow returns a {type(returned).__name__}, but the result of a run is that of one "
-                f"task, here {last!r}; to get several values, pass them to a task that returns them",
+                f"task, here {last!r}; to get several results, return them in a tuple, a list or a dictionary",
                 file=sys.stderr,
             )
         dag.define({self._tasks[name]: children for name, children in self._children.items()})
@@ -206,9 +310,9 @@ def current_wiring() -> Wiring | None:
 
 
 @contextmanager
-def record_wiring(name: str) -> Iterator[Wiring]:
+def record_wiring(name: str, root: FrameType | None = None) -> Iterator[Wiring]:
     """A wiring for the dag `name` that is the current one within the block."""
-    wiring = Wiring(name)
+    wiring = Wiring(name, root)
     token = _current.set(wiring)
     try:
         yield wiring

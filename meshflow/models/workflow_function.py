@@ -11,6 +11,7 @@ tasks return it never sees, only handles (see `wiring.py`).
 import dis
 import inspect
 import re
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
@@ -25,6 +26,7 @@ from meshflow.models.dag import Dag
 from meshflow.models.job_needs import NeedOptions
 from meshflow.models.named_fields import resolve_field_types
 from meshflow.models.parameters import Option, Parameters
+from meshflow.models.return_task import as_one_result
 from meshflow.models.task import BaseTask
 from meshflow.models.wiring import current_wiring, record_wiring
 
@@ -92,9 +94,9 @@ class WorkflowFunction(Generic[P]):
         if (outer := current_wiring()) is not None:
             with outer.with_defaults(self.defaults):
                 return self.function(*arguments, **keywords)
-        with record_wiring(self.name) as wiring, wiring.with_defaults(self.defaults):
+        with record_wiring(self.name, sys._getframe()) as wiring, wiring.with_defaults(self.defaults):
             returned = self.function(*arguments, **keywords)
-        return wiring.dag(self.queue, returned)
+        return wiring.dag(self.queue, as_one_result(wiring, returned))
 
     def parts(self) -> "list[WorkflowFunction[...]]":
         """The other workflow functions that it names, itself or in functions of its module. This is known before it is

@@ -181,6 +181,12 @@ def shapes_of(rows: Iterable[tuple[object, ...]]) -> list[TaskSpec]:
 FILES_SLOT = "meshflow.files"
 """The slot of an edge that only brings the files of an earlier step. It has no say in whether the child runs."""
 
+AFTER_SLOT = "meshflow.after"
+"""The slot of an edge that brings no data. It has a say in whether the child runs only if no other edge has one."""
+
+RETURN_SLOT = "meshflow.return"
+"""The slot of an edge to the task that collects what a workflow function returns."""
+
 
 @tagged(81)
 class Edge(NamedTuple):

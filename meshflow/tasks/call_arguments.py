@@ -6,7 +6,7 @@ from typing import Any
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.wiring import Handle, Wiring, map_leaves
 from meshflow.pickling.pickler import dumps
-from meshflow.tasks.mapping import LIST_TYPES
+from meshflow.tasks.mapping import as_list
 
 
 def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> tuple[list[Any], dict[str, None]]:
@@ -17,12 +17,10 @@ def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> 
     """
     if not lists:
         raise UsageError(f"{called}.map() needs something to map over; give it a list or a task as an argument")
-    for index, each in enumerate(lists, 1):
-        if not isinstance(each, (Handle, *LIST_TYPES)):
-            raise UsageError(
-                f"argument {index} of {called}.map() is {each!r:.80}, which is no list to map over; give it as "
-                "a keyword argument if all calls are to get the same"
-            )
+    lists = [
+        each if isinstance(each, Handle) else as_list(each, f"argument {index} of {called}.map()")
+        for index, each in enumerate(lists, 1)
+    ]
     parents: dict[str, None] = {}
     wire = handle_replacer(wiring, name, parents)
     return [wire_argument(each, wire, str(index), name) for index, each in enumerate(lists, 1)], parents

@@ -23,6 +23,7 @@ from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import MultiTaskData
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.options import StepOptions
+from meshflow.tasks.signatures import completed
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_result import StepFailed, StepResult
@@ -141,7 +142,7 @@ class FunctionTask(Step):
     def _call_function(self, func: Callable[..., Any], bound: inspect.BoundArguments) -> Any:
         try:
             with _environment(self._env):
-                return func(*bound.args, **bound.kwargs)
+                return completed(func(*bound.args, **bound.kwargs))
         except (StopTask, AbortWorkflow):
             raise
         except SystemExit as exc:
@@ -168,9 +169,9 @@ class FunctionTask(Step):
 
     def _parameters(self, func: Callable[..., Any]) -> list[tuple[inspect.Parameter, str]]:
         """The parameters for which a value can be found, and the name of the value for each."""
-        if inspect.iscoroutinefunction(func) or inspect.isgeneratorfunction(func) or inspect.isasyncgenfunction(func):
+        if inspect.isgeneratorfunction(func) or inspect.isasyncgenfunction(func):
             raise UsageError(
-                f"task {self.name!r} cannot call {func!r:.80}, which has `async` or `yield`; "
+                f"task {self.name!r} cannot call {func!r:.80}, which has `yield`; "
                 "give a function that returns its result"
             )
         try:

@@ -11,7 +11,7 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.signatures import action_of, bind_call, injected_of, positional_names, signature_of
+from meshflow.tasks.signatures import action_of, bind_call, injected_of, positional_names, signature_of, takes
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_rows import Rows, is_rows, join_rows
@@ -86,6 +86,10 @@ class FunctionStep(Step):
             action = action_of(self.name, self._function(*bound.args, **bound.kwargs, **injected))
         data[RETURNED] = action.data[RETURNED]
         return Action(data, limit=action.limit)
+
+    @property
+    def _takes_after(self) -> bool:
+        return super()._takes_after or takes(self._function, "after")
 
     def _check_call(self) -> None:
         self._by_parameter(self._arguments, self._keywords)

@@ -12,7 +12,7 @@ import functools
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, Unpack, overload
 
 from meshflow.errors import UsageError
 from meshflow.models.action import Action
@@ -22,18 +22,35 @@ from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.models.wiring import Cell, Handle, Wiring, current_wiring
+from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.pickling import random_streams
 from meshflow.tasks.call_arguments import handle_replacer, wire_argument, wire_lists
 from meshflow.tasks.mapping import MAX_ROWS as MAX_ROWS
 from meshflow.tasks.mapping import Mappable
-from meshflow.tasks.options import StepOptions, TaskOptions, task_options
-from meshflow.tasks.signatures import action_of, bind_call, injected_names, injected_of, positional_names, signature_of
+from meshflow.tasks.options import StepOptions, TaskOptions, task_options, unknown_option
+from meshflow.tasks.signatures import (
+    action_of,
+    bind_call,
+    injected_names,
+    injected_of,
+    positional_names,
+    signature_of,
+    takes,
+)
 from meshflow.tasks.wired_task import WiredTask
 
 if TYPE_CHECKING:
     from meshflow.tasks.function_step import FunctionStep
 
 T = TypeVar("T")
+
+_SPELLINGS = {
+    **dict.fromkeys(("submit", "remote", "delay", "apply_async"), "(...)"),
+    **dict.fromkeys(("expand", "starmap"), ".map(...)"),
+    **dict.fromkeys(("with_options", "override"), ".options(...)"),
+    "fn": ".function",
+}
+"""The methods of tasks in other systems, and what they are here."""
 
 
 class DecoratedTask(WiredTask):
@@ -130,6 +147,12 @@ class MappedTask(Mappable, DecoratedTask):
         return positional_names(self._function)
 
 
+def _name_of(function: Callable[..., object]) -> str:
+    if isinstance(function, functools.partial):
+        return _name_of(function.func)
+    return getattr(function, "__name__", None) or type(function).__name__
+
+
 def _has_generators(returned: Sequence[object] | None) -> bool:
     return returned is not None and any(random_streams.generators_in(returned[0]))
 
@@ -145,23 +168,17 @@ class TaskFunction(Generic[T]):
 
         Raises:
             TypeError: there is no such option.
-            UsageError: it is not a plain function, or an option is out of its range.
+            UsageError: it cannot be called or has `yield`, or an option is out of its range.
         """
-        known = StepOptions.__annotations__
-        for option in options:
-            if option not in known:
-                raise TypeError(f"tasks have no option {option!r}; there are name, {', '.join(known)}")
-        is_plain = isinstance(function, FunctionType) and not (
-            inspect.iscoroutinefunction(function)
-            or inspect.isgeneratorfunction(function)
-            or inspect.isasyncgenfunction(function)
-        )
-        if not is_plain:
-            raise UsageError(
-                f"@task is for functions made by `def`, without `async` or `yield`, not for {function!r:.80}"
-            )
-        functools.update_wrapper(self, function)  # First, because it copies all attributes of the function.
-        self.name = function.__name__ if name is None else name
+        for option in [option for option in options if option not in StepOptions.__optional_keys__]:
+            raise unknown_option("tasks", option)
+        if not callable(function) or isinstance(function, TaskFunction | BaseTask | WorkflowFunction):
+            raise UsageError(f"@task is for functions, not for {function!r:.80}; options are keywords: @task(name=...)")
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise UsageError(f"task {_name_of(function)!r} has `yield`; return a list instead, and map over it")
+        # First, because it copies all attributes of a function.
+        functools.update_wrapper(self, function, updated=("__dict__",) * isinstance(function, FunctionType))
+        self.name = _name_of(function) if name is None else name
         self.function = function
         self._options = options
         if options.get("inputs") or options.get("outputs") or options.get("log"):
@@ -177,7 +194,8 @@ class TaskFunction(Generic[T]):
         return TaskFunction(self.function, self.name if name is None else name, **options)
 
     def __call__(self, /, *arguments: Any, **keywords: Any) -> Handle[T]:
-        """Create a task for this call, in the dag of the running workflow function.
+        """Create a task for this call, in the dag of the running workflow function. It also waits for the handles in
+        `after=`, unless the function takes this keyword itself.
 
         Raises:
             UsageError: no workflow function runs, the arguments do not fit the function, or a handle among them is of
@@ -188,16 +206,18 @@ class TaskFunction(Generic[T]):
         if self._step is not None:
             wiring.record_call(self.name, cast(FunctionType, self.function))
             return self._step(*arguments, **keywords)
-        name = wiring.unique_name(self.name)
+        name, after = wiring.unique_name(self.name), self._pop_after(keywords)
         bound, parents = self._wire_call(wiring, name, arguments, keywords)
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
-        return wiring.add(DecoratedTask(name, self.function, bound.args, bound.kwargs, ordered, **options), parents)
+        task = DecoratedTask(name, self.function, bound.args, bound.kwargs, ordered, **options)
+        return wiring.order(wiring.add(task, parents), after)
 
     def map(self, /, *lists: Any, **keywords: Any) -> Handle[list[T]]:
         """Create a task for each element of a list that is only known during the run: `fit.map(files)`.
 
-        Positional arguments are lists, or tasks that will return one, and each call gets one element of each. Keyword
-        arguments are the same for all calls. The value of the returned handle is the list of all results, in order.
+        Positional arguments are lists, arrays or generators, or tasks that will return a list or an array, and each
+        call gets one element of each. Keyword arguments are the same for all calls, and `after=` is as for a call. The
+        value of the returned handle is the list of all results, in order.
 
         Raises:
             UsageError: as for a single call, or a positional argument is neither a list nor a task.
@@ -207,14 +227,23 @@ class TaskFunction(Generic[T]):
         if self._step is not None:
             wiring.record_call(self.name, cast(FunctionType, self.function))
             return self._step.map(*lists, **keywords)
-        name = wiring.unique_name(self.name)
+        name, after = wiring.unique_name(self.name), self._pop_after(keywords)
         columns, splits = wire_lists(wiring, name, self.name, lists)
         bound, shared = self._wire_call(wiring, name, tuple(map(Cell, range(len(lists)))), keywords)
         parents = splits | shared
         only_split = [parent for parent in splits if parent not in shared]
         ordered, options = tuple(wiring.ordered(parents)), self._task_options(wiring)
         task = MappedTask(name, self.function, columns, bound.args, bound.kwargs, ordered, only_split, **options)
-        return wiring.add(task, parents)
+        return wiring.order(wiring.add(task, parents), after)
+
+    def _pop_after(self, keywords: dict[str, Any]) -> object:
+        return keywords.pop("after") if "after" in keywords and not takes(self.function, "after") else None
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> NoReturn:
+            hint = f"; write {self.name}{_SPELLINGS[name]}" if name in _SPELLINGS else ""
+            raise AttributeError(f"a task has no attribute {name!r}{hint}")
 
     def _task_options(self, wiring: Wiring) -> TaskOptions:
         return task_options({**wiring.defaults, **self._options})
@@ -233,7 +262,8 @@ class TaskFunction(Generic[T]):
     ) -> tuple[inspect.BoundArguments, dict[str, None]]:
         """A call with its handles replaced by placeholders, and the tasks to which the handles belong."""
         bound = bind_call(self.name, self.function, signature_of(self.function), arguments, keywords)
-        wiring.record_call(self.name, cast(FunctionType, self.function))
+        if isinstance(self.function, FunctionType):
+            wiring.record_call(self.name, self.function)
         parents: dict[str, None] = {}
         wire = handle_replacer(wiring, name, parents)
         for parameter, value in bound.arguments.items():
@@ -260,7 +290,7 @@ def task(function: Any = None, /, *, name: str | None = None, **options: Unpack[
     The options are those of `Step`. `name` is the name of the tasks; by default it is the name of the function.
 
     Raises:
-        UsageError: it is not a plain function, or an option is out of its range.
+        UsageError: it cannot be called or has `yield`, or an option is out of its range.
     """
     if function is not None:
         return TaskFunction(function, name, **options)

@@ -8,12 +8,13 @@ import copy
 import functools
 import operator
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from types import MappingProxyType
 from typing import Any, Self
 
 from meshflow.errors import UsageError
 from meshflow.models.task_data import MultiTaskData, returned_by
-from meshflow.models.wiring import Cell, ValueOf, map_leaves
+from meshflow.models.wiring import Cell, PartOf, ValueOf, map_leaves
 from meshflow.packing.rows import Element
 from meshflow.pickling import random_streams
 from meshflow.pickling.buffers import BorrowedValue, load
@@ -26,7 +27,7 @@ from meshflow.volumes.output_files import entries_of
 MAX_ROWS = 100_000
 """The maximum number of elements over which a task can be mapped. Each takes about 1 KB at the owner of the run."""
 
-LIST_TYPES = (list, tuple, range)
+_LIST_TYPES = (list, tuple, range)
 _CHUNKS_HINT = "map over chunks of them instead"
 
 
@@ -75,13 +76,12 @@ class Mappable(WiredTask):
             UsageError: an argument of `map` is not a list, the lists have different lengths, or they are too long.
         """
         values = self._pop_parent_results(data) | {parent: [Element] * count for parent, count in counts.items()}
-        lists = [map_leaves(each, lambda leaf: self._substitute(leaf, values)) for each in self._lists]
-        for index, each in enumerate(lists, 1):
-            if not isinstance(each, LIST_TYPES):
-                raise UsageError(
-                    f"task {self.name!r} is mapped over {type(each).__name__} {each!r:.80} (argument {index}), which "
-                    "is no list; let the task that it comes from return a list or a tuple"
-                )
+        lists = [
+            as_list(
+                map_leaves(each, lambda leaf: self._substitute(leaf, values)), f"argument {index} of {self.name}.map()"
+            )
+            for index, each in enumerate(self._lists, 1)
+        ]
         lengths = [len(each) for each in lists]
         if len(set(lengths)) > 1:
             raise UsageError(
@@ -164,11 +164,34 @@ class Mappable(WiredTask):
         return self._row[leaf.column] if isinstance(leaf, Cell) else super()._substitute(leaf, values)
 
 
+def as_list(value: Any, what: str) -> Sequence[Any]:
+    """The elements of an argument of a map, which is `what`. Of an array, these are its rows.
+
+    Raises:
+        UsageError: it has none, or none in a clear order, or it is an iterator with too many.
+    """
+    if isinstance(value, _LIST_TYPES):
+        return value
+    if isinstance(value, Mapping):
+        hint = "map over its .values() or .items(), or give it as a keyword argument if all calls are to get it"
+    elif isinstance(value, set | frozenset):
+        hint = "a set has no order, so map over sorted(...) of it"
+    elif hasattr(type(value), "columns") or hasattr(type(value), "data_vars"):
+        hint = "map over a list of its rows, such as table.to_dict('records')"
+    elif isinstance(value, str | bytes) or not isinstance(value, Iterable) or getattr(value, "ndim", 1) == 0:
+        hint = "give a list or a task that returns one, or a keyword argument if all calls are to get the same"
+    elif len(found := list(islice(value, MAX_ROWS + 1))) > MAX_ROWS:
+        raise UsageError(f"{what} has more than {MAX_ROWS} elements; {_CHUNKS_HINT}")
+    else:
+        return found
+    raise UsageError(f"{what} is {type(value).__name__} {value!r:.80}, which is no list to map over; {hint}")
+
+
 def inside_lists(lists: Iterable[object]) -> set[str]:
-    """The tasks whose results are elements of these arguments of a map, and not whole lists."""
+    """The tasks whose results are elements of these arguments of a map, or contain them, and are not whole lists."""
     inside: set[str] = set()
     for each in lists:
-        if isinstance(each, list | tuple):
+        if isinstance(each, list | tuple | PartOf):
             map_leaves(each, lambda leaf: inside.add(leaf.task) if isinstance(leaf, ValueOf) else None)
     return inside
 

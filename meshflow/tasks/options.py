@@ -50,6 +50,13 @@ class StepOptions(TaskOptions, total=False):
     copy_inputs: bool
 
 
+def unknown_option(of: str, option: str) -> TypeError:
+    """The error for an option that is not among `StepOptions`."""
+    if option == "after":
+        return TypeError("`after` belongs in the call: report(result, after=save(result))")
+    return TypeError(f"{of} have no option {option!r}; there are name, {', '.join(StepOptions.__annotations__)}")
+
+
 def task_options(options: Mapping[str, object]) -> TaskOptions:
     """Those of the options that every task has."""
     return cast(TaskOptions, {name: value for name, value in options.items() if name in TaskOptions.__optional_keys__})

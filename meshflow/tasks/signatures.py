@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
+from types import CoroutineType, FunctionType
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
@@ -15,6 +16,21 @@ T = TypeVar("T")
 _INJECTED = ("store", "signal", "context")
 """Keyword-only parameters with these names get their values where the task runs."""
 
+_OTHERS_AFTER = frozenset({"wait_for", "depends_on", "upstream"})
+"""What other systems call `after`."""
+
+_UNKNOWN = inspect.signature(lambda *values, **named: None)
+"""The signature of compiled functions that do not tell theirs."""
+
+
+def completed(value: object) -> object:
+    """The value itself; or if an `async` function has returned it, its result in a new event loop."""
+    if type(value) is not CoroutineType:
+        return value
+    import asyncio  # Few tasks need it.
+
+    return asyncio.run(value)
+
 
 def action_of(task: str, value: object) -> Action:
     """The action for what the function of a task has returned.
@@ -22,6 +38,7 @@ def action_of(task: str, value: object) -> Action:
     Raises:
         TaskReturnActionInvalid: it is an Action that was not made by `Action.of`.
     """
+    value = completed(value)
     if not isinstance(value, Action):
         return Action.of(value)
     if RETURNED not in value.data:
@@ -49,7 +66,15 @@ def bind_call(
     try:
         return signature.bind(*arguments, **keywords)
     except TypeError as exc:
-        raise UsageError(f"task {task!r} cannot be called like this: {exc}; it is {task}{signature}") from None
+        hint = "; for an order without data, write after=" if keywords.keys() & _OTHERS_AFTER else ""
+        raise UsageError(f"task {task!r} cannot be called like this: {exc}; it is {task}{signature}{hint}") from None
+
+
+def takes(function: Callable[..., object], keyword: str) -> bool:
+    """Whether the function is known to accept this keyword argument."""
+    signature = signature_of(function)
+    has_any = signature != _UNKNOWN and any(each.kind is each.VAR_KEYWORD for each in signature.parameters.values())
+    return has_any or keyword in signature.parameters
 
 
 def positional_names(function: Callable[..., object]) -> list[str]:
@@ -59,10 +84,17 @@ def positional_names(function: Callable[..., object]) -> list[str]:
 
 def injected_names(function: Callable[..., object]) -> list[str]:
     """The parameters of the function that get their values where the task runs."""
-    parameters = annotations.signature(function).parameters
+    parameters = _signature(function).parameters
     return [
         name for name in _INJECTED if name in parameters and parameters[name].kind is inspect.Parameter.KEYWORD_ONLY
     ]
+
+
+def _signature(function: Callable[..., object]) -> inspect.Signature:
+    try:
+        return annotations.signature(function)
+    except ValueError:
+        return _UNKNOWN
 
 
 def _weak_cache(find: Callable[[Callable[..., object]], T]) -> Callable[[Callable[..., object]], T]:
@@ -70,6 +102,8 @@ def _weak_cache(find: Callable[[Callable[..., object]], T]) -> Callable[[Callabl
     known: WeakKeyDictionary[Callable[..., object], T] = WeakKeyDictionary()
 
     def cached(function: Callable[..., object]) -> T:
+        if type(function) is not FunctionType:  # Other callables may have no hash, or allow no weak reference.
+            return find(function)
         if function not in known:
             known[function] = find(function)
         return known[function]
@@ -79,7 +113,7 @@ def _weak_cache(find: Callable[[Callable[..., object]], T]) -> Callable[[Callabl
 
 def _public_signature(function: Callable[..., object]) -> inspect.Signature:
     """The parameters that a call of the task may give."""
-    signature, injected = annotations.signature(function), injected_of(function)
+    signature, injected = _signature(function), injected_of(function)
     return signature.replace(parameters=[each for each in signature.parameters.values() if each.name not in injected])
 
 

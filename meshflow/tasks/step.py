@@ -27,7 +27,7 @@ from meshflow.moved import former_names
 from meshflow.protocol.resources import CPUS, amounts_of, cpus_of
 from meshflow.tasks.executor import StepExecutor
 from meshflow.tasks.file_names import FileName, parse_name, parse_names
-from meshflow.tasks.options import StepOptions, TaskOptions, task_options
+from meshflow.tasks.options import StepOptions, TaskOptions, task_options, unknown_option
 from meshflow.tasks.step_call import CallableStep
 from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, render_log
 from meshflow.tasks.step_log import Log, writing_log
@@ -142,9 +142,7 @@ class Step(CallableStep):
 
     def _changed(self, name: str, changes: Mapping[str, Any]) -> Self:
         for option in changes.keys() - StepOptions.__optional_keys__:
-            raise TypeError(
-                f"steps have no option {option!r}; there are name, {', '.join(StepOptions.__annotations__)}"
-            )
+            raise unknown_option("steps", option)
         step = copy(self)
         for attribute in vars(BaseTask(name, **self._given)):
             delattr(step, attribute)
@@ -183,7 +181,15 @@ class Step(CallableStep):
                 f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
                 "@workflow, or put it into the schema of a Dag"
             )
-        return add_step(wiring, self._with_defaults(wiring.defaults), arguments, keywords, is_mapped=is_mapped)
+        values = dict(keywords)
+        after = None if self._takes_after else values.pop("after", None)
+        step = self._with_defaults(wiring.defaults)
+        return wiring.order(add_step(wiring, step, arguments, values, is_mapped=is_mapped), after)
+
+    @property
+    def _takes_after(self) -> bool:
+        """Whether `after` is the name of one of its own values."""
+        return "after" in (self.value_names or ())
 
     def _check_call(self) -> None:
         """Refuse what is known to be wrong before the run."""

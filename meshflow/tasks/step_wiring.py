@@ -114,7 +114,7 @@ def _picks(wiring: Wiring, step: "Step") -> dict[str, str]:
     """A step as a keyword argument stands for its result or output of that name, or for its only one."""
     picks = {}
     for keyword, value in step._keywords.items() if step._takes_values else ():
-        parent = _step(wiring, value.task) if isinstance(value, ValueOf) else None
+        parent = _step(wiring, value.task) if type(value) is ValueOf else None
         if parent is None or not parent._takes_values or keyword not in (step.value_names or (keyword,)):
             continue
         own = (*parent.result_names, *parent._outputs.labels)

@@ -1,6 +1,7 @@
 """The base class of tasks that are made by a call in a workflow function, whose arguments may be results of others."""
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from types import MappingProxyType
 from typing import Any
 
@@ -22,10 +23,10 @@ class WiredTask(BaseTask):
     def fingerprint_parts(self) -> dict[str, object]:
         """The same as for all tasks, except that parents are described by their positions, because their names may
         change."""
-        positions = {parent: ValueOf(str(index)) for index, parent in enumerate(self._parents)}
+        positions = {parent: str(index) for index, parent in enumerate(self._parents)}
 
         def by_position(leaf: Any) -> Any:
-            return positions[leaf.task] if isinstance(leaf, ValueOf) else leaf
+            return replace(leaf, task=positions[leaf.task]) if isinstance(leaf, ValueOf) else leaf
 
         found = super().fingerprint_parts()
         for name in ("_parents", "_splits", "_shared"):  # The edges of the dag already describe the parents.
@@ -59,4 +60,4 @@ class WiredTask(BaseTask):
 
     def _substitute(self, leaf: Any, values: Mapping[str, Any]) -> Any:
         """A part of the arguments, with the values of the parents filled in."""
-        return values.get(leaf.task) if isinstance(leaf, ValueOf) else leaf
+        return leaf.value_in(values) if isinstance(leaf, ValueOf) else leaf

@@ -55,7 +55,7 @@ def test_globals_referenced_only_in_strings_are_sent(tmp_path):
     assert [each._function() for each in tasks] == [5, "line"]
 
 
-def test_workflow_returning_tuple_warns_which_task_is_the_result(capsys) -> None:
+def test_workflow_returning_plain_values_warns_which_task_is_the_result(capsys) -> None:
     @task
     def fit(before=None):
         return 1
@@ -63,7 +63,8 @@ def test_workflow_returning_tuple_warns_which_task_is_the_result(capsys) -> None
     @workflow
     def both():
         first = fit()
-        return first, fit(first)
+        fit(first)
+        return 1, 2
 
     last = [*both().tasks][-1]
     assert (

@@ -87,7 +87,7 @@ def test_mapping_over_non_list_fails_with_reason(mesh: RealMesh) -> None:
 
     run = mesh.client().submit(wrong)
     assert finish(run) is State.FAILED
-    assert "task 'double' is mapped over int 5 (argument 1), which is no list" in run.reason
+    assert "argument 1 of double.map() is int 5, which is no list" in run.reason
     assert words(run, "double") == ["failed"], "to try it again would change nothing"
 
 

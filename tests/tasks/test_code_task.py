@@ -80,8 +80,9 @@ def test_unresolved_parameter_raises_before_call(run: Run) -> None:
     task.check(["value", "sample"])
 
 
-async def nobody_waits() -> None:
+def nobody_iterates():
     """Calling it does nothing."""
+    yield
 
 
 def test_invalid_function_task_raises_at_definition() -> None:
@@ -89,8 +90,8 @@ def test_invalid_function_task_raises_at_definition() -> None:
         FunctionTask("task", lambda value: None, varnames={"x": "value"})
     with pytest.raises(UsageError, match="does not tell its parameters"):
         FunctionTask("task", 5)  # type: ignore[arg-type]
-    with pytest.raises(UsageError, match="has `async` or `yield`"):
-        FunctionTask("task", nobody_waits)
+    with pytest.raises(UsageError, match="has `yield`"):
+        FunctionTask("task", nobody_iterates)
     with pytest.raises(UsageError, match="kind 'subprocess'; FunctionTask needs one of the kind 'code'"):
         FunctionTask("task", lambda: None, executor=Subprocess("lab"))
 

@@ -183,7 +183,6 @@ def test_a_handle_of_another_workflow_is_refused() -> None:
         assert wiring.dag("dag").tasks == ()
 
 
-async def later() -> None: ...
 def several() -> Any:
     yield 1
 
@@ -192,9 +191,9 @@ async def several_later() -> Any:
     yield 1
 
 
-@pytest.mark.parametrize("function", [later, several, several_later, len, int, 5])
-def test_only_plain_functions_are_tasks(function: Any) -> None:
-    with pytest.raises(UsageError, match="@task is for functions made by `def`, without `async` or `yield`, not for "):
+@pytest.mark.parametrize("function", [several, several_later, 5])
+def test_generators_and_values_are_no_tasks(function: Any) -> None:
+    with pytest.raises(UsageError, match="has `yield`; return a list|@task is for functions, not for 5"):
         task(function)
 
 

@@ -87,8 +87,8 @@ def test_a_map_over_constants_has_no_parents() -> None:
     ("lists", "keywords", "says"),
     [
         ((), {}, r"fit\.map\(\) needs something to map over"),
-        (([1], 2), {}, r"argument 2 of fit\.map\(\) is 2, which is no list to map over; give it as a keyword"),
-        (("abc",), {}, r"argument 1 of fit\.map\(\) is 'abc', which is no list"),
+        (([1], 2), {}, r"argument 2 of fit\.map\(\) is int 2, which is no list to map over; .* a keyword"),
+        (("abc",), {}, r"argument 1 of fit\.map\(\) is str 'abc', which is no list"),
         (([1], [2], [3]), {}, "task 'fit' cannot be called like this: too many positional arguments"),
         (([1],), {"more": 3}, "got an unexpected keyword argument 'more'"),
         (([1],), {"context": 3}, "task 'fit' is given 'context' where it runs"),
@@ -114,13 +114,10 @@ def test_lists_of_tasks_and_constants_are_zipped_into_rows() -> None:
 @pytest.mark.parametrize(
     ("value", "says"),
     [
-        (
-            5,
-            r"task 'fit' is mapped over int 5 \(argument 1\), which is no list; let the task that it comes from return",
-        ),
-        ("ab", "is mapped over str 'ab'"),
-        (None, "is mapped over NoneType None"),
-        ({1: 2}, "is mapped over dict"),
+        (5, r"argument 1 of fit\.map\(\) is int 5, which is no list to map over; give a list or a task that returns"),
+        ("ab", "is str 'ab', which is no list"),
+        (None, "is NoneType None, which is no list"),
+        ({1: 2}, r"is dict .*\.values\(\)"),
     ],
 )
 def test_a_value_that_is_no_list_fails_with_a_reason(value: object, says: str) -> None:

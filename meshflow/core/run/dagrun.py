@@ -39,7 +39,7 @@ from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -323,7 +323,7 @@ class DagRun:
         row, followed, missing = self.rows.get(task), self.followed(task), self.missing.causes
         inputs = [] if row is None else [Input(self.mapped_name(task), None, row)]
         for parent, slot in self._parents[task]:
-            if self.states[parent] is State.SKIPPED or parent in missing:
+            if self.states[parent] is State.SKIPPED or parent in missing or slot == AFTER_SLOT:
                 continue
             if parent in followed:
                 inputs.append(Input(self.tasks.names[parent], slot, _NO_VALUE, count=len(self.instances(parent))))
@@ -609,8 +609,8 @@ class DagRun:
     def producers(self, task: int) -> Iterator[int]:
         """The tasks whose values this task gets, if their ends are known."""
         followed = self.followed(task)
-        for parent, _ in self._parents[task]:
-            yield from () if parent in followed else self._ended_of(parent)
+        for parent, slot in self._parents[task]:
+            yield from () if parent in followed or slot == AFTER_SLOT else self._ended_of(parent)
 
     def consumers(self, task: int) -> Sequence[int]:
         """The tasks that get the value of this task, including the instances of mapped tasks."""
@@ -705,7 +705,8 @@ class DagRun:
         name, missing = self.tasks.names[task], self.missing.causes
         if self.tasks.shapes[task].force_run or self.tasks.shapes[task].always:
             return True
-        for parent in [parent for parent, slot in self._parents[task] if slot != FILES_SLOT]:
+        voters = [parent for parent, slot in self._parents[task] if slot not in (FILES_SLOT, AFTER_SLOT)]
+        for parent in voters or [parent for parent, slot in self._parents[task] if slot == AFTER_SLOT]:
             if self.states[parent] is State.SKIPPED:
                 if not self.tasks.shapes[parent].propagate_skip:
                     return True

@@ -1,0 +1,61 @@
+"""The statements of a workflow function around the call of a task, or around the use of a handle."""
+
+import ast
+import dis
+import linecache
+from collections.abc import Iterator
+from functools import lru_cache
+from types import CodeType, FrameType
+from typing import NamedTuple
+
+from meshflow.interpreter import user_code
+
+_OWN_MODULES = ("meshflow.models.", "meshflow.tasks.", "contextlib")
+
+
+class TryStatement(NamedTuple):
+    """The lines of a `try` statement."""
+
+    guarded: range
+    """Those to which its `except` clauses apply; empty: it has none."""
+    final: range
+    """Those of its `finally` clause."""
+
+
+def unpacked_count(frame: FrameType) -> int | None:
+    """The number of names to which the frame is unpacking a value, as in `a, b = value`; None: it does otherwise."""
+    return _unpackings(frame.f_code).get(frame.f_lasti)
+
+
+@lru_cache(maxsize=64)
+def _unpackings(code: CodeType) -> dict[int, int]:
+    return {each.offset: each.argval for each in dis.get_instructions(code) if each.opname == "UNPACK_SEQUENCE"}
+
+
+def try_statements(frame: FrameType | None, root: FrameType | None) -> Iterator[tuple[FrameType, TryStatement]]:
+    """The `try` statements in the files of this frame and of its callers below `root`, each with its frame."""
+    while root is not None and frame is not None and frame is not root:
+        if frame.f_code.co_exceptiontable and not str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES):
+            yield from ((frame, each) for each in _try_statements(frame.f_code))
+        frame = frame.f_back
+
+
+@lru_cache(maxsize=64)
+def _try_statements(code: CodeType) -> list[TryStatement]:
+    """Those of this function. Without its source, none are known."""
+    try:
+        tree = ast.parse(user_code.text_of(code.co_filename) or "".join(linecache.getlines(code.co_filename)))
+    except (SyntaxError, ValueError):
+        return []
+    own = {line for _, _, line in code.co_lines()}
+    return [
+        TryStatement(_lines(each.body if each.handlers else []), _lines(each.finalbody))
+        for each in ast.walk(tree)
+        if isinstance(each, ast.Try | ast.TryStar)
+        and not own.isdisjoint(_lines([each]))
+        and each.lineno > code.co_firstlineno
+    ]
+
+
+def _lines(statements: list[ast.stmt]) -> range:
+    return range(statements[0].lineno, (statements[-1].end_lineno or 0) + 1) if statements else range(0)
