@@ -202,9 +202,8 @@ class TaskFunction(Generic[T]):
                 another dag.
             PickleFailed: an argument cannot be pickled.
         """
-        wiring = self._current_wiring()
+        wiring = self._record_call()
         if self._step is not None:
-            wiring.record_call(self.name, cast(FunctionType, self.function))
             return self._step(*arguments, **keywords)
         name, after = wiring.unique_name(self.name), self._pop_after(keywords)
         bound, parents = self._wire_call(wiring, name, arguments, keywords)
@@ -223,9 +222,8 @@ class TaskFunction(Generic[T]):
             UsageError: as for a single call, or a positional argument is neither a list nor a task.
             PickleFailed: an argument cannot be pickled.
         """
-        wiring = self._current_wiring()
+        wiring = self._record_call()
         if self._step is not None:
-            wiring.record_call(self.name, cast(FunctionType, self.function))
             return self._step.map(*lists, **keywords)
         name, after = wiring.unique_name(self.name), self._pop_after(keywords)
         columns, splits = wire_lists(wiring, name, self.name, lists)
@@ -248,13 +246,16 @@ class TaskFunction(Generic[T]):
     def _task_options(self, wiring: Wiring) -> TaskOptions:
         return task_options({**wiring.defaults, **self._options})
 
-    def _current_wiring(self) -> Wiring:
+    def _record_call(self) -> Wiring:
+        """The wiring of the running workflow function, which has noted the globals of this call."""
         wiring = current_wiring()
         if wiring is None:
             raise UsageError(
                 f"task {self.name!r} is called outside of a workflow; call it in a function that is decorated with "
                 f"@workflow, or call the function itself, which is {self.name}.function"
             )
+        if isinstance(self.function, FunctionType):
+            wiring.record_call(self.name, self.function)
         return wiring
 
     def _wire_call(
@@ -262,8 +263,6 @@ class TaskFunction(Generic[T]):
     ) -> tuple[inspect.BoundArguments, dict[str, None]]:
         """A call with its handles replaced by placeholders, and the tasks to which the handles belong."""
         bound = bind_call(self.name, self.function, signature_of(self.function), arguments, keywords)
-        if isinstance(self.function, FunctionType):
-            wiring.record_call(self.name, self.function)
         parents: dict[str, None] = {}
         wire = handle_replacer(wiring, name, parents)
         for parameter, value in bound.arguments.items():

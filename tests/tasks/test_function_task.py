@@ -193,7 +193,7 @@ async def several_later() -> Any:
 
 @pytest.mark.parametrize("function", [several, several_later, 5])
 def test_generators_and_values_are_no_tasks(function: Any) -> None:
-    with pytest.raises(UsageError, match="has `yield`; return a list|@task is for functions, not for 5"):
+    with pytest.raises(UsageError, match=r"has `yield`; return a list|@task is for functions, not for 5"):
         task(function)
 
 
