@@ -128,6 +128,7 @@ def pack(
     import_context = nullcontext if script is None else script.import_context
     with working_in(base_folder), import_context():
         dags = workflow.outline_dags() if deferred else workflow.make_dags(given)
+        _check_dags(workflow.name, [*dags.values()], workflow.parameters.document(given))
         code = code or _code_of(workflow, warm)
         if program_code is not None:
             environment = {**program_code.environment, **code.environment}
@@ -135,7 +136,6 @@ def pack(
         definitions = {
             name: _definition(workflow.name, dag, max_bytes, persist, code, base_folder) for name, dag in dags.items()
         }
-    _check_files(workflow.name, [*dags.values()], workflow.parameters.document(given))
     submitted = workflow.submitted_as([*given, *deferred])
     if submitted is not None:
         installed = () if code.snapshot is None else code.snapshot.installed
@@ -205,8 +205,8 @@ def pack_dag(
             snapshot, origin, process_environment.program_variables(), settings=program.library_settings()
         )
     code = code or CodeSource(None, None, {})
+    _check_dags(name, [dag], {})
     definition = _definition(name, dag, max_bytes, True, code, folder)
-    _check_files(name, [dag], {})
     imported = _imported_paths(code)
     spec = WorkflowSpec(name, queue, (dag.name,), (dag.name,), (dag.queue,), clear_data_store=False, imported=imported)
     return Submission(spec, {dag.name: definition}, {}, snapshot=code.snapshot)
@@ -216,7 +216,12 @@ def _imported_paths(code: CodeSource) -> tuple[str, ...] | None:
     return getattr(code.snapshot, "imported", None)  # The snapshot in a stored schedule may lack it.
 
 
-def _check_files(workflow_name: str, dags: list[Dag], arguments: Mapping[str, Any]) -> None:
+def _check_dags(workflow_name: str, dags: list[Dag], arguments: Mapping[str, Any]) -> None:
+    try:
+        for dag in dags:
+            dag.check()
+    except InvalidGraph as exc:
+        raise WorkflowDefinitionError(workflow_name, exc.graph_name, exc.reason) from exc
     reader = next((task for dag in dags for task in dag.tasks if task.declared_inputs), None)
     if reader is not None:
         reader.check_order(workflow_name, dags, arguments)
@@ -229,10 +234,6 @@ def _definition(
     imported_in = os.fsencode(code.environment.get(FOLDER, ""))
     if folder and not imported_in:
         code = code._replace(environment={**code.environment, FOLDER: folder})
-    try:
-        dag.check()
-    except InvalidGraph as exc:
-        raise WorkflowDefinitionError(workflow_name, exc.graph_name, exc.reason) from exc
     references, fingerprints = profiling.References(is_warm=code.is_warm), Fingerprints(_context(code))
     tasks = dag.tasks
     series = find_series(tasks, [task.name for task in tasks])

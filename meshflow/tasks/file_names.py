@@ -168,6 +168,11 @@ class FileNames:
         """The names of the values that they need."""
         return tuple(name for each in self._names for name in each.placeholders)
 
+    @property
+    def has_star(self) -> bool:
+        """Whether one of them has."""
+        return any(each.has_star for each in self._names)
+
     def __bool__(self) -> bool:
         return bool(self._names)
 

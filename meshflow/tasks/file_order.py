@@ -62,6 +62,19 @@ def check_file_order(workflow: str, dags: Mapping[Dag, Sequence[DeclaredFiles | 
                     raise WorkflowDefinitionError(workflow, dag.name, message)
 
 
+def tasks_before(dag: Dag, tasks: Sequence[int]) -> Iterator[tuple[int, list[int]]]:
+    """Each of these tasks with all tasks before it, by their places in the dag."""
+    parents: dict[int, list[int]] = defaultdict(list)
+    for edge in dag.edges if tasks else ():
+        parents[edge.child].append(edge.parent)
+    for task in tasks:
+        found, seen = [task], {task}
+        for each in found:
+            found += [parent for parent in parents[each] if parent not in seen]
+            seen.update(parents[each])
+        yield task, found[1:]
+
+
 class _OutputIndex:
     """The outputs of all steps. The bit of an output belongs to its key, because a step gets the file of an earlier
     step from any volume."""

@@ -41,7 +41,7 @@ from meshflow.volumes.volume import Volume
 if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
-_NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound")
+_NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound", "_earlier_written")
 
 
 @former_names(gives="result_names")
@@ -59,6 +59,8 @@ class Step(CallableStep):
     _volume: Volume | None = None
     _log: Log | None = None
     _copy_inputs = True
+    _earlier_written: tuple[str, ...] = ()
+    """The `_written` of earlier steps, if it searches files."""
     _given: TaskOptions = {}  # noqa: RUF012  # It is never changed.
     """The options of `BaseTask` that it was given, which precede the defaults of a workflow."""
     implied_inputs: tuple[str, ...] = ()
@@ -234,8 +236,8 @@ class Step(CallableStep):
 
     @staticmethod
     def check_order(workflow: str, dags: Sequence[Dag], arguments: Mapping[str, object]) -> None:
-        """Raises: as `check_file_order`."""
-        from meshflow.tasks.file_order import DeclaredFiles, check_file_order  # Few workflows need it.
+        """Also tell each step with a `*` the outputs of the steps before it. Raises as `check_file_order`."""
+        from meshflow.tasks.file_order import DeclaredFiles, check_file_order, tasks_before  # Few workflows need it.
 
         given = {name for dag in dags for task in dag.tasks if isinstance(task, Step) for name in task.result_names}
         known = {name: value for name, value in arguments.items() if name not in given}  # Results take precedence.
@@ -251,6 +253,14 @@ class Step(CallableStep):
 
         found = {dag: [files(task) if isinstance(task, Step) else None for task in dag.tasks] for dag in dags}
         check_file_order(workflow, found)
+        for dag in dags:
+            steps = {index: task for index, task in enumerate(dag.tasks) if isinstance(task, Step)}
+            readers = [index for index, step in steps.items() if step._call is None and step._inputs.has_star]
+            for index, before in tasks_before(dag, readers):
+                earlier = [
+                    steps[each] for each in before if each in steps and steps[each].volume == steps[index].volume
+                ]
+                steps[index]._earlier_written = tuple(text for step in earlier for text in step._written)
 
     def on(self, executor: StepExecutor, volume: Volume | None = None) -> Self:
         """A copy of the step for another executor. This step does not change. `volume` None: the copy has the same
@@ -304,7 +314,7 @@ class Step(CallableStep):
             return bound.files
         may_be_empty = bound is not None and bound.rows.merges_nothing
         variables = Variables(self._vars, data, store)
-        search = self._search(data) if any(name.has_star for name in self._inputs) else None
+        search = self._search(data) if self._inputs.has_star else None
         inputs, input_paths = render_files(self.name, self._inputs, variables, search, may_be_empty=may_be_empty)
         variables = Variables({**input_paths, **self._vars}, data, store)
         outputs, output_paths = render_files(self.name, self._outputs, variables)
@@ -315,8 +325,7 @@ class Step(CallableStep):
         return files
 
     def _search(self, data: MultiTaskData) -> FileSearch:
-        earlier = () if self._call is None else self._call.written
-        return FileSearch(self.name, self._volume, data, [*earlier, *self._written])
+        return FileSearch(self.name, self._volume, data, [*self._earlier_written, *self._written])
 
     @property
     def _written_names(self) -> list[FileName]:

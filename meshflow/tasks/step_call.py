@@ -61,8 +61,6 @@ class StepCall:
     """As `BaseTask.follows`."""
     carried: tuple[str, ...] = ()
     """The parents whose files it passes on."""
-    written: tuple[str, ...] = ()
-    """The outputs of earlier steps that its patterns may match."""
     picks: Mapping[str, str] = field(default_factory=dict)
     """`{keyword: name}`: the keyword argument is the row of a step, and stands for the value of this name in it."""
     unique: tuple[UniqueOutputs, ...] = ()

@@ -56,8 +56,8 @@ def add_step(
         is_following = any(_is_mapped(wiring, each) for each in follows)
         step._splits = (*splits, *([] if is_following else extra))
     carried = [] if is_mapped else [parent for parent in step._parents if not _is_mapped(wiring, parent)]
-    written = [text for each in sources for text in each._written]
-    step._call = StepCall(tuple(follows), tuple(carried), tuple(written), _picks(wiring, step))
+    step._earlier_written = tuple(text for each in sources if each.volume == step.volume for text in each._written)
+    step._call = StepCall(tuple(follows), tuple(carried), _picks(wiring, step))
     if is_mapped:
         _require_unique_outputs(wiring, step)
     return wiring.add(step, step._parents, extra)

@@ -195,6 +195,22 @@ def test_a_star_finds_a_file_beside_new_outputs_but_not_its_own_output(submit: S
     assert (lab / "genome.fa.list").read_text() == "genome.fa genome.fa.new.idx\n"
 
 
+def test_a_star_leaves_out_leftovers_in_a_dag_with_a_schema(client: Client, lab: Path) -> None:
+    write(lab, {"clean/gone.csv": "leftover"})
+    (script := lab.parent / "schema.py").write_text(f"""
+from meshflow.models import Dag
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume
+
+lab = Volume("lab", {str(lab)!r})
+make = ShellTask("make", "echo new > $out", outputs={{"out": "clean/$sample.csv"}}, volume=lab)
+merge = ShellTask("merge", "cat $all > all", inputs={{"all": "clean/*.csv"}}, outputs=["all"], volume=lab)
+dag = Dag("main", schema={{make: merge}})
+""")
+    ended(client.submit(script, {"sample": "a"}))
+    assert (lab / "all").read_text() == "new\n"
+
+
 def test_a_star_knows_the_files_of_a_step_behind_a_function(submit: Submit, lab: Path) -> None:
     write(lab, {"clean/ax.csv": "leftover"})
     groups = task(lambda rows: [{"start": row["sample"]} for row in rows])
