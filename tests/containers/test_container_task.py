@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import cloudpickle
 import pytest
 
+from meshflow import workflow
 from meshflow.containers import ContainerTask, Mount
 from meshflow.containers.order import ContainerSpec
 from meshflow.containers.running import adapt_spec
@@ -18,14 +19,16 @@ from meshflow.containers.runtimes import Runtime
 from meshflow.errors import StopTask, UsageError, WorkflowError
 from meshflow.executors import Executor
 from meshflow.models.action import Action
+from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
-from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.models.task_context import TaskContext
+from meshflow.models.task_data import MultiTaskData, TaskData, compose, value_of
 from meshflow.tasks.step_result import StepFailed
 from meshflow.tasks.variables import UnresolvedName
 from meshflow.volumes import Volume, save_file
 from tests.containers.conftest import Node, put_stand_in
 from tests.patience import promised
-from tests.tasks.task_fakes import FakeRun
+from tests.tasks.task_fakes import FakeDocument, FakeRun
 
 Run = Callable[[BaseTask], Action | None]
 
@@ -303,3 +306,17 @@ def test_24_files_of_a_volume_are_in_the_workspace(contain: Contain, tmp_path: P
     assert (tmp_path / "disk" / "made.txt").read_text() == "seen"
     with pytest.raises(UsageError, match="leave out workspace"):
         contain("true", workspace=tmp_path, inputs=["docs/"], volume=volume)
+
+
+def test_an_instance_of_a_mapped_container_gets_its_row_and_its_files(
+    node: Node, tmp_path: Path, store: FakeDocument, signal: TaskSignal, context: TaskContext
+) -> None:
+    (lab := tmp_path / "lab").mkdir()
+    (lab / "a b.txt").write_text("seen\n")
+    files: dict[str, Any] = {"inputs": {"raw": "$sample.txt"}, "outputs": {"out": "$sample.out"}, "log": "$sample.log"}
+    step = ContainerTask("copy", node.image, "cp $raw $out; echo $word", runtime=node.runtime, **files)
+    [mapped] = workflow(volume=Volume("lab", str(lab)))(lambda: step.map([{"sample": "a b"}], word="done"))().tasks
+    mapped.bind_instance("copy[0]", mapped.split(compose([], task_name="copy"))[0])
+    result = mapped._run(mapped.bind_inputs(compose([], task_name="copy[0]")), store, signal, context)
+    assert value_of(result.data) == {"sample": "a b", "out": "a b.out"}
+    assert [(lab / name).read_text() for name in ("a b.out", "a b.log")] == ["seen\n", "done\n"]
