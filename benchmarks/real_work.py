@@ -1,4 +1,4 @@
-"""How do real programs run on MeshFlow, Ray, Dask, DBOS and Temporal?
+"""How do real programs run on MeshFlow, Ray, Dask, DBOS and Temporal, and pipelines of files on their peers?
 
     python -m benchmarks.real_work [--work NAME ...] [--system NAME ...] [--rounds N]
 
@@ -22,12 +22,13 @@ from benchmarks.measure import ROOT, Figure, Report, answer, show
 from benchmarks.systems import OURS, NotAvailable, in_rounds, run
 
 FOLDER = ROOT / "benchmarks" / "real"
-_MEASURE_S = 240.0
+_MEASURE_S = 600.0
 _UNITS = {"time": "ms", "cpu": "ms", "memory": "MB"}
 
 ROUNDS = {
     **{"real": 2, "empty": 1, "script": 3, "model": 1},
     **{"frames": 1, "frames_loop": 1, "frames_calls": 1, "to_task": 1, "to_program": 1},
+    **{"files": 1, "large_file": 1},
 }
 """The kinds of work, which are functions of `real/harness.py`, and how often each system does them."""
 
@@ -47,11 +48,13 @@ class System:
     """The module and the program that it needs."""
 
 
+_FILES = ("files", "large_file")
 _RUN = ("-m", "meshflow", "run", str(FOLDER / "real_flow.py"), "--slots", "2")
 SYSTEMS = {
     "meshflow": (
         System(OURS, "on_meshflow.py", (*_COMMON, "frames_loop", "frames_calls")),
         System(OURS, "as_command.py", ("script",), _RUN),
+        System(OURS, "with_files.py", _FILES, ("MeshFlow",)),
     ),
     "warm": (System(f"{OURS} warm", "on_meshflow.py", (*_COMMON, "frames_loop"), ("warm",)),),
     "ray": (System("Ray", "on_ray.py", module="ray"),),
@@ -59,6 +62,9 @@ SYSTEMS = {
     "dbos": (System("DBOS on SQLite", "on_dbos.py", module="dbos"),),
     "temporal": (System("Temporal", "on_temporal.py", module="temporalio", program="temporal"),),
     "python": (System("plain Python", "as_command.py", ("script",), (str(FOLDER / "science.py"),)),),
+    "xargs": (System("xargs", "with_files.py", _FILES, ("Xargs",), program="xargs"),),
+    "snakemake": (System("Snakemake", "with_files.py", _FILES, ("Snakemake",), module="snakemake"),),
+    "hyperqueue": (System("HyperQueue", "with_files.py", ("files",), ("HyperQueue",), module="hyperqueue"),),
 }
 
 
@@ -68,7 +74,7 @@ def measure(work: Collection[str] = ROUNDS, keys: Collection[str] = SYSTEMS, rou
     versions: dict[str, str] = {}
     skipped: list[str] = []
     systems = []
-    for system in (system for key in keys for system in SYSTEMS[key]):
+    for system in (system for key in keys for system in SYSTEMS[key] if {*system.work} & {*work}):
         if find_spec(system.module) and shutil.which(system.program):
             systems.append(system)
         else:
@@ -78,7 +84,7 @@ def measure(work: Collection[str] = ROUNDS, keys: Collection[str] = SYSTEMS, rou
     def add(kind: str, doing: dict[str, System], name: str) -> None:
         print(f"measuring {name}", flush=True)
         found = _measured(system := doing[name], kind)
-        if "script" not in system.work and not system.arguments:
+        if found["version"] and "script" not in system.work and system.arguments != ("warm",):
             versions[system.name] = found["version"]
         for row, figures in found["figures"].items():
             for metric, numbers in figures.items():

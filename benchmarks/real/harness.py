@@ -6,15 +6,20 @@ imported the libraries of the work before, as a program has that is about to sub
 
 import json
 import math
+import os
 import sys
+import tempfile
 import time
+from contextlib import contextmanager
 from importlib import import_module
+from pathlib import Path
 
+import file_work
 from usage import adopt_orphans, cpu_s, watched_memory
 
 SLOTS = 2
 BURST = 200
-_REAL_RUNS, _PAIRS, _MODEL_RUNS = 15, 25, 10
+_REAL_RUNS, _PAIRS, _MODEL_RUNS, _REPEATS = 15, 25, 10, 3
 
 
 def check(found, expected):
@@ -95,6 +100,41 @@ def to_program(system):
 
 def script(system):
     return {"the real script as a command": once(lambda: "slope 0.50" in system.script(), True)}
+
+
+def files(system):
+    """Systems that remember what they have made do it a second time, in which nothing may be made."""
+    with _project():
+        expected = file_work.make_small_files()
+        found = {f"a command for each of {file_work.COUNT} files": once(system.small_files, None)}
+        check(Path("all.txt").read_text(), expected)
+        if system.remembers:
+            made = _inodes_and_times()
+            found["the same again"] = timed(lambda _: system.small_files(), [None] * _REPEATS)
+            check(_inodes_and_times(), made)
+        return found
+
+
+def _inodes_and_times():
+    return [(each.st_ino, each.st_mtime_ns) for each in map(os.stat, ["all.txt", *sorted(Path("sorted").iterdir())])]
+
+
+def large_file(system):
+    with _project():
+        expected = file_work.make_large_file()
+        name = f"{file_work.LARGE_BYTES / 1e9:g} GB read by three steps"
+        found = {name: once(system.large_file, None)}
+        check([Path(f"{each}.txt").read_text() for each in file_work.READERS], expected)
+        if hasattr(system, "checksum"):
+            found["one reading for its checksum"] = once(system.checksum, None)
+        return found
+
+
+@contextmanager
+def _project():
+    with tempfile.TemporaryDirectory() as folder:
+        os.chdir(folder)
+        yield
 
 
 def _ready(system):
