@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from meshflow.client.async_run_handle import AsyncRunHandle
     from meshflow.client.client import Client
     from meshflow.client.local_mesh import local, shared_client
+    from meshflow.client.planner import adopt, dry_run
     from meshflow.client.retry import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.config.config import Config
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from meshflow.session.runs.results import RunFailed
     from meshflow.tasks.function_task import TaskFunction, task
     from meshflow.views.output import Line
+    from meshflow.views.plan import RunPlan
     from meshflow.views.references import Ambiguous, NotFound, WaitTimeout
 
 __all__ = [
@@ -67,6 +69,7 @@ __all__ = [
     "RemoteError",
     "RunFailed",
     "RunHandle",
+    "RunPlan",
     "RunRecord",
     "Schedules",
     "State",
@@ -76,7 +79,9 @@ __all__ = [
     "WorkflowFunction",
     "WrongKey",
     "__version__",
+    "adopt",
     "default_config",
+    "dry_run",
     "local",
     "progress",
     "shared_client",
@@ -120,6 +125,9 @@ _HOMES = {
     "AsyncFuture": ("meshflow.session.calls.async_calls", "AsyncFuture"),
     "CallScope": ("meshflow.session.calls.calls", "CallScope"),
     "Line": ("meshflow.views.output", "Line"),
+    "RunPlan": ("meshflow.views.plan", "RunPlan"),
+    "adopt": ("meshflow.client.planner", "adopt"),
+    "dry_run": ("meshflow.client.planner", "dry_run"),
     "RunRecord": ("meshflow.protocol.records", "RunRecord"),
     "ValueRefused": ("meshflow.pickling.pickler", "ValueRefused"),
     "WrongKey": ("meshflow.network.problems", "WrongKey"),

@@ -16,7 +16,11 @@ _BLOCK_BYTES = 10**6
 
 EACH = "sort -n -o {output} {input}"
 MERGE = "cat {input} > {output}"
-READERS = {"lines": "wc -l < {input} > {output}", "crc": "cksum < {input} > {output}", "sum": "sum -s < {input} > {output}"}
+READERS = {
+    "lines": "wc -l < {input} > {output}",
+    "crc": "cksum < {input} > {output}",
+    "sum": "sum -s < {input} > {output}",
+}
 
 
 def make_small_files():

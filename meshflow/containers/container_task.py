@@ -124,22 +124,28 @@ class ContainerTask(CommandStep):
         if image is None:
             raise WorkflowError(f"task {self.name!r} names no image, and neither does its flow; give it image=")
         runtime = find_runtime(self._runtime)
+        linked = [Mount(each, each) for each in self._linked_folders(staged)]
 
         def execute(command: Command, stdout: Sink, stderr: Sink) -> int:
             with _program(command, folder) as program:
-                spec = self._spec(image, program, folder)
+                spec = self._spec(image, program, folder, linked)
                 return run_container(runtime, spec, stdout, stderr, stop=stop, limit_s=self._time_limit_s)
 
         with self._folder(staged) as folder:
             yield execute
 
-    def _spec(self, image: str, command: tuple[str, ...], folder: str) -> ContainerSpec:
+    def _spec(self, image: str, command: tuple[str, ...], folder: str, linked: Sequence[Mount] = ()) -> ContainerSpec:
         granted = amounts_of(job_needs.granted)
         of_element = {name: granted.get(name) for name in self.job_need_functions}
+        targets = {each.target for each in self._mounts}
         return ContainerSpec(
             image=image,
             command=command,
-            mounts=(Mount(folder, WORKSPACE, is_writable=True), *self._mounts),
+            mounts=(
+                Mount(folder, WORKSPACE, is_writable=True),
+                *(each for each in linked if each.target not in targets),
+                *self._mounts,
+            ),
             env=self._env,
             user_id=os.geteuid(),
             group_id=os.getegid(),

@@ -95,6 +95,7 @@ class Observer:
         self._functions: Sequence[object] = ()
         self._values: Sequence[object] = ()
         """The code and the inputs of the running task."""
+        self._is_staged = False
         self._run = ""
         self._packages: dict[str, None] = {}
         """The installed packages that tasks of this run have imported here."""
@@ -193,9 +194,9 @@ class Observer:
                 self._tracker().record_import(name, (), is_new=False)
                 self._code.references[Dependency(Kind.MODULE, name, "", REFERENCE)] = None
 
-    def record_values(self, values: Sequence[object]) -> None:
-        """The task gets these values."""
-        self._values = values
+    def record_values(self, values: Sequence[object], *, is_staged: bool = False) -> None:
+        """The task gets these values. `is_staged`: its relative paths lead into a new folder."""
+        self._values, self._is_staged = values, is_staged
 
     def clear_code(self) -> None:
         """Forget the code of all tasks."""
@@ -214,6 +215,7 @@ class Observer:
                 self._new_packages = []
         references, self._recording, self._code = self._code.references, None, _NO_CODE
         self._functions = self._values = ()
+        self._is_staged = False
         if recording is None or not (recording.is_used or tracker.has_dependencies):
             return b""
         stacks, self._stacks, self._next_recording = self._stacks, {}, Recording()
@@ -253,7 +255,7 @@ class Observer:
         if self._code.paths is None:
             self._code.paths = paths_in(self._functions, has_code=True)
         for path in (*self._code.paths, *paths_in(self._values)):
-            if states.kind_of(states.status_of(path)) == dependencies.FILE:
+            if (path[:1] == "/" or not self._is_staged) and states.kind_of(states.status_of(path)) == dependencies.FILE:
                 self._record_path(path)
 
     @property

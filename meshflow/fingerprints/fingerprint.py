@@ -43,6 +43,9 @@ _STATEMENT = re.compile(
 """A statement at the top of a module that is there for its effect."""
 _WORD = re.compile(rb"[A-Za-z_]\w*")
 
+CURRENT_FOLDER = "the current folder"
+"""Its name in the context."""
+
 Context = Mapping[str, object]
 """What holds for all tasks of a script, by names for users: variables, the folder, settings of libraries."""
 
@@ -56,6 +59,9 @@ class Task(Protocol):
     def label_parts(self, content: Mapping[str, object]) -> dict[str, object]:
         """These attributes, by names for users."""
 
+    def receipt_parts(self) -> dict[str, object] | None:
+        """Those that count for its receipt; None: it has none."""
+
 
 class Fingerprints:
     """Computes the fingerprints of tasks with a common context."""
@@ -65,6 +71,7 @@ class Fingerprints:
         self._context = {name: digest_of(value) for name, value in (context or {}).items()}
         self._salt = repr((PYTHON, sorted(self._context.items())))
         self._cache: dict[tuple[object, ...], tuple[str, Ingredients]] = {}
+        self._receipts: dict[tuple[tuple[str, str], ...], dict[str, str]] = {}
         self._tasks: list[Task] = []
         """Those that were described, so that no other object gets the id of one of their attributes."""
 
@@ -90,9 +97,15 @@ class Fingerprints:
                 self._cache[key] = "", {}
         return self._cache[key]
 
-    def for_cache(self, task: Task) -> str:
-        """The fingerprint without the lists of a mapped task, of which each instance gets only its row."""
-        return self.of(task)[0].partition(OF_LISTS)[0]
+    def for_cache(self, task: Task) -> str | tuple[str, dict[str, str]]:
+        """The fingerprint without the lists of a mapped task, of which each instance gets only its row. For a task with
+        receipts, also the digests of their parts. Such a task works in a new folder."""
+        fingerprint = self.of(task)[0].partition(OF_LISTS)[0]
+        if not fingerprint or (parts := task.receipt_parts()) is None:
+            return fingerprint
+        digests = {name: digest[:_DIGITS] for name, digest in self._context.items() if name != CURRENT_FOLDER}
+        digests |= {name: self._describer.digest(value)[:_DIGITS] for name, value in parts.items()}
+        return fingerprint, self._receipts.setdefault(tuple(digests.items()), digests)
 
     def _compute(self, task: Task) -> tuple[str, Ingredients]:
         content = task.made_of()

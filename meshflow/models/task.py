@@ -354,6 +354,10 @@ class BaseTask:
         """The parts of `fingerprint_parts`, by names for users."""
         return {f"its {name.lstrip('_').replace('_', ' ')}": value for name, value in content.items()}
 
+    def receipt_parts(self) -> dict[str, object] | None:
+        """For a task whose results are kept beside its files: the parts of its fingerprint that count there."""
+        return None
+
     def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """All that the task gets from its run. With the fingerprint, this is the key of its result in the cache."""
         return self._name, to_parts(data)

@@ -117,9 +117,20 @@ class NotebookTask(Step):
 
     def cache_inputs(self, data: MultiTaskData, store: DataStoreDocument) -> object:
         """As for other steps, with the notebook on this node, unless it is one of the inputs."""
+        return super().cache_inputs(data, store), self._cells_on_node()
+
+    def receipt_parts(self) -> dict[str, object] | None:
+        """The notebook is an input, or among `receipt_values`."""
+        parts = super().receipt_parts()
+        return parts and {name: value for name, value in parts.items() if name != "its notebook"}
+
+    def receipt_values(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
+        """As `cache_inputs`."""
+        return {"its notebook": (self._notebook, self._cells_on_node()), **super().receipt_values(data, store)}
+
+    def _cells_on_node(self) -> object:
         is_input = self.has_files and not os.path.isabs(self._notebook)
-        notebook = None if is_input else _code_cells(Path(self._workspace or "").absolute() / self._notebook)
-        return super().cache_inputs(data, store), notebook
+        return None if is_input else _code_cells(Path(self._workspace or "").absolute() / self._notebook)
 
     def fingerprint_parts(self) -> dict[str, object]:
         """As for all tasks, with the code of the notebook, if the file exists on the host of the submission."""
@@ -155,7 +166,15 @@ class NotebookTask(Step):
         with self._staged(data, files, report=output) as (staged, log):
             workspace = staged or Path(self._workspace or "").absolute()
             with tempfile.TemporaryDirectory(prefix="meshflow-notebook-") as folder:
-                session = Session(Path(folder), workspace / output, workspace, self._kernel, self._results, self._env)
+                session = Session(
+                    Path(folder),
+                    workspace / output,
+                    workspace,
+                    self._kernel,
+                    self._results,
+                    self._env,
+                    self._linked_folders(staged),
+                )
                 self._prepare(workspace / self._notebook, session, self._values(variables))
                 observer.record_notebook(_code_cells(workspace / self._notebook) or (), str(workspace))
                 try:

@@ -7,7 +7,7 @@ same time.
 import os
 import shutil
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -35,6 +35,8 @@ class Session:
     results: tuple[str, ...]
     """The variables whose final values are in `values`."""
     env: Mapping[str, str]
+    linked: Sequence[str] = ()
+    """The folders of the inputs that are links."""
 
     @property
     def notebook(self) -> Path:
@@ -66,8 +68,8 @@ class Session:
     def run_in_container(
         self, image: str, runtime: str | None, stdout: Sink, stderr: Sink, stop: StopSignal | None
     ) -> int:
-        """Run the notebook in a container, which can access only `folder` and the workspace. `output` must be in the
-        workspace. Raises the exceptions of `run_container`."""
+        """Run the notebook in a container, which can access only `folder`, the workspace and `linked`. `output` must be
+        in the workspace. Raises the exceptions of `run_container`."""
         from meshflow.containers.order import WORKSPACE, ContainerSpec, Mount  # Few notebooks need it.
         from meshflow.containers.running import find_runtime, run_container
 
@@ -79,6 +81,7 @@ class Session:
         mounts = (
             Mount(str(self.workspace), WORKSPACE, is_writable=True),
             Mount(str(self.folder), _FOLDER, is_writable=True),
+            *(Mount(each, each) for each in self.linked),
         )
         spec = ContainerSpec(image, program, mounts, self.env, os.geteuid(), os.getegid())
         return run_container(find_runtime(runtime), spec, stdout, stderr, stop=stop)

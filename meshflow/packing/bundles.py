@@ -43,6 +43,7 @@ from meshflow.pickling.pickler import (
 from meshflow.sources import importer, module_state
 from meshflow.sources.importer import ActiveSnapshot, Origin, activate
 from meshflow.sources.profiling import References
+from meshflow.sources.snapshot import MOVED
 from meshflow.sources.state import settings
 
 FOLDER = "MESHFLOW_TASK_FOLDER"
@@ -79,7 +80,7 @@ def pack_tasks(
     environment: Mapping[str, str] | None = None,
     library_settings: settings.PickledSettings | None = None,
     references: References | None = None,
-    fingerprints: Mapping[str, str] | None = None,
+    fingerprints: Mapping[str, object] | None = None,
     series: Sequence[range] = (),
 ) -> tuple[list[str], dict[str, bytes]]:
     """The digest of the bundle with each task, in the order of `tasks`, and the bundles by digest. `origin` describes
@@ -210,7 +211,22 @@ class Bundle:
 
     def fingerprint(self, name: str, digest: str) -> str:
         """The fingerprint of a task with `cache`. Bundles of version 0.1.0 have none; there it is their `digest`."""
-        return str(self._fingerprints.get(name, f"{digest}/{name}"))
+        found = self._fingerprints.get(name, f"{digest}/{name}")
+        return str(found[0] if type(found) is tuple else found)
+
+    def is_cached(self, name: str) -> bool:
+        """Whether the task has `cache`."""
+        return name in self._fingerprints
+
+    def receipt_parts(self, name: str) -> Mapping[str, str] | None:
+        """The digests for the receipts of a task; None: it has no receipts."""
+        found = self._fingerprints.get(name)
+        return found[1] if type(found) is tuple else None
+
+    @property
+    def script_folder(self) -> str:
+        """The folder from which its code was submitted; empty: there is none."""
+        return self._origin.roots[0].partition(MOVED)[0] if self._origin and self._origin.roots else ""
 
     def _clone(self, pickled: bytes, attribute: str, name: str, code: list[object]) -> Any:
         """A task that differs only in its name from the pickled one."""

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from meshflow.errors import InvalidGraph, WorkflowArgumentError, WorkflowDefinitionError
 from meshflow.fingerprints import class_ids
-from meshflow.fingerprints.fingerprint import Fingerprints, side_effects_context, variables_context
+from meshflow.fingerprints.fingerprint import CURRENT_FOLDER, Fingerprints, side_effects_context, variables_context
 from meshflow.interpreter import process_environment, user_code
 from meshflow.interpreter.loaded_modules import file_of
 from meshflow.interpreter.python_version import PYTHON
@@ -255,7 +255,7 @@ def _definition(
 def _context(code: CodeSource) -> dict[str, object]:
     """What the script or program has set for all its tasks."""
     variables = dict(code.environment)
-    context = {"the current folder": folder} if (folder := variables.pop(FOLDER, "")) else {}
+    context = {CURRENT_FOLDER: folder} if (folder := variables.pop(FOLDER, "")) else {}
     # pytest seeds and imports for its own ends. Its parallel workers have no file.
     is_launched = not code.script and (program.is_launched() or "xdist" in sys.modules)
     built = {name: value for name, value in code.settings.items() if not (is_launched and settings.is_seed(name))}

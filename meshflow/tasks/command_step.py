@@ -24,6 +24,7 @@ from meshflow.tasks.options import StepOptions
 from meshflow.tasks.pipes import guard_arguments, guard_pipes
 from meshflow.tasks.shell_template import ArgumentsTemplate, ShellTemplate
 from meshflow.tasks.step import Step
+from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_result import StepFailed, StepResult
 from meshflow.tasks.variables import UnresolvedName, Variables
 
@@ -82,6 +83,20 @@ class CommandStep(Step, ABC):
                 if name not in names and name not in (*self._vars, *self._path_names, CPUS):
                     raise self._unresolved(command, name)
 
+    def receipt_values(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
+        """As for all steps, with its commands as they are written."""
+        texts = [(type(each) is ShellTemplate, each.text) for each in self._commands]
+        return {"its command": texts, **super().receipt_values(data, store)}
+
+    def commands(self, data: MultiTaskData, store: DataStoreDocument, files: StepFiles) -> list[Command]:
+        """Its commands with their values.
+
+        Raises:
+            UnresolvedName: a placeholder has no value.
+        """
+        variables = Variables(self._vars | {name: _argument(path) for name, path in files.paths.items()}, data, store)
+        return [command.render(self._values(command, variables)) for command in self._commands]
+
     def run(
         self,
         data: MultiTaskData,
@@ -101,8 +116,7 @@ class CommandStep(Step, ABC):
         And the errors of `Step._staged`.
         """
         files = self.files(data, store)
-        variables = Variables(self._vars | {name: _argument(path) for name, path in files.paths.items()}, data, store)
-        commands = [command.render(self._values(command, variables)) for command in self._commands]
+        commands = self.commands(data, store, files)
         kept_bytes = MAX_RECORDED_BYTES if self._arg is None else None
         stdout: list[str] = []
         stderr: list[str] = []

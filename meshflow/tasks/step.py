@@ -33,8 +33,9 @@ from meshflow.tasks.step_files import FileSearch, StepFiles, render_files, rende
 from meshflow.tasks.step_log import Log, writing_log
 from meshflow.tasks.step_rows import check_rows
 from meshflow.tasks.variables import Variables
+from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, is_tree
-from meshflow.volumes.output_files import OUTPUTS_KEY, outputs_by_name, record_outputs
+from meshflow.volumes.output_files import declared_outputs, record_outputs, user_values, without_files
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
 
@@ -42,6 +43,17 @@ if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
 _NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound", "_earlier_written")
+
+_NOT_IN_RECEIPTS = (
+    *("_volume", "_lists", "declared_inputs", "_own_env", "flow_env", "_commands"),
+    *("_cpus", "_memory_bytes", "_time_limit_s", "_runtime"),
+)
+"""Where it runs and with which limits, and what `receipt_values` has."""
+
+
+def value_label(name: str) -> str:
+    """What a value of the run is called when it has changed."""
+    return f"its {name}" if name.startswith("argument ") else f"the value {name}"
 
 
 @former_names(gives="result_names")
@@ -208,6 +220,15 @@ class Step(CallableStep):
             keywords: Any = found["_keywords"]
             found["_keywords"] = {name: keywords[name] for name in sorted(keywords) if name in (self.value_names or ())}
         return dict(sorted(found.items())) if self._call is not None else found
+
+    def receipt_parts(self) -> dict[str, object] | None:
+        """What its receipt has of its fingerprint, by names for users; None: it has no files on a volume."""
+        if self._volume is None or not self.has_files:
+            return None
+        unused = (*_NOT_IN_RECEIPTS, *(("_arguments", "_keywords") if self.has_declared_inputs_only else ()))
+        parts = {name: value for name, value in self.made_of().items() if name not in unused}
+        files = {"_inputs": parts.pop("_inputs", None), "_outputs": parts.pop("_outputs", None)}
+        return self.label_parts(parts) | {"the declaration of its files": files, "its kind": type(self)}
 
     def label_parts(self, content: Mapping[str, Any]) -> dict[str, object]:
         """As for all tasks, with each keyword argument by its name."""
@@ -377,6 +398,12 @@ class Step(CallableStep):
             for name, own in {**files.by_input, **files.by_output}.items()
         }
 
+    def _linked_folders(self, staged: Path | None) -> list[str]:
+        """The folders of the inputs that are links in its new working folder."""
+        from meshflow.volumes.working_folder import linked_folders  # Few steps need it.
+
+        return [] if staged is None or self._copy_inputs else linked_folders(staged)
+
     @property
     def _names_in_files(self) -> tuple[str, ...]:
         return self._inputs.placeholders + self._outputs.placeholders
@@ -423,22 +450,42 @@ class Step(CallableStep):
         values = self.key_values(data, store)
         return [values[name] for name in self._key_names if name in values], checksums
 
-    def from_cached_result(self, data: MultiTaskData, cached: MultiTaskData) -> MultiTaskData:
-        """The result for this data of a step that `has_declared_inputs_only`, from its result for the same inputs."""
-        for name in self.result_names:
-            data[name] = cached[name]
-        if outputs := outputs_by_name(
-            cached.default_dataset.get(OUTPUTS_KEY, {}), cached.default_dataset.task_history[-1]
-        ):
-            record_outputs(
-                data,
-                self.name,
-                {key: files if isinstance(files, tuple) else (files,) for key, files in outputs.items()},
-            )
+    def receipt_values(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
+        """The rest of the key of its receipt, except its input files, by names for users. Paths in it may be moved."""
+        values = {value_label(name): value for name, value in self.key_values(data, store).items()}
+        if not self.has_declared_inputs_only:
+            values["its data"] = self.name, user_values(data), self._bound and self._bound.rows.row
+        return {"its environment": self._env, **values}
+
+    def own_values(self, result: MultiTaskData) -> dict[Any, object]:
+        """The values that an attempt has added to the data, or has returned with its `result`."""
+        if self._bound is not None:
+            return self._bound.results
+        if self.has_declared_inputs_only:
+            return {name: result[name] for name in self.result_names}
+        return without_files(result)
+
+    def result_with(
+        self, data: MultiTaskData, values: Mapping[Any, object], outputs: dict[str, tuple[FileRef, ...]]
+    ) -> MultiTaskData:
+        """The result for this data, if an attempt with the same inputs had these `own_values` and outputs."""
+        if self._bound is None and not self.has_declared_inputs_only:
+            data.flatten()
+            for name in without_files(data):
+                del data[name]
+        data.default_dataset.data.update(values)
+        if outputs:
+            record_outputs(data, self.name, outputs)
+        if any(map(is_tree, outputs)):
             from meshflow.volumes import stale_files  # Few steps need it.
 
             stale_files.warn_of_outputs(data, self.name)
         return self._finalize_result(Action(data)).data
+
+    def from_cached_result(self, data: MultiTaskData, cached: MultiTaskData) -> MultiTaskData:
+        """The result for this data of a step that `has_declared_inputs_only`, from its result for the same inputs."""
+        outputs = declared_outputs(cached, cached.default_dataset.task_history[-1])
+        return self.result_with(data, {name: cached[name] for name in self.result_names}, outputs)
 
     @property
     def _env(self) -> dict[str, str]:

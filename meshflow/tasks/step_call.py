@@ -77,6 +77,8 @@ class BoundCall:
     carried: Entries
     files: StepFiles | None = None
     """None: they were not needed yet."""
+    results: dict[str, Any] = field(default_factory=dict)
+    """What the step itself has given for its `result_names`, if it has `cache`."""
 
 
 class CallableStep(Mappable):
@@ -186,6 +188,7 @@ class CallableStep(Mappable):
         data = action.data
         own = {entry: files for entry, files in entries_of(data).items() if entry[1] == self.name}
         result = {name: data[name] for name in self.result_names if name in data}
+        bound.results = dict(result) if self.job_options.cache else {}
         paths = {} if bound.files is None else bound.files.output_paths
         outputs = [name.text for name in self._outputs] if bound.files is None else bound.files.outputs
         is_done = len(result) == len(self.result_names) and bool(own or {*outputs} <= {ALL})

@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from functools import cached_property
 
-from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.models.task_data import MultiTaskData, TaskData, to_parts
 from meshflow.volumes.file_ref import FileRef
 from meshflow.volumes.keys import ALL, covering, is_tree
 from meshflow.volumes.patterns import Pattern
@@ -84,6 +84,19 @@ def find_outputs(data: MultiTaskData, key: str) -> tuple[dict[str, FileRef], boo
 def outputs_by_name(entries: Entries, task: str) -> dict[str, FileRef | tuple[FileRef, ...]]:
     """The files that this task has made, by their declared names: a file, or all files of a tree."""
     return {key: files if is_tree(key) else files[0] for (_, name, key), files in entries.items() if name == task}
+
+
+def declared_outputs(result: MultiTaskData, task: str) -> dict[str, tuple[FileRef, ...]]:
+    """The files that this task has made, as `record_outputs` was given them."""
+    return {key: files for (_, name, key), files in entries_of(result).items() if name == task}
+
+
+def user_values(data: MultiTaskData) -> object:
+    """All that a task can find in its data, except the files."""
+    parts = to_parts(data)
+    if isinstance(parts, MultiTaskData):
+        return parts
+    return [{key: each for key, each in values.items() if key != OUTPUTS_KEY} for values, _ in parts[0]], *parts[1:]
 
 
 def outputs_of(data: MultiTaskData, task: str) -> Iterator[FileRef]:

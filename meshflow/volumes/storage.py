@@ -280,6 +280,10 @@ class Storage:
             raise self._missing(key)
         return state
 
+    def mode(self, key: str) -> int | None:
+        """The permissions of a file; None: the volume has none. Raises as `fetch`."""
+        return self._info(self._path(key), key)["mode"] & _MODE if self._is_local else None
+
     def last_state(self, key: str, size: int, sha256: str) -> FileState:
         """The state of a file that this process has read or written with this content."""
         known = checksums.recall(self._url(key))

@@ -9,6 +9,7 @@ import click
 
 from meshflow.cli.arguments import keep_going_option, workflow_arguments
 from meshflow.cli.base import command, load_config
+from meshflow.cli.plan import plan_options, show_plan
 from meshflow.cli.results import file_option
 from meshflow.cli.submission import load_submission
 from meshflow.rare_collection import rarely_collected
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 @command("run")
 @workflow_arguments
 @keep_going_option
+@plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
 @click.option("--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Wait no longer than this.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
@@ -36,6 +38,8 @@ def run(
     more: tuple[str, ...],
     queue: str,
     keep_going: bool,
+    dry_run: bool,
+    adopt: bool,
     slots: int | None,
     timeout: float | None,
     output: str,
@@ -54,6 +58,10 @@ def run(
         raise click.UsageError(f"{output_file} cannot be written: its folder is missing or protected")
     if config is not None:
         ctx.ensure_object(dict)["config"] = config
+    if dry_run or adopt:
+        submission = load_submission(load_config(), workflow, [*pairs, *more], queue=queue, may_connect=False)
+        show_plan(submission, output, adopts=adopt, is_dry=dry_run)
+        return
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
         loaded = load_config()
         # The node imports the packages at the same time as the script does.

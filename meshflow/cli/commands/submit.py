@@ -8,6 +8,7 @@ import click
 from meshflow.cli.arguments import keep_going_option, workflow_arguments
 from meshflow.cli.base import command, hint, load_config, mesh_options, open_client, output_option
 from meshflow.cli.follow import show_accepted, waiting_options
+from meshflow.cli.plan import plan_options, show_plan
 from meshflow.cli.submission import load_submission
 
 
@@ -16,6 +17,7 @@ from meshflow.cli.submission import load_submission
 @waiting_options
 @click.option("-k", "--keep-data", is_flag=True, help="Keep the document and the large results of a completed run.")
 @keep_going_option
+@plan_options
 @click.option("--id", metavar="TEXT", help="Makes it safe to repeat: the same TEXT gives the same run.")
 @click.option("--warm", is_flag=True, help="Use the processes of earlier warm runs of the same code.")
 @click.option("--in", "delay", metavar="TIME", help="Start after this time: 10m, 12h, 2d.")
@@ -32,6 +34,8 @@ def submit(
     timeout: float | None,
     keep_data: bool,
     keep_going: bool,
+    dry_run: bool,
+    adopt: bool,
     id: str | None,
     warm: bool,
     delay: str | None,
@@ -58,6 +62,9 @@ def submit(
         at = datetime.now(UTC) + parse_delay(delay)
     config = load_config()
     submission = load_submission(config, workflow, [*pairs, *more], queue=queue, keep_data=keep_data, warm=warm)
+    if dry_run or adopt:
+        show_plan(submission, output, adopts=adopt, is_dry=dry_run)
+        return
     with open_client(config) as client:
         began_at = time.time()
         run = client.submit_packed(submission, at=at, keep_going=keep_going, id=id)

@@ -1,5 +1,5 @@
 """In a task process: results that are used instead of running a task. These are the results of `cache=True`, and in a
-retry those of the instances of a map whose list has changed.
+retry those of the instances of a map whose list has changed. For steps with files, see `receipt_entry.py`.
 
 If anything fails here, the task runs as if there were no such result.
 """
@@ -67,18 +67,9 @@ class Outcome(Struct):
 class CacheEntry:
     """The place in the cache for the result of a task with certain inputs."""
 
-    def __init__(self, client: TaskClient, job: DagJob, task: BaseTask, fingerprint: str, data: MultiTaskData) -> None:
-        """The task has not run yet, and `data` is its input."""
-        self._client, self._job, self._task = client, job, task
-        self._key = ""
-        """Empty: the result is not kept."""
-        with suppress(Exception):  # The task will report the problem, or a user's __reduce__ has raised something.
-            store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
-            own = (
-                random_streams.identity() if any(not each.seed for each in random_streams.code_streams) else ""
-            )  # for replicates
-            self._key = fingerprint and f"task/{digest_of((fingerprint, own, task.cache_inputs(data, store)))}"
-        self._inputs = _key_inputs(observer.events)
+    def __init__(self, client: TaskClient, job: DagJob, task: BaseTask, key: str, inputs: Sequence[Dependency]) -> None:
+        """`key` empty: the result is not kept. `inputs` are the files that it stands for."""
+        self._client, self._job, self._task, self._key, self._inputs = client, job, task, key, inputs
 
     def find(self, data: MultiTaskData) -> Outcome | None:
         """The kept result, after its saved files were put into their places. None if there is none that still holds, or
@@ -89,7 +80,7 @@ class CacheEntry:
             head = parts.parse_head(found)
             cached = wire.decode(Finished, found if head is None else head.note)
             recorded = [
-                each for each in dependencies.decode(cached.dependencies).dependencies if not _key_inputs([each])
+                each for each in dependencies.decode(cached.dependencies).dependencies if not key_inputs([each])
             ]
             if not _still_hold(self._client, self._job, recorded):
                 return None
@@ -105,15 +96,9 @@ class CacheEntry:
         return None
 
     def save(self, outcome: Outcome) -> None:
-        """Store the result of the attempt, unless it has not completed, has changed the run, or has had other input
-        files than those in its key."""
+        """Store the result of the attempt, if it may be kept."""
         recorded = dependencies.decode(outcome.dependencies).dependencies
-        key_inputs = {each.name: each for each in self._inputs}
-        if not self._key or outcome.state is not State.COMPLETED or self._client.has_effects:
-            return
-        if any(each.kind is Kind.UNKNOWN for each in recorded) or any(
-            key_inputs.get(each.name) != each for each in _key_inputs(recorded)
-        ):
+        if not self._key or not may_be_kept(self._client, outcome, recorded, self._inputs):
             return
         value = outcome.value
         header = Finished(self._job.attempt, outcome.state, Value(), outcome.limit, "", 0.0, 0.0)
@@ -128,21 +113,48 @@ class CacheEntry:
                 perform_steps(self._client.cache, parts.write(CACHE, self._key, head, memory_file.read))
 
 
+def entry_for(client: TaskClient, job: DagJob, task: BaseTask, fingerprint: str, data: MultiTaskData) -> CacheEntry:
+    """The place for the result of a task that has not run yet, and whose input is `data`."""
+    key = ""
+    with suppress(Exception):  # The task will report the problem, or a user's __reduce__ has raised something.
+        store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
+        is_replicate = any(not each.seed for each in random_streams.code_streams)
+        own = random_streams.identity() if is_replicate else ""
+        key = fingerprint and f"task/{digest_of((fingerprint, own, task.cache_inputs(data, store)))}"
+    return CacheEntry(client, job, task, key, key_inputs(observer.events))
+
+
+def may_be_kept(
+    client: TaskClient, outcome: Outcome, recorded: Sequence[Dependency], inputs: Iterable[Dependency]
+) -> bool:
+    """Whether the attempt has completed, has not changed its run, and has had the input files of its key."""
+    by_name = {each.name: each for each in inputs}
+    return (
+        outcome.state is State.COMPLETED
+        and not client.has_effects
+        and not any(each.kind is Kind.UNKNOWN for each in recorded)
+        and all(by_name.get(each.name) == each for each in key_inputs(recorded))
+    )
+
+
+def read_key(client: TaskClient, job: DagJob, key: str) -> Dependency:
+    """The current value of a key of the document, as a dependency."""
+    return dependencies.get_dependency(key, client.ask(GetField(workflow_of(job.attempt.run), "data", key)))
+
+
 def _still_hold(client: TaskClient, job: DagJob, recorded: Sequence[Dependency]) -> bool:
-    for each in recorded:
-        if each.kind is Kind.GET:
-            answer = client.ask(GetField(workflow_of(job.attempt.run), "data", each.name))
-            if dependencies.get_dependency(each.name, answer) != each:
-                return False
+    if any(each.kind is Kind.GET and read_key(client, job, each.name) != each for each in recorded):
+        return False
     return are_valid_locally(recorded, CodeVersion.active())
 
 
-def _key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
+def key_inputs(found: Iterable[Dependency]) -> list[Dependency]:
+    """Those that the key of a step stands for."""
     return [each for each in found if each.kind in _KEY_KINDS]
 
 
 def _has_same_inputs(recorded: Iterable[Dependency]) -> bool:
-    if not (inputs := _key_inputs(recorded)):
+    if not (inputs := key_inputs(recorded)):
         return True
     from meshflow.volumes.recorded_files import Volumes  # Few tasks need it.
 

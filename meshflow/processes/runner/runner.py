@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import assert_never
+from typing import TYPE_CHECKING, assert_never
 
 # This module does not use these imports, but nearly every task does. All task processes share the imports of the
 # fork server.
@@ -40,7 +40,7 @@ from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import empty_map_result
+from meshflow.models.task_data import MultiTaskData, empty_map_result
 from meshflow.packing import bundles, datasets
 from meshflow.packing.calls import FORK_S, Terminated
 from meshflow.passwords import hide_passwords
@@ -49,7 +49,7 @@ from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
 from meshflow.processes.runner import cache_client, calls, exit, termination
-from meshflow.processes.runner.cache_client import CacheEntry, Outcome
+from meshflow.processes.runner.cache_client import Outcome
 from meshflow.processes.runner.calls import Callees, outcome_of_calls
 from meshflow.processes.runner.import_log import ImportLog
 from meshflow.processes.runner.inputs import bind_row, input_of, rows_of
@@ -79,6 +79,9 @@ from meshflow.system.shared_progress import BITS, HALT, STARTED, Progress
 from meshflow.system.usage import BUSY_S, Meter
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.step import Step
+
+if TYPE_CHECKING:
+    from meshflow.processes.runner.receipt_entry import ReceiptEntry
 
 _MAX_REASON_CHARS = 16 * 1024
 """The maximum length of a failure reason. It is enough for a deep traceback. The reason is sent with the result and
@@ -401,13 +404,15 @@ class TaskRunner:
                 else None
             )
         if cached is None and task.job_options.cache:
-            entry = CacheEntry(client, job, task, self._bundles[job.payload].fingerprint(defined_as, job.payload), data)
+            entry = _entry_for(client, job, task, self._bundles[job.payload], defined_as, data)
             cached = None if name in job.forced or defined_as in job.forced else entry.find(data)
         if cached is not None:
             observer.end()
             return cached
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
-        observer.record_values((vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),))
+        given = (vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),)
+        observer.record_values(given, is_staged=task.has_files)
+        del given
         workflow_id, dag_name = self._workflow_id, self._dag_name
         action, raised = task._run_with_callbacks(
             data,
@@ -445,6 +450,17 @@ class TaskRunner:
         if type(job) is InstanceJob and isinstance(task, Mappable):
             bind_row(task, job, files)
         return task
+
+
+def _entry_for(
+    client: TaskClient, job: SingleJob, task: BaseTask, bundle: bundles.Bundle, name: str, data: MultiTaskData
+) -> "cache_client.CacheEntry | ReceiptEntry":
+    """The place for the result of a task with `cache`. `name` is its name in the bundle."""
+    if not isinstance(task, Step) or bundle.receipt_parts(name) is None:
+        return cache_client.entry_for(client, job, task, bundle.fingerprint(name, job.payload), data)
+    from meshflow.processes.runner.receipt_entry import ReceiptEntry  # Few tasks need it.
+
+    return ReceiptEntry(client, job, task, bundle, name, data)
 
 
 def _plain_value(outcome: Outcome) -> bytes | None:

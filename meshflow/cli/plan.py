@@ -1,0 +1,104 @@
+"""`--dry-run` and `--adopt` of `submit` and `run`."""
+
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+if TYPE_CHECKING:
+    from meshflow.packing.submission import Submission
+    from meshflow.views.plan import PlannedStep, PlannedTask, RunPlan
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_HEADERS = {"kept": "KEPT", "adopted": "ADOPTED", "run": "WOULD RUN", "may_run": "MAY RUN", "fail": "WOULD FAIL"}
+_MAX_STEPS = 40
+_MAX_REASONS = 5
+"""For each step and prospect. JSON has all."""
+
+
+def plan_options(function: F) -> F:
+    """Add `--dry-run` and `--adopt`."""
+    adopt = click.option("--adopt", is_flag=True, help="Write receipts for the outputs that exist; start no run.")
+    dry_run = click.option("--dry-run", is_flag=True, help="Say what would run, and why; start no run.")
+    return dry_run(adopt(function))
+
+
+def show_plan(submission: "Submission", output: str, *, adopts: bool, is_dry: bool) -> None:
+    """Print the plan of a workflow. The command fails if one of its tasks would."""
+    from meshflow.cli.output import print_json
+    from meshflow.client.exit_codes import ExitCode
+    from meshflow.client.planner import plan
+    from meshflow.views.plan import Prospect
+
+    found = plan(submission, adopts=adopts, is_dry=is_dry)
+    if output == "json":
+        print_json(_document(found, is_dry=is_dry))
+    else:
+        _print(found, adopts=adopts, is_dry=is_dry)
+    if found.counts[Prospect.FAIL]:
+        click.get_current_context().exit(ExitCode.FAILURE)
+
+
+def _document(plan: "RunPlan", *, is_dry: bool) -> dict[str, Any]:
+    from meshflow.client.documents import listing
+
+    def counts(of: "RunPlan | PlannedStep") -> dict[str, int]:
+        return dict.fromkeys(_HEADERS, 0) | {str(prospect): count for prospect, count in of.counts.items()}
+
+    def task(each: "PlannedTask") -> dict[str, Any]:
+        return {"task": each.task, "label": each.label or None, "prospect": str(each.prospect), "why": each.why or None}
+
+    steps = (
+        {
+            **{"dag": step.dag, "step": step.name, **counts(step)},
+            "has_unknown_rows": any(each.has_rows for each in step.tasks),
+            "tasks": [task(each) for each in step.tasks if each.why or each.prospect != "kept"],
+        }
+        for step in plan.steps
+    )
+    return listing("plan", steps, workflow=plan.workflow, dry_run=is_dry, **counts(plan))
+
+
+def _print(plan: "RunPlan", *, adopts: bool, is_dry: bool) -> None:
+    from meshflow.cli.output import one_line, table
+
+    steps, total = plan.steps, {str(prospect): count for prospect, count in plan.counts.items()}
+    if len(steps) > _MAX_STEPS:
+        steps = sorted(steps, key=lambda step: min(-[*_HEADERS].index(each) for each in step.counts))
+    shown, several = steps[:_MAX_STEPS], len({step.dag for step in steps}) > 1
+    columns = [each for each in _HEADERS if each in total]
+    rows = [[f"{step.dag}/" * several + step.name, *(_count(step, each) for each in columns)] for step in shown]
+    if rows:
+        table(["STEP", *map(_HEADERS.__getitem__, columns)], rows)
+    if len(steps) > len(shown):
+        click.echo(f"and {len(steps) - len(shown)} more steps; -o json has all")
+    if reasons := [one_line(line) for step in shown for line in _reasons(step)]:
+        click.echo("\n" + "\n".join(reasons))
+    words = {"adopted": "would be adopted" if is_dry else "adopted", "kept": "kept"}
+    summary = ", ".join(f"{total[each]} {words.get(each, _HEADERS[each].lower())}" for each in columns)
+    if adopts and "adopted" not in total:
+        summary = ", ".join(filter(None, ("nothing to adopt", summary)))
+    elif total.keys() <= {"kept"}:
+        summary = ", ".join(filter(None, ("nothing would run", summary)))
+    click.echo(f"\n{summary}; {'nothing was written' if is_dry else 'no run was started'}")
+
+
+def _count(step: "PlannedStep", prospect: str) -> str:
+    tasks = [each for each in step.tasks if each.prospect == prospect]
+    return "?" if any(each.has_rows for each in tasks) else str(len(tasks) or "-")
+
+
+def _reasons(step: "PlannedStep") -> Iterator[str]:
+    for prospect, header in _HEADERS.items():
+        by_reason: dict[str, list[PlannedTask]] = {}
+        for each in step.tasks:
+            if each.prospect == prospect and each.why:
+                by_reason.setdefault(each.why, []).append(each)
+        groups = [*by_reason.items()]
+        for why, tasks in groups[:_MAX_REASONS]:
+            names = [f"{each.task} ({each.label})" if each.label else each.task for each in tasks[:1]]
+            more = f" and {len(tasks) - 1} more" if len(tasks) > 1 else ""
+            yield f"{names[0]}{more} {header.lower()}{',' if why.startswith('although') else ':'} {why}"
+        if rest := sum(len(tasks) for _, tasks in groups[_MAX_REASONS:]):
+            yield f"and {rest} more of {step.name}; -o json has all"

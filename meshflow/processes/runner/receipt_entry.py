@@ -1,0 +1,88 @@
+"""In a task process: the result of a step with files and `cache=True`, which is in its receipt. The cache of the mesh
+has only what a receipt cannot hold.
+
+If anything fails here, the step runs as if it had no receipt.
+"""
+
+import logging
+from contextlib import suppress
+from functools import cached_property
+
+from meshflow.dependencies.observer import observer
+from meshflow.dependencies.paths import CodeVersion, encode_record
+from meshflow.errors import MeshflowError
+from meshflow.fingerprints.digest import digest_of
+from meshflow.ids import workflow_of
+from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.task_data import MultiTaskData
+from meshflow.packing.bundles import Bundle
+from meshflow.packing.datasets import dump_data, load_data
+from meshflow.processes.runner.cache_client import CACHED, CacheEntry, Outcome, key_inputs, may_be_kept, read_key
+from meshflow.processes.runner.node_link import TaskClient
+from meshflow.protocol import dependencies
+from meshflow.protocol.dependencies import Kind
+from meshflow.protocol.jobs import DagJob
+from meshflow.protocol.records import State
+from meshflow.tasks.step import Step
+from meshflow.tasks.step_receipt import Result, StepReceipt
+from meshflow.volumes.output_files import declared_outputs
+
+_log = logging.getLogger(__name__)
+
+
+class ReceiptEntry:
+    """The receipt of a step with certain inputs."""
+
+    def __init__(
+        self, client: TaskClient, job: DagJob, step: Step, bundle: Bundle, name: str, data: MultiTaskData
+    ) -> None:
+        """The step has not run yet, and `data` is its input. `name` is its name in the bundle."""
+        self._client, self._job, self._step = client, job, step
+        self._fingerprint = bundle.fingerprint(name, job.payload)
+        self._receipt: StepReceipt | None = None
+        """None: the result is not kept."""
+        with suppress(Exception):  # The step will report the problem.
+            store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
+            self._receipt = StepReceipt(step, bundle.receipt_parts(name) or {}, data, store, bundle.script_folder)
+        self._inputs = key_inputs(observer.events)
+
+    @cached_property
+    def _in_store(self) -> CacheEntry:
+        assert self._receipt is not None
+        key = f"task/{digest_of((self._fingerprint, self._receipt.key))}"
+        return CacheEntry(self._client, self._job, self._step, key, self._inputs)
+
+    def find(self, data: MultiTaskData) -> Outcome | None:
+        """As `CacheEntry.find`."""
+        if (receipt := self._receipt) is None:
+            return None
+        with suppress(MeshflowError, OSError):
+            reads = [each for each in observer.events if each.kind is Kind.GET]
+            with observer.paused():
+                verdict = receipt.check(CodeVersion.active(), lambda key: read_key(self._client, self._job, key))
+                if verdict.receipt is None and receipt.has_named_outputs:
+                    return None
+                if verdict.receipt is None or verdict.result is None:  # The volume may be for reading only.
+                    return self._in_store.find(data)
+                if not receipt.use(verdict):
+                    return None
+                value = dump_data(self._step.result_with(data, verdict.result.values, verdict.result.outputs))
+            record = encode_record([*dict.fromkeys([*receipt.dependencies(verdict.receipt), *self._inputs, *reads])])
+            reason = f"{CACHED}: {verdict.receipt.origin}"
+            return Outcome(State.COMPLETED, reason, value, verdict.result.limit, dependencies=record)
+        return None
+
+    def save(self, outcome: Outcome) -> None:
+        """Write the receipt of the attempt, if its result may be kept."""
+        recorded = dependencies.decode(outcome.dependencies).dependencies
+        if self._receipt is None or not may_be_kept(self._client, outcome, recorded, self._inputs):
+            return
+        try:
+            data = load_data(outcome.value)
+            result = Result(self._step.own_values(data), outcome.limit, declared_outputs(data, self._step.name))
+            if self._receipt.save(result, recorded, f"from run {workflow_of(self._job.attempt.run)}"):
+                return
+        except Exception as problem:  # The result must not be lost.
+            if self._receipt.has_named_outputs:
+                _log.warning("task %r will run again, because it has no receipt: %s", self._step.name, problem)
+        self._in_store.save(outcome)

@@ -1,0 +1,60 @@
+"""What a receipt can say of a step whose outputs somebody else has made. Nothing was observed, so all counts that its
+commands or its function name."""
+
+import dis
+import os
+from collections.abc import Callable, Sequence
+from itertools import pairwise
+from types import FunctionType
+
+from meshflow.dependencies import commands, states
+from meshflow.dependencies.check import current_state
+from meshflow.dependencies.literals import paths_in
+from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.recording import Recording
+from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.task_data import RETURNED, MultiTaskData
+from meshflow.protocol.dependencies import FILE, POSSIBLE, Dependency, Kind
+from meshflow.tasks.command_step import CommandStep
+from meshflow.tasks.step import Step
+
+_WORKING_FOLDER = "/meshflow-step-adopted"
+"""It does not exist, and paths in it are no dependencies."""
+
+
+def assumed_values(step: Step) -> dict[str, object] | None:
+    """What the step would have returned; None: only running it can tell."""
+    function: Callable[..., object] | None = getattr(step, "_function", None)
+    if step.result_names == (RETURNED,) and isinstance(function, FunctionType) and _returns_nothing(function):
+        return {RETURNED: (None,)}
+    return {} if not step.result_names and step.has_declared_inputs_only else None
+
+
+def assumed_dependencies(
+    step: Step, data: MultiTaskData, store: DataStoreDocument, code: CodeVersion, modules: Sequence[str]
+) -> list[Dependency]:
+    """What the step may have used besides its inputs. `modules` are the paths of those in the snapshot."""
+    recording, has_python = Recording(), not isinstance(step, CommandStep)
+    for command in step.commands(data, store, step.files(data, store)) if isinstance(step, CommandStep) else ():
+        words = ["/bin/sh", "-c", command] if isinstance(command, str) else command
+        named = commands.parse_command(words, _WORKING_FOLDER, {**os.environ, **step._env})
+        recording.add_command(named, _WORKING_FOLDER)
+        has_python = has_python or commands.has_python(named)
+    for path in paths_in([vars(step), *[[*each.data.values()] for each in data]], has_code=True):
+        if path.startswith("/") and states.kind_of(states.status_of(path)) == FILE:
+            recording.watch_file(path)
+    found = [*recording.dependencies(recording.events, code, lambda: False)]
+    for name in modules if has_python else ():
+        module = Dependency(Kind.MODULE, name, "", POSSIBLE)
+        found.append(module._replace(state=current_state(module, code)))
+    return found
+
+
+def _returns_nothing(function: FunctionType) -> bool:
+    for before, each in pairwise(dis.get_instructions(function)):
+        is_none = before.opname == "LOAD_CONST" and before.argval is None and not each.is_jump_target
+        if (each.opname == "RETURN_VALUE" and not is_none) or (
+            each.opname == "RETURN_CONST" and each.argval is not None
+        ):
+            return False
+    return True

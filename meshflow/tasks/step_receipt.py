@@ -1,0 +1,283 @@
+"""Decides by its receipt whether a step with files must run, and writes the receipt when it has run.
+
+The latest receipt for some outputs is found by their names, so it can tell what has changed. The one that it replaces
+stays under its key, as the replaced files stay under their checksums.
+
+Invariants:
+1. A receipt is written after all outputs are on the volume, and holds only while they have its checksums.
+2. Paths below the folders of the volume and of the script count from these folders, so a project can be moved.
+3. A receipt that cannot be read or understood does not exist.
+"""
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import PurePath
+from typing import Any, NamedTuple
+
+from meshflow.dependencies.check import ON_DISK, current_state
+from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.states import status_of
+from meshflow.fingerprints.digest import digest_of
+from meshflow.models.datastore import DataStoreDocument
+from meshflow.models.task_data import MultiTaskData
+from meshflow.pickling import random_streams
+from meshflow.protocol.dependencies import Dependency, Kind, reason_of
+from meshflow.tasks.step import Step, value_label
+from meshflow.volumes.file_ref import FileRef
+from meshflow.volumes.file_types import type_of_name
+from meshflow.volumes.keys import ALL, is_tree
+from meshflow.volumes.plain_results import from_plain, to_plain
+from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode, short_digest
+from meshflow.volumes.staging import Staging
+from meshflow.volumes.storage import VolumeFailed
+
+Outputs = dict[str, tuple[FileRef, ...]]
+"""Files by their declared names."""
+
+KeyReader = Callable[[str], Dependency]
+"""Reads a key of the document."""
+
+_SCALARS = (str, int, float, bool, type(None))
+_DIGITS = 24
+
+_UNNEEDED = (Kind.PACKAGE, Kind.INPUT, Kind.INPUTS, Kind.SAVED)
+"""No result depends on the first, and a receipt has the others as its files."""
+
+
+class Result(NamedTuple):
+    """What a step has made."""
+
+    values: Mapping[Any, object]
+    limit: tuple[str, ...] | None
+    outputs: Outputs
+
+
+class Verdict(NamedTuple):
+    """Either why a step must run, or its receipt."""
+
+    reason: str = ""
+    receipt: Receipt | None = None
+    result: Result | None = None
+    """None: only the cache of a mesh can have it."""
+    replaced: Sequence[FileRef] = ()
+    """The outputs that must be put back."""
+
+
+class StepReceipt:
+    """The receipt of one step with certain data."""
+
+    def __init__(
+        self,
+        step: Step,
+        parts: Mapping[str, str],
+        data: MultiTaskData,
+        store: DataStoreDocument,
+        script_folder: str,
+        *,
+        is_dry: bool = False,
+    ) -> None:
+        """`parts` are the digests of `Step.receipt_parts`. `is_dry`: nothing is written to the volume.
+
+        Raises: as `Step.cache_inputs`.
+        """
+        assert step.volume is not None
+        files = step.files(data, store)
+        staging = Staging(step.name, step.volume, data, writes_notes=not is_dry)
+        self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
+        self._stays_in_folder = not step._has_callbacks
+        self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
+        named = self._outputs if self.has_named_outputs else (step.name.partition("[")[0], [*map(str, files.inputs)])
+        self._name = short_digest(ascii(named).encode())
+        self.latest = self._read(self._name)
+        """The last receipt for its outputs; None: there is none."""
+        places = (self.storage.folder or "", script_folder)
+        self._values = step.receipt_values(data, store)
+        own = {name: _digest(value, places) for name, value in self._values.items()}
+        own["the list of its outputs"] = short_digest(ascii(self._outputs).encode())[:_DIGITS]
+        if any(not each.seed for each in random_streams.code_streams):  # Replicates differ.
+            own["its stream of random numbers"] = random_streams.identity()
+        inputs = staging.input_files(files.inputs, {} if self.latest is None else self.latest.inputs)
+        self._now = Receipt({**parts, **own}, inputs, places=places)
+
+    @property
+    def key(self) -> str:
+        """A digest of the command, the values and the inputs."""
+        return self._now.key
+
+    def check(self, code: CodeVersion, read_key: KeyReader) -> Verdict:
+        """Whether the step must run.
+
+        Raises:
+            WorkflowError: an output cannot be looked at.
+        """
+        receipt, now = self.latest, self._now
+        reason = "it has no receipt" if receipt is None else receipt.difference(now)
+        if reason and ((receipt := self._read(now.key)) is None or receipt.difference(now)):
+            return Verdict(reason)
+        assert receipt is not None
+        outputs, replaced = {}, []
+        for key, file in receipt.outputs.items():
+            state = self.storage.state(key, file.state)
+            if state is not None and state.sha256 == file.state.sha256:
+                outputs[key] = file._replace(state=state)
+            elif (reason or state is not None) and self.storage.has_version(file.state.sha256):
+                outputs[key] = file
+                replaced.append(self._ref(key, file))
+            else:
+                return Verdict(reason or f"its output {key} {'is gone' if state is None else 'has changed'}")
+        receipt = receipt._replace(inputs=now.inputs, outputs=outputs)
+        try:
+            if changed := self._changed_dependency(receipt, code, read_key):
+                return Verdict(changed)
+            return Verdict("", receipt, self._result(receipt), replaced)
+        except Exception:  # Invariant 3.
+            return Verdict("its receipt is damaged")
+
+    def use(self, verdict: Verdict) -> bool:
+        """Put replaced outputs back, and spare the next run the reading of files that were only touched. False: an
+        output no longer exists.
+
+        Raises:
+            VolumeFailed: an output cannot be put back.
+        """
+        assert verdict.receipt is not None
+        if not all(map(self.storage.restore, verdict.replaced)):
+            return False
+        if verdict.receipt != self.latest and (self._outputs or self._is_latest(verdict.receipt)):
+            with suppress(VolumeFailed):
+                self._write(verdict.receipt)
+        return True
+
+    def dependencies(self, receipt: Receipt) -> list[Dependency]:
+        """What the attempt with this receipt has used and made, besides its inputs."""
+        saved = (self.storage.dependency(Kind.SAVED, key, file.state.sha256) for key, file in receipt.outputs.items())
+        return [*self._moved(receipt), *saved]
+
+    def save(self, result: Result, recorded: Iterable[Dependency], origin: str) -> bool:
+        """Write the receipt of an attempt with this record. Returns whether it has the whole result.
+
+        Raises:
+            VolumeFailed: it cannot be written.
+        """
+        refs = {ref.key: ref for each in result.outputs.values() for ref in each}
+        outputs = {key: File(self.storage.last_state(key, ref.size, ref.sha256), ref.mode) for key, ref in refs.items()}
+        others, is_whole = [], True
+        for each in recorded:
+            if each.kind is Kind.SAVED and each.detail != self.storage.dependency(each.kind, "", "").detail:
+                is_whole = False
+            elif each.kind is Kind.SAVED:
+                outputs.setdefault(each.name, File(self.storage.last_state(each.name, 0, each.state)))
+            elif each.kind in KINDS:
+                is_in_key = each.kind is Kind.GET and value_label(each.name) in self._values
+                others += [] if is_in_key or (each.kind is Kind.CWD and self._stays_in_folder) else [each]
+            elif each.kind not in _UNNEEDED:
+                is_whole = False
+        plain = None
+        with suppress(ValueError, RecursionError):
+            plain = to_plain((dict(result.values), result.limit), self._volume) if is_whole else None
+        declared = {name: [ref.key for ref in each] for name, each in result.outputs.items()}
+        self._write(Receipt(*self._now[:2], outputs, declared, tuple(others), self._now.places, plain, origin))
+        return plain is not None
+
+    def existing_outputs(self) -> tuple[Outputs, list[str]]:
+        """The declared outputs that the volume has now, and the names of the missing ones.
+
+        Raises:
+            WorkflowError: one of them cannot be read.
+        """
+        found: Outputs = {}
+        for name in self._outputs:
+            keys = self.storage.keys_below(name) if is_tree(name) else [name]
+            states = {key: state for key in keys if (state := self.storage.state(key))}
+            found[name] = tuple(self._ref(key, File(state, self.storage.mode(key))) for key, state in states.items())
+        return found, [name for name, files in found.items() if not files]
+
+    def age_warning(self, outputs: Outputs) -> str:
+        """Names an output on a folder that is older than an input, as `make` would; empty: there is none."""
+
+        def times(keys: Iterable[str]) -> list[tuple[int, str]]:
+            found = {key: status_of(f"{self.storage.folder}/{key}") for key in keys if self.storage.folder}
+            return sorted((each.st_mtime_ns, key) for key, each in found.items() if each is not None)
+
+        made, used = times(ref.key for each in outputs.values() for ref in each), times(self._now.inputs)
+        is_older = made and used and made[0][0] < used[-1][0]
+        return f"{made[0][1]} is older than its input {used[-1][1]}" if is_older else ""
+
+    def _read(self, name: str) -> Receipt | None:
+        return decode(self.storage.read_note(f"receipts/{name}"))
+
+    def _is_latest(self, receipt: Receipt) -> bool:
+        return self.latest is not None and not self.latest.difference(receipt)
+
+    def _write(self, receipt: Receipt) -> None:
+        data = encode(receipt)
+        if not self.has_named_outputs:  # Steps with other values may write to its name at the same time.
+            self.storage.write_note(f"receipts/{receipt.key}", data)
+        elif self.latest is not None and not self._is_latest(receipt):
+            self.storage.write_note(f"receipts/{self.latest.key}", encode(self.latest))
+        self.storage.write_note(f"receipts/{self._name}", data)
+
+    def _ref(self, key: str, file: File) -> FileRef:
+        return FileRef(self._volume, key, type_of_name(key), file.state.size, file.state.sha256, file.mode)
+
+    def _result(self, receipt: Receipt) -> Result | None:
+        if self.has_named_outputs and receipt.declared.keys() != {*self._outputs}:
+            raise ValueError("it has other outputs")
+        if receipt.result is None:
+            return None
+        values, limit = from_plain(receipt.result, self._volume)
+        outputs = {
+            name: tuple([self._ref(key, receipt.outputs[key]) for key in keys])
+            for name, keys in receipt.declared.items()
+        }
+        return Result(dict(values), None if limit is None else tuple(map(str, limit)), outputs)
+
+    def _changed_dependency(self, receipt: Receipt, code: CodeVersion, read_key: KeyReader) -> str:
+        for each in self._moved(receipt):
+            if each.kind in ON_DISK and (state := current_state(each, code)) != each.state:
+                return reason_of(each, state)
+            if each.kind is Kind.GET and read_key(each.name) != each:
+                return f"{value_label(each.name)} has changed"
+            if each.kind is Kind.CWD and each.name != os.getcwd():
+                return "the current folder has changed"
+            if each.kind is Kind.STREAM and each.name != random_streams.identity():
+                return "its stream of random numbers has changed"
+        return ""
+
+    def _moved(self, receipt: Receipt) -> Iterator[Dependency]:
+        """Its dependencies at the current place of the project. If this is a copy, the step may still reach the files
+        of the original, as through `PATH`, so both count."""
+        moves = [(old, new) for old, new in zip(receipt.places, self._now.places, strict=True) if old and new]
+        moves.sort(key=lambda move: -len(move[0]))
+        for each in receipt.dependencies:
+            old, new = next((move for move in moves if f"{each.name}/".startswith(f"{move[0]}/")), ("", ""))
+            yield each._replace(name=new + each.name[len(old) :])
+            if old != new and each.kind is not Kind.CWD and os.access(each.name, os.F_OK):
+                yield each
+
+
+def _digest(value: object, places: Sequence[str]) -> str:
+    """A digest that does not depend on where the project is."""
+    is_simple = True
+    marks = sorted(((f"{place}/", f"\0{at}/") for at, place in enumerate(places) if place), key=lambda m: -len(m[0]))
+
+    def portable(each: Any) -> object:
+        nonlocal is_simple
+        kind = type(each)
+        if kind is str:
+            for place, mark in marks:
+                each = each.replace(place, mark)
+        elif kind in (list, tuple):
+            return kind(map(portable, each))
+        elif kind is dict:
+            return {portable(key): portable(item) for key, item in each.items()}
+        elif kind is FileRef:
+            return {"\0file": (each.key, each.type, each.sha256)}
+        elif isinstance(each, PurePath):
+            return {"\0path": portable(str(each))}
+        is_simple = is_simple and kind in _SCALARS
+        return each
+
+    converted = portable(value)
+    return (short_digest(ascii(converted).encode()) if is_simple else digest_of(converted))[:_DIGITS]
