@@ -1,0 +1,266 @@
+"""Receipts on a mesh, and what `dry_run` and `adopt` make of them."""
+
+import json
+import os
+import pickle
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner
+
+import meshflow
+from meshflow.cli.app import cli
+from meshflow.client.client import Client
+from meshflow.protocol.records import State
+from meshflow.volumes import FileRef, Volume, receipt
+from meshflow.volumes.plain_results import from_plain, to_plain
+from tests.patience import PATIENCE_S
+
+pytestmark = pytest.mark.system
+
+SCRIPT = """
+from fractions import Fraction
+from pathlib import Path
+
+from meshflow import task, workflow
+from meshflow.tasks import ShellTask
+from meshflow.volumes import Volume, find_files
+
+HERE = Path(__file__).parent
+clean = ShellTask(
+    "clean", f"{HERE}/upper.sh $raw > $clean", inputs={"raw": "raw/$sample.txt"}, outputs={"clean": "clean/$sample.txt"}
+)
+fit = ShellTask(
+    "fit", ": $cpus; (echo $width; cat $clean) > $fit", inputs={"clean": "clean/$sample.txt"},
+    outputs={"fit": "fits/$sample.txt"},
+)
+
+@task(inputs={"fits": "fits/*.txt"}, outputs=["table.txt"])
+def table(fits):
+    Path("table.txt").write_text("".join(Path(each).read_text() for each in fits))
+
+@task(inputs=["table.txt"])
+def measure(_, is_exact):
+    size = len(Path("table.txt").read_text())
+    return Fraction(size) if is_exact else {"size": (size, 0.5)}
+
+@task
+def sheet():
+    return [{"sample": "a"}, {"sample": "b c"}]
+
+@workflow(volume=Volume("lab", HERE), cache=True)
+def survey(width: int = 1, cpus: int = 1, result: str = "", has_sheet: bool = False):
+    rows = sheet.options(cache=False)() if has_sheet else find_files("raw/$sample.txt")
+    made = table(fit.options(cpus=cpus).map(clean.map(rows), width=width))
+    return measure(made, result == "exact") if result else made
+"""
+
+ALL = {"clean": 2, "fit": 2, "table": 1}
+
+
+@pytest.fixture(scope="module")
+def client() -> Iterator[Client]:
+    with meshflow.local(2) as client:
+        yield client
+
+
+class Project:
+    def __init__(self, client: Client, top: Path) -> None:
+        self.client, self.top = client, top
+        self.result: Any = None
+
+    def run(self, **arguments: object) -> dict[str, int]:
+        """The number of tasks that have run, by their steps."""
+        run = self.client.submit(self.top / "survey.py", arguments)
+        assert run.wait(PATIENCE_S) is State.COMPLETED, run.reason
+        self.result = run.result()
+        tasks = [task for dag in run.view().dags.values() for task in dag.tasks]
+        ran = [each.name for each in tasks if not each.reason.startswith("cached") and not each.reason.endswith("rows")]
+        return Counter(name.partition("[")[0] for name in ran if name not in ("find_files", "sheet"))
+
+    def plan(self, **arguments: object) -> dict[str, str]:
+        """What a dry run says of the tasks that are not simply kept. It must write nothing."""
+        before = self.files()
+        found = meshflow.dry_run(self.top / "survey.py", arguments)
+        assert self.files() == before
+        return {each.task: f"{each.prospect}: {each.why}" for each in found.tasks if each.why}
+
+    def files(self) -> dict[Path, int]:
+        return {each: each.stat().st_ctime_ns for each in self.top.rglob("*") if "__pycache__" not in each.parts}
+
+    def receipts(self) -> list[Path]:
+        return sorted((self.top / ".meshflow/receipts").iterdir())
+
+
+@pytest.fixture
+def new(client: Client, tmp_path: Path) -> Project:
+    top = tmp_path / "project"
+    (top / "raw").mkdir(parents=True)
+    files = {"raw/a.txt": "one\n", "raw/b c.txt": "two\n", "survey.py": SCRIPT, "upper.sh": 'tr a-z A-Z < "$1"\n'}
+    for name, text in files.items():
+        (top / name).write_text(text)
+    (top / "upper.sh").chmod(0o755)
+    return Project(client, top)
+
+
+@pytest.fixture
+def done(new: Project) -> Project:
+    assert new.run() == ALL
+    return new
+
+
+def test_touching_and_other_resources_change_nothing(done: Project) -> None:
+    for each in done.top.rglob("*.txt"):
+        os.utime(each, (5, 5))
+    assert done.plan(cpus=2) == {}
+    assert done.run(cpus=2) == {}
+
+
+def test_edit_of_the_same_size_and_time_runs_only_its_row(done: Project) -> None:
+    before = (raw := done.top / "raw/b c.txt").stat()
+    raw.write_text("six\n")
+    os.utime(raw, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert done.plan() == {
+        "clean[1]": "run: its input raw/b c.txt has changed",
+        "fit[1]": "may_run: it comes after clean",
+        "table": "may_run: it comes after fit",
+    }
+    assert done.run() == {"clean": 1, "fit": 1, "table": 1}
+    assert (done.top / "table.txt").read_text() == "1\nONE\n1\nSIX\n"
+
+
+def test_new_and_removed_samples(done: Project) -> None:
+    (done.top / "raw/0.txt").write_text("new\n")
+    assert done.run() == {"clean": 1, "fit": 1, "table": 1}
+    (done.top / "raw/a.txt").unlink()
+    assert done.plan() == {"table": "run: its input fits/a.txt is gone"}
+    assert done.run() == {"table": 1}
+    assert (done.top / "table.txt").read_text() == "1\nNEW\n1\nTWO\n"
+
+
+def test_deleted_and_edited_outputs_are_made_again(done: Project) -> None:
+    (done.top / "clean/a.txt").unlink()
+    (done.top / "fits/b c.txt").write_text("1\nSIX\n")
+    plan = done.plan()
+    assert plan["clean[0]"] == "run: its output clean/a.txt is gone"
+    assert plan["fit[1]"] == "run: its output fits/b c.txt has changed"
+    assert done.run() == {"clean": 1, "fit": 1}
+    assert (done.top / "fits/b c.txt").read_text() == "1\nTWO\n"
+
+
+def test_earlier_value_puts_its_outputs_back_unless_they_are_damaged(done: Project) -> None:
+    assert done.plan(width=2)["fit[0]"] == "run: the value width has changed"
+    assert done.run(width=2) == {"fit": 2, "table": 1}
+    [old] = [each for each in (done.top / ".meshflow/old").iterdir() if each.read_text() == "1\nONE\n"]
+    old.write_text("1\nBAD\n")
+    assert done.run() == {"fit": 1}
+    assert (done.top / "table.txt").read_text() == "1\nONE\n1\nTWO\n"
+    assert (done.top / "fits/b c.txt").read_text() == "1\nTWO\n"
+
+
+def test_changed_command_and_function_are_named(done: Project) -> None:
+    (done.top / "survey.py").write_text(SCRIPT.replace('"".join', '"-".join'))
+    assert done.plan() == {"table": "run: its function has changed"}
+    (done.top / "survey.py").write_text(SCRIPT.replace("echo $width", "echo -n $width"))
+    assert done.plan()["fit[1]"] == "run: its command has changed"
+
+
+@pytest.mark.parametrize("move", [shutil.move, shutil.copytree])
+def test_receipts_hold_elsewhere_and_follow_the_script_there(done: Project, move: Any) -> None:
+    done.top = Path(move(done.top, done.top.with_name("elsewhere")))
+    assert done.run() == {}
+    (done.top / "upper.sh").write_text('tr a-z b-z < "$1"\n')
+    assert done.plan()["clean[0]"] == f"run: {done.top}/upper.sh has changed"
+    assert done.run() == ALL
+
+
+def test_damaged_receipts_are_misses(done: Project) -> None:
+    damages = [b"", b"\0" * 100, pickle.dumps(len)]
+    for index, path in enumerate(done.receipts()):
+        data = path.read_bytes()
+        path.write_bytes([*damages, data[:-20], data.replace(b"from run", b"from nur")][index])
+    assert done.run() == ALL
+
+
+def test_receipt_cannot_name_a_pickle_or_a_file_outside_of_the_volume(done: Project) -> None:
+    original = done.receipts()[0].read_bytes()
+    found, file = json.loads(original.partition(b"\n")[2]), [1, "0" * 64, "", None]
+    assert receipt.decode(original) is not None
+    for change in (
+        {"dependencies": [["saved", "a", "0" * 64, pickle.dumps(len).hex()]]},
+        {"outputs": found["outputs"] | {"../a": file}},
+        {"outputs": found["outputs"] | {"a": [1, "../../a", "", None]}},
+        {"declared": {"a": ["b"]}},
+        {"inputs": 5},
+    ):
+        body = json.dumps(found | change).encode()
+        assert receipt.decode(f"{receipt.short_digest(body)}\n".encode() + body) is None
+
+
+def test_plain_result_is_in_the_receipt_and_any_other_in_the_store(done: Project) -> None:
+    for kind, expected in (("plain", {"size": (12, 0.5)}), ("exact", 12)):
+        assert done.run(result=kind) == {"measure": 1}
+        assert done.run(result=kind) == {}
+        assert done.result == expected
+    assert done.plan(result="plain") == {}
+    assert done.plan(result="exact")["measure"].startswith("may_run: only the cache of a mesh")
+
+
+def test_plain_results_come_back_with_their_types() -> None:
+    volume = Volume("lab", "/lab")
+    file = FileRef(volume, "a.txt", "text", 1, "0" * 64)
+    value = [(1, True, None, 2**80), {1: {"a"}, (2,): b"\xff"}, 1j, Path("a"), datetime(2000, 1, 2, tzinfo=UTC), file]
+    assert repr(from_plain(json.loads(json.dumps(to_plain(value, volume))), volume)) == repr(value)
+    for other in (Counter(), State.FAILED, "x" * 5_000_000, FileRef(Volume("b", "/b"), "a", "text", 1, "0" * 64)):
+        with pytest.raises(ValueError, match=r"not plain|too large"):
+            to_plain([other], volume)
+
+
+def test_numbers_and_arrays_of_numpy_are_plain() -> None:
+    numpy, volume = pytest.importorskip("numpy"), Volume("lab", "/lab")
+    value = [numpy.float32(1.5), numpy.arange(6).reshape(2, 3).T, numpy.array(["a", "bc"])]
+    assert repr(from_plain(to_plain(value, volume), volume)) == repr(value)
+    with pytest.raises(ValueError, match="object"):
+        from_plain(["numpy", ["O", [1], "00" * 8]], volume)
+
+
+def test_adopted_outputs_are_kept_until_their_script_changes(done: Project) -> None:
+    shutil.rmtree(done.top / ".meshflow")
+    (done.top / "fits/a.txt").unlink()
+    assert done.plan(has_sheet=True)["clean"] == "may_run: it comes after sheet, so its rows are not known yet"
+    plan = meshflow.adopt(done.top / "survey.py", {"has_sheet": True})
+    assert {each.task: str(each.prospect) for each in plan.tasks} == {
+        **dict.fromkeys(("clean[0]", "clean[1]", "fit[1]"), "adopted"),
+        **{"sheet": "run", "fit[0]": "run", "table": "may_run"},
+    }
+    assert done.run() == {"fit": 1, "table": 1}
+    shutil.rmtree(done.top / ".meshflow")
+    assert meshflow.adopt(done.top / "survey.py", {"result": "plain"}).counts == {"adopted": 5, "run": 1}
+    assert done.run() == {}
+    (done.top / "upper.sh").write_text('cat "$1"\n')
+    assert done.run() == ALL
+
+
+@pytest.mark.parametrize("command", ["run", "submit"])
+def test_commands_count_the_rows_and_fail_for_a_step_that_would(new: Project, command: str) -> None:
+    for number in range(100):
+        (new.top / f"raw/{number}.txt").touch()
+    words = [command, str(new.top / "survey.py"), "--dry-run"]
+    shown = CliRunner().invoke(cli, words)
+    assert shown.exit_code == 0, shown.output
+    assert len(shown.stdout.splitlines()) < 12
+    assert "102 would run, 103 may run; nothing was written" in shown.stdout
+    found = json.loads(CliRunner().invoke(cli, [*words, "--adopt", "-o", "json"]).stdout)
+    assert [(each["step"], each["run"], each["may_run"]) for each in found["items"]] == [
+        *(("clean", 102, 0), ("fit", 0, 102), ("table", 0, 1))
+    ]
+    assert found["items"][0]["tasks"][0]["why"] == "missing: clean/0.txt"
+    assert not (new.top / ".meshflow").exists()
+    shutil.rmtree(new.top / "raw")
+    shown = CliRunner().invoke(cli, words)
+    assert (shown.exit_code, "find_files would fail: no file on volume 'lab'" in shown.stdout) == (1, True)
