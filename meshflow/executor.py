@@ -31,12 +31,13 @@ from concurrent.futures.process import BrokenProcessPool
 from contextlib import ExitStack, suppress
 from functools import partial
 from itertools import islice
-from typing import Any, NoReturn, ParamSpec, TypeVar, overload
+from typing import Any, NoReturn, ParamSpec, TypeVar, Unpack, overload
 
 from meshflow.client.client import Client
 from meshflow.client.local_mesh import open_client
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
+from meshflow.models.job_needs import NeedOptions
 from meshflow.packing.calls import RemoteTraceback
 from meshflow.pickling.initializer import Initialized, InitializerFailed, dump_initargs
 from meshflow.pickling.kept_value import ArgumentProxy
@@ -76,6 +77,7 @@ class Executor(futures.Executor):
         timeout_s: float | None = None,
         at_most_once: bool = False,
         cache: bool = False,
+        **needs: Unpack[NeedOptions],
     ) -> None:
         """The executor uses the mesh of `client`, or of the node at `connect` (`host:port`), or the one that the
         configuration names or that runs on this host. If there is none, it starts a local mesh, which ends with the
@@ -86,7 +88,7 @@ class Executor(futures.Executor):
 
         Each task process calls `initializer` with `initargs` once, before its first call for this executor. If both the
         initializer and a function come from a script or notebook, it is called once for each such function, because
-        each has its own globals. `queue`, `priority`, `timeout_s`, `at_most_once` and `cache` are those of
+        each has its own globals. `queue`, `priority`, `timeout_s`, `at_most_once`, `cache` and `needs` are those of
         `calls.CallOptions`.
 
         `mp_context` exists for programs that were written for a `ProcessPoolExecutor`. It has no effect, because nodes
@@ -104,7 +106,7 @@ class Executor(futures.Executor):
             raise ValueError(f"max_workers must be greater than 0, not {max_workers}")
         if initializer is not None and not callable(initializer):
             raise TypeError(f"initializer must be a callable, not {initializer!r}")
-        self._options = CallOptions(queue, priority, timeout_s, at_most_once, cache)
+        self._options = CallOptions(queue, priority, timeout_s, at_most_once, cache).changed(needs)
         self._initializer = initializer
         self._initargs = b"" if initializer is None else dump_initargs(initargs)
         self._name = secrets.token_hex(8)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
+from meshflow.config.amounts import memory_bytes, offered_amounts
 from meshflow.config.config import Config, password_of, smtp_url, store_url
 from meshflow.config.durations import seconds_of
 from meshflow.errors import StoreUnavailable, UsageError
@@ -133,6 +134,7 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     from meshflow.network.limits import TransportSettings
     from meshflow.node.notifier import Notices
     from meshflow.node.serve import NodeOptions, RedisOptions
+    from meshflow.node.share import ShareOptions
     from meshflow.processes.supervisor.pool import SupervisorSettings
 
     node, mesh, retention = config.settings.node, config.settings.mesh, config.settings.retention
@@ -182,5 +184,9 @@ def node_options(config: Config, **given: Any) -> "NodeOptions":
     options["redis"] = RedisOptions(
         port, redis.bind, password, redis.copies, redis.max_memory_bytes, redis.policy, redis.save_s
     )
+    memory, gpus = given.pop("memory", None) or node.memory, given.pop("gpus", None)
+    own, of_host = (tuple(offered_amounts(words).items()) for words in (given.pop("offers", ()), node.offers))
+    size_bytes, lowers_cpus = memory_bytes(memory) if memory else None, given.pop("lowers_cpus", False)
+    options["share"] = ShareOptions(size_bytes, node.gpus if gpus is None else gpus, own, of_host, lowers_cpus)
     options.update({key: value for key, value in given.items() if value not in (None, "", ())})
     return NodeOptions(**options)

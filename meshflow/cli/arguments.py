@@ -28,6 +28,37 @@ keep_going_option = click.option(
 )
 
 
+def resource_options(function: F) -> F:
+    """`[--memory SIZE] [--gpus N] [--offers NAME=N]`, for commands that start a node."""
+    for decorate in (
+        click.option("--offers", multiple=True, metavar="NAME=N", callback=_offers, help="A named resource for tasks."),
+        click.option("--gpus", type=click.IntRange(min=0), metavar="N", help="GPUs for tasks.  [default: all]"),
+        click.option("--memory", metavar="SIZE", callback=_memory, help="Memory for tasks: 60GB.  [default: 90 %]"),
+    ):
+        function = decorate(function)
+    return function
+
+
+def _memory(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+    from meshflow.config.amounts import memory_bytes
+
+    try:
+        return text if text is None or memory_bytes(text) else None
+    except ValueError as problem:
+        raise click.BadParameter(f"it is {text!r}, {problem}") from None
+
+
+def _offers(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    from meshflow.config.amounts import offered_amounts
+
+    words = tuple(word for text in texts for word in text.split(","))
+    try:
+        offered_amounts(words)
+    except ValueError as problem:
+        raise click.BadParameter(f"it is {','.join(words)!r}, {problem}") from None
+    return words
+
+
 def parse_pairs(pairs: Iterable[str]) -> dict[str, str]:
     """`{name: value}` from texts `name=value`, split at the first `=`. If a name is given twice, the last value counts.
 

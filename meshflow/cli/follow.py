@@ -37,11 +37,12 @@ def follow_run(
     *,
     out: IO[str] | None = None,
     err: IO[str] | None = None,
+    check: "Callable[[RunView], None] | None" = None,
     on_end: "Callable[[RunView], None] | None" = None,
 ) -> State:
     """Show the run until it ends, and return its final state. The output of tasks goes to `out` (None: stdout),
     progress to `err` (None: stderr). With `output` "json", everything is printed as JSON lines. `timeout_s` None: no
-    time limit. `on_end` is called before the last line is printed.
+    time limit. `check` is called again and again until the end, and `on_end` before the last line is printed.
 
     Raises:
         WaitTimeout: the time is over; the run continues.
@@ -61,6 +62,8 @@ def follow_run(
                 display.show_problem(problem, time.monotonic())
             if not subscription.is_done:
                 display.tick(time.monotonic(), subscription.bars())
+                if check is not None:
+                    check(subscription.view)
             if timeout_s is not None and time.monotonic() - started_at > timeout_s:
                 raise WaitTimeout(f"run {run.id} did not end within {timeout_s:g} s; it continues")
     finally:

@@ -12,6 +12,7 @@ from meshflow.client.documents import arguments_label
 from meshflow.core.reasons import Reason, failure_lines
 from meshflow.ids import NodeId
 from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.resources import MEMORY, size_text
 from meshflow.session.runs.summary import RunSummary, summary_of_record
 from meshflow.views.forecast import time_left
 
@@ -31,18 +32,27 @@ def node_table(reports: Sequence["NodeReport"]) -> None:
             _count(report, "owned"),
             seconds(report.status.uptime_s) if report.status else "",
             report.member.address,
+            _resources(report),
         ]
         for report in reports
     ]
-    table(["NODE", "STATE", "QUEUES", "SLOTS", "DONE", "RUNS", "UP", "ADDRESS"], rows, has_notes=True)
+    table(["NODE", "STATE", "QUEUES", "SLOTS", "DONE", "RUNS", "UP", "ADDRESS", "RESOURCES"], rows, has_notes=True)
     for report in reports:
         if report.status is not None and report.status.store_error:
             hint(f"! {report.member.name}: {report.status.store_error}")
 
 
 def _slots(report: "NodeReport") -> str:
-    busy = len(report.status.running) if report.status else "-"
+    busy = report.busy_slots if report.status else "-"
     return f"{busy}/{report.member.slots}"
+
+
+def _resources(report: "NodeReport") -> str:
+    parts = [
+        f"{name} {size_text(used) if used else 0}/{size_text(total)}" if name == MEMORY else f"{name} {used}/{total}"
+        for name, (used, total) in report.resources.items()
+    ]
+    return ", ".join([*parts, *([f"ends in {seconds(report.time_left_s)}"] if report.time_left_s else [])])
 
 
 def _count(report: "NodeReport", what: str) -> str:

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from meshflow.client.retry import PlannedRetry
     from meshflow.client.schedules import Schedules
     from meshflow.core.notices import Notice
+    from meshflow.models.job_needs import NeedOptions
     from meshflow.models.workflow import Workflow
     from meshflow.models.workflow_function import WorkflowFunction
     from meshflow.pickling.kept_value import ArgumentProxy, KeptValue
@@ -162,6 +163,7 @@ class Client(Session):
         queue: str = "task",
         retries: int = 2,
         calls_per_task: int | None = None,
+        **resources: "Unpack[NeedOptions]",
     ) -> RunHandle:
         """Call a function for each element, or for each row of several iterables, as a run. When this returns, the mesh
         will make all calls, even if this program ends. `RunHandle.results` returns their results.
@@ -171,6 +173,7 @@ class Client(Session):
 
         Args:
             name: the name of the run, for `meshflow status`; None: the name of the function.
+            resources: `cpus`, `memory`, `gpus`, `duration` and `needs` of each task.
 
         Raises:
             PickleFailed: the function or an argument cannot be pickled.
@@ -181,7 +184,7 @@ class Client(Session):
 
         rows = zip(*iterables, strict=False)
         return self.submit_packed(
-            pack_calls(function, rows, name, calls_per_task=calls_per_task, queue=queue, retries=retries)
+            pack_calls(function, rows, name, calls_per_task=calls_per_task, queue=queue, retries=retries, **resources)
         )
 
     def keep(self, value: T) -> "KeptValue[T]":

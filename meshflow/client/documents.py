@@ -227,6 +227,8 @@ def node_document(node: "NodeReport") -> Document:
         pid=member.pid,
         queues=list(member.queues),
         slots=member.slots,
+        resources={name: {"used": used, "total": total} for name, (used, total) in node.resources.items()},
+        time_left_s=node.time_left_s,
         store=member.store,
         has_store=member.has_store,
         version=None if status is None else status.version,

@@ -4,12 +4,13 @@ import atexit
 import os
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import Self
 
 from meshflow.client.client import Client, given_config
 from meshflow.client.private_mesh import NodePlan, PrivateMesh
+from meshflow.config.amounts import is_count, memory_bytes, named_amounts
 from meshflow.config.config import Config
 from meshflow.errors import UsageError
 from meshflow.session.connection.mesh import NoMesh
@@ -24,7 +25,13 @@ meshes."""
 
 
 def local(
-    slots: int | None = None, *, queues: Sequence[str] = DEFAULT_QUEUES, config: Config | None = None
+    slots: int | None = None,
+    *,
+    queues: Sequence[str] = DEFAULT_QUEUES,
+    config: Config | None = None,
+    memory: int | str | None = None,
+    gpus: int | None = None,
+    offers: Mapping[str, int] | None = None,
 ) -> "LocalClient":
     """A client for a `with` block, which starts a node on this machine. The node ends with the block and leaves no
     files. Calls can import everything that this program can import.
@@ -34,15 +41,31 @@ def local(
 
     `slots` is the number of calls and tasks at the same time; None: one for each core. `queues` are the queues that the
     node serves. `config` contains the folders of workflows and libraries; None: as for the command line.
+    `memory`, `gpus` and `offers` are what the node has for tasks; None: as the settings say, or all that there is.
 
     Raises:
-        UsageError: `slots`, `queues` or `config` is not valid.
+        UsageError: an argument is not valid.
     """
     if slots is not None and not (isinstance(slots, int) and slots > 0):
         raise UsageError(f"slots must be a whole number above 0, or None for one for each core, not {slots!r}")
     if isinstance(queues, str) or not queues or not all(isinstance(name, str) and name for name in queues):
         raise UsageError(f"queues must be a list of names, such as ['task', 'gpu'], not {queues!r}")
-    return LocalClient(given_config(config), NodePlan("local", tuple(queues), slots or 0))
+    resources = _resources(memory, gpus, offers)
+    return LocalClient(given_config(config), NodePlan("local", tuple(queues), slots or 0, resources=resources))
+
+
+def _resources(memory: int | str | None, gpus: int | None, offers: Mapping[str, int] | None) -> dict[str, object]:
+    if gpus is not None and not is_count(gpus):
+        raise UsageError(f"gpus must be a whole number, or None for all, not {gpus!r}")
+    try:
+        size_bytes = None if memory is None else memory_bytes(memory)
+    except ValueError as problem:
+        raise UsageError(f"memory is {memory!r:.80}, {problem}") from None
+    try:
+        words = [f"{name}={count}" for name, count in named_amounts({} if offers is None else offers).items()]
+    except ValueError as problem:
+        raise UsageError(f"offers is {offers!r:.80}, {problem}") from None
+    return {"memory": size_bytes, "gpus": None if gpus is None else int(gpus), "offers": words}
 
 
 class LocalClient(Client):

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from meshflow.errors import UsageError
-from meshflow.protocol.structs import Struct
+from meshflow.protocol.structs import Struct, field
 from meshflow.system.process_tree import kill_trees
 from meshflow.system.reaper import close_in_forks, run_at_exit
 
@@ -78,6 +78,8 @@ class NodePlan(Struct):
     """The number of slots; 0: one per processor core."""
     profile: bytes = b""
     """The profile of its first run, if it is known."""
+    resources: dict[str, object] = field(default_factory=dict)
+    """`memory`, `gpus`, `offers` and `lowers_cpus`, for `workers.node_options`."""
 
 
 class PrivateMesh:
@@ -130,7 +132,7 @@ class PrivateMesh:
         content = {
             "libraries": [*given.libraries, *libraries],
             "workflows": list(given.workflows),
-            "node": {"preload": list(given.node.preload), "templates": given.node.templates},
+            "node": {name: getattr(given.node, name) for name in ("preload", "templates", "memory", "gpus", "offers")},
             "mesh": {"name": _NAME},
             "limits": asdict(given.limits),
         }
@@ -207,7 +209,7 @@ class PrivateMesh:
         self._nodes[plan.name] = process
         assert process.stdin is not None
         with suppress(BrokenPipeError):  # It has ended. `connect` will notice this.
-            options = [plan.name, plan.queues, plan.slots, plan.profile.hex(), self._is_single]
+            options = [plan.name, plan.queues, plan.slots, plan.profile.hex(), self._is_single, plan.resources]
             process.stdin.write(json.dumps(options).encode() + b"\n")
             process.stdin.flush()
         self._ready_until[plan.name] = time.monotonic() + _READY_S

@@ -14,6 +14,9 @@ node:
   name: ''                  # empty: host name and process id
   preload: []               # installed packages that are imported at the start, for all runs: [numpy, pandas]
   templates: 6              # kinds of runs whose imports are kept for later runs; 0: each run imports again
+  memory: ''                # 60GB: memory for tasks; empty: nine tenths of what other nodes of the host have left
+  gpus: null                # number of devices for tasks; null: all that other nodes of the host have left
+  offers: []                # named resources of this host, for the option `needs` of tasks: [detector=1]
 
 mesh:
   name: default             # nodes on one host find each other by this name

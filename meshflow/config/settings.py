@@ -9,9 +9,11 @@ import difflib
 import math
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, NewType, get_args, get_origin
 
+from meshflow.config.amounts import SIZE, memory_bytes, offered_amounts
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.eviction import POLICIES
 from meshflow.config.notices import problems
@@ -29,6 +31,13 @@ _MAX_EXPANSIONS = 10
 
 Age = NewType("Age", str)
 """`30d`, `12h` (`durations.py`); empty: no limit."""
+
+
+Size = NewType("Size", str)
+"""`60GB` (`amounts.py`); empty: it is not set."""
+
+Offers = NewType("Offers", tuple[str, ...])
+"""Words such as `detector=1`."""
 
 
 class _Rule(NamedTuple):
@@ -56,6 +65,12 @@ class NodeSettings(Struct):
     """Installed packages that all runs get, imported at the start of the node."""
     templates: int = 6
     """The number of kinds of runs whose imports are kept for later runs; 0: each run imports its packages itself."""
+    memory: Size = Size("")
+    """The memory for tasks; empty: nine tenths of what there is, unless other nodes of the host have taken it."""
+    gpus: int | None = None
+    """The number of devices for tasks; None: all that other nodes of the host have not taken."""
+    offers: Offers = Offers(())
+    """The named resources of this host."""
 
 
 class MeshSettings(Struct):
@@ -385,6 +400,21 @@ def _age(sourced: SourcedValue) -> str | None:
     return text if text == "" or (text is not None and seconds_of(text) is not None) else None
 
 
+def _size(sourced: SourcedValue) -> str | None:
+    with suppress(ValueError):
+        return str(sourced.value) if sourced.value == "" or memory_bytes(sourced.value) else None
+    return None
+
+
+def _offers(sourced: SourcedValue) -> tuple[str, ...] | None:
+    value = sourced.value
+    words = tuple(f"{name}={count}" for name, count in value.items()) if isinstance(value, dict) else _texts(sourced)
+    with suppress(ValueError):
+        offered_amounts(words or ())
+        return words
+    return None
+
+
 def _texts(sourced: SourcedValue) -> tuple[str, ...] | None:
     if sourced.is_text:
         return tuple(part.strip() for part in str(sourced.value).split(",") if part.strip())
@@ -396,6 +426,9 @@ def _texts(sourced: SourcedValue) -> tuple[str, ...] | None:
 _READERS: dict[object, tuple[Callable[[SourcedValue], object], str]] = {
     str: (_text, "text"),
     int: (_integer, "a whole number from 0 on"),
+    int | None: (_integer, "a whole number from 0 on"),
+    Size: (_size, SIZE),
+    Offers: (_offers, "names with counts, such as [detector=1]"),
     float: (_seconds, "a number above 0"),
     Age: (_age, f"{EXPECTED}, or an empty text"),
     tuple[str, ...]: (_texts, "a list of texts"),

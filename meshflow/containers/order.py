@@ -48,3 +48,5 @@ class ContainerSpec:
     cpus: float | None = None
     """The number of processors that the command may use, for example 1.5; None: no limit."""
     has_network: bool = True
+    gpu_driver: str = ""
+    """`nvidia` or `amd`: it may use the devices of this driver, of which a variable selects its own. Empty: none."""

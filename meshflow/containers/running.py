@@ -34,6 +34,8 @@ from meshflow.containers.runtimes import (
     run_command,
 )
 from meshflow.errors import WorkflowError
+from meshflow.interpreter.process_environment import pinned_variables
+from meshflow.system.host_resources import DEVICE_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, TimeLimitReached, running
 from meshflow.system.reaper import run_at_exit
 
@@ -68,6 +70,8 @@ _OUT_OF_MEMORY = "oom"
 """podman's monitor of a container writes this file into its working directory, even if only a part of the command was
 killed. podman itself has no record of this."""
 
+_GPU_DRIVERS = {"nvidia": "/dev/nvidiactl", "amd": "/dev/kfd"}
+
 _CGROUP_V2 = Path("/sys/fs/cgroup/cgroup.controllers")
 """This file exists if the kernel has control groups of the second version."""
 
@@ -97,6 +101,13 @@ def find_runtime(wanted: str | None) -> Runtime:
     )
 
 
+def with_grant(spec: ContainerSpec) -> ContainerSpec:
+    """The container with the threads and devices of the task in this process."""
+    has_devices = not pinned_variables.keys().isdisjoint(DEVICE_VARIABLES)
+    drivers = [name for name, path in _GPU_DRIVERS.items() if has_devices and os.path.exists(path)]
+    return replace(spec, env={**pinned_variables, **spec.env}, gpu_driver=next(iter(drivers), ""))
+
+
 def run_container(
     runtime: Runtime,
     spec: ContainerSpec,
@@ -112,7 +123,7 @@ def run_container(
         StopTask: the run was aborted. The container has ended by then.
         WorkflowError: the runtime would ignore a limit.
     """
-    spec = adapt_spec(runtime, spec)
+    spec = adapt_spec(runtime, with_grant(spec))
     name = new_container_name()
     call = run_command(runtime, spec, name)
     with contextlib.ExitStack() as stack:

@@ -39,6 +39,16 @@ _RUNTIME_VARIABLES = (
 )
 """The beginnings of the names of variables that affect podman and docker themselves."""
 
+_GPU_OPTIONS = {
+    (Runtime.PODMAN, "nvidia"): ("--device=nvidia.com/gpu=all",),
+    (Runtime.DOCKER, "nvidia"): ("--gpus=all",),
+    (Runtime.APPTAINER, "nvidia"): ("--nv",),
+    (Runtime.PODMAN, "amd"): ("--device=/dev/kfd", "--device=/dev/dri"),
+    (Runtime.DOCKER, "amd"): ("--device=/dev/kfd", "--device=/dev/dri"),
+    (Runtime.APPTAINER, "amd"): ("--rocm",),
+}
+"""With only some of the devices, a container would number them anew, and its variable would name others."""
+
 _REMOVE_WITH_PODMAN = """\
 podman rm --force --time=0 --volumes "$@" || { podman kill "$@"; podman rm --force --volumes "$@"; }"""
 """Without `--time`, podman waits ten seconds for each container. Versions before 4 do not accept this option."""
@@ -108,6 +118,7 @@ def _podman_or_docker_command(runtime: Runtime, spec: ContainerSpec, name: str) 
         arguments.append(f"--cpus={spec.cpus:g}")
     if not spec.has_network:
         arguments.append("--network=none")
+    arguments += _GPU_OPTIONS.get((runtime, spec.gpu_driver), ())
     env = {}
     # An image does not know the caller. The home folder would be `/`, where the caller cannot write.
     for key, value in (({"HOME": "/tmp"} if spec.user_id else {}) | dict(spec.env)).items():
@@ -129,6 +140,7 @@ def _apptainer_command(spec: ContainerSpec) -> Invocation:
         arguments.append(f"--cpus={spec.cpus:g}")
     if not spec.has_network:
         arguments += ["--net", "--network=none"]
+    arguments += _GPU_OPTIONS.get((Runtime.APPTAINER, spec.gpu_driver), ())
     env = {f"APPTAINERENV_{key}": value for key, value in spec.env.items()}
     return Invocation((*arguments, _image_for_apptainer(spec.image), *spec.command), env)
 

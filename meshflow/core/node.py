@@ -20,6 +20,7 @@ from meshflow.core.upkeep.upkeep import Upkeep, UpkeepPurpose
 from meshflow.core.wall_clock import WallClock
 from meshflow.core.watch import Watchers
 from meshflow.core.worker.backlog import Spool
+from meshflow.core.worker.bookings import Capacity
 from meshflow.core.worker.inventory import Inventory
 from meshflow.core.worker.worker import Worker
 from meshflow.ids import NodeId, is_calls
@@ -41,6 +42,7 @@ from meshflow.protocol.events import MemberDied, MemberJoined, MemberLeft, Membe
 from meshflow.protocol.keys import value_key
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.messages import (
+    Booked,
     Cancel,
     Completed,
     Demand,
@@ -64,6 +66,7 @@ from meshflow.protocol.messages import (
     SignalAnswer,
     Stopping,
     Sync,
+    Wanted,
     Work,
 )
 from meshflow.protocol.records import RunRecord, Value
@@ -108,6 +111,7 @@ class Node:
         self._version = version
         self._started_at = now
         self._worker = Worker(settings.worker, self._asks, spool)
+        self.bookings = self._worker.bookings
         self.backlog = self._worker.backlog
         """The results that wait here. Large values that wait for the store count with them."""
         self.inventory = Inventory(self._asks, settings.worker.check_s)
@@ -134,6 +138,14 @@ class Node:
     def host_renamed(self, host: str, store: str, now: float) -> list[Effect]:
         """Set the new name of this node's host, and the new name of its store."""
         return self._propagate(self.membership.update_self(now, host=host, store=store), now)
+
+    def set_capacity(self, capacity: Capacity, now: float) -> list[Effect]:
+        """This node has more than before, or less time. The others are told."""
+        self.bookings.capacity, self._jobs_at = capacity, now
+        resources = capacity.text(self.membership.me.slots, now)
+        effects = self._propagate(self.membership.update_self(now, resources=resources), now)
+        self._refresh_members()
+        return effects
 
     def drain(self, now: float) -> list[Effect]:
         """Accept no new jobs, return jobs that have not started, and let the others finish. Then `is_drained` is
@@ -187,6 +199,7 @@ class Node:
             self.wall.at(now),
             self._runs.is_behind,
             self._callers.calls(now),
+            self._worker.booked,
         )
 
     # --- input ---
@@ -234,6 +247,13 @@ class Node:
                 return self._worker.cancel(attempts)
             case Stopping(run=run):
                 return self._worker.stopping(run)
+            case Wanted(wants=wants, is_caller=is_caller):
+                if is_caller and wants:
+                    self._callers.add(sender, now)
+                if is_caller or self._is_member(sender):
+                    self.bookings.wanted(sender, wants, now)
+            case Booked(needs=needs):
+                self._runs.dispatcher.with_needs.booked(sender, needs)
             case _:
                 return self._handle_run(sender, message, now)
         return []

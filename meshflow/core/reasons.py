@@ -13,9 +13,11 @@ from datetime import datetime
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from meshflow.core.run.counts import state_of
+from meshflow.core.run.needs import memory_option
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagSpec
 from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.resources import CPUS, DURATION, MEMORY, amount_text, amounts_of, cpus_of, lacking
 from meshflow.protocol.structs import Struct, field, replace
 
 CODES = {
@@ -23,6 +25,8 @@ CODES = {
     "no_node_for_queue": "No node serves the queue.",
     "node_draining": "The only nodes that serve the queue are draining.",
     "slots_busy": "All slots of the nodes that serve the queue are busy.",
+    "no_node_with_resource": "No node that serves the queue has what the task needs.",
+    "resource_busy": "Other tasks have what the task needs.",
     "limit_reached": "A schedule waits for its last run, or a node waits until the store has saved its logs.",
     "watching": "A watch waits for files.",
     "watch_problem": "A watch cannot read its folder, or a file in it.",
@@ -36,6 +40,7 @@ CODES = {
     "stopping": "The run was asked to end, or a task has failed. It waits for tasks that still run.",
     "running": "It runs.",
     "completed": "It has completed.",
+    "more_memory": "It has run out of memory, and was tried again with more.",
     "reused": "It completed in the run that this one retries, and its result still holds.",
     "failed": "It has failed.",
     "ended_early": "It was stopped, aborted or cancelled.",
@@ -45,6 +50,7 @@ CODES = {
 _ENDS = ("upstream_failed", "skipped_by_branch", "completed", "reused", "failed", "ended_early")
 
 _OF_QUEUES = ("no_node_for_queue", "node_draining", "slots_busy", "limit_reached", "starting")
+_OF_NEEDS = ("no_node_with_resource", "resource_busy")
 
 _MAX_NAMED = 3
 
@@ -121,9 +127,20 @@ class Task(Protocol):
     is_reused: bool
     instances: range | None
     label: str
+    needs: str
+    raises: int
 
 
 T = TypeVar("T", bound=Task)
+
+
+class Booking(NamedTuple):
+    """What a running task has."""
+
+    task: str
+    needs: str
+    is_lending: bool = False
+    """Whether it waits for other work, which may have its cpus meanwhile."""
 
 
 class Node(NamedTuple):
@@ -137,6 +154,21 @@ class Node(NamedTuple):
     is_draining: bool = False
     held: tuple[RunId, ...] = ()
     """The runs whose tasks it does not send to any slot now, because too many log entries wait for the store."""
+    resources: str = ""
+    bookings: tuple[Booking, ...] = ()
+
+    @property
+    def busy_slots(self) -> int:
+        """The number of slots that its tasks take."""
+        return len(self.running) + sum(-1 if each.is_lending else cpus_of(each.needs) - 1 for each in self.bookings)
+
+    def free(self) -> dict[str, int]:
+        """What its tasks leave."""
+        free = dict(amounts_of(self.resources))
+        for name, count in [each for booking in self.bookings for each in amounts_of(booking.needs).items()]:
+            if name in free and name != DURATION:
+                free[name] -= count
+        return free | {CPUS: self.slots - self.busy_slots}
 
 
 def of_store(subject: str, error: str) -> Reason:
@@ -164,12 +196,49 @@ def of_queue(queue: str, subject: str, nodes: Sequence[Node], since: float | Non
     if not able:
         text = f"waits: all nodes that serve queue {queue!r} are draining"
         return Reason("node_draining", subject, text, since, fix=fix)
-    if all(len(node.running) >= node.slots for node in able):
+    if all(node.busy_slots >= node.slots for node in able):
         slots = sum(node.slots for node in able)
         busy = format_names([f"{task} on {node.name}" for node in able for task in node.running])
         text = f"waits for a slot: all {slots} for queue {queue!r} are busy" + (f" with {busy}" if busy else "")
         return Reason("slots_busy", subject, text, since)
     return Reason("starting", subject, "is about to start", since)
+
+
+def of_needs(queue: str, needs: str, subject: str, nodes: Sequence[Node], since: float | None = None) -> Reason:
+    """Why something with these needs waits on a queue."""
+    able = [node for node in nodes if queue in node.queues and not node.is_draining]
+    if not needs or not able:
+        return of_queue(queue, subject, nodes, since)
+    from meshflow.core.shortfall import shortfall  # Few runs need it.
+
+    if lack := shortfall(needs, queue, [(node.name, node.resources) for node in able]):
+        return Reason("no_node_with_resource", subject, f"waits: it {lack.text}", since, fix=lack.fix)
+    amounts = amounts_of(needs)
+    fitting = [node for node in able if node.resources and not lacking(amounts, amounts_of(node.resources))]
+    lacks = [(lacking({**amounts, CPUS: min(cpus_of(needs), node.slots)}, node.free()), node) for node in fitting]
+    names, node = min(lacks, key=lambda each: len(each[0]))
+    if not names or (names == [CPUS] and cpus_of(needs) == 1):
+        return of_queue(queue, subject, [node], since)
+    users = [each for each in node.bookings if any(name != CPUS and name in amounts_of(each.needs) for name in names)]
+    wanted = " and ".join(amount_text(name, amounts.get(name, 1)) for name in names)
+    text = f"waits for {wanted}: on {node.name} in use by {format_names([each.task for each in users] or node.running)}"
+    if parents := [each.task for each in users if each.is_lending]:
+        text += f"; {format_names(parents)} keeps it while it waits for other tasks, so these must not need it too"
+    return Reason("resource_busy", subject, text, since)
+
+
+def of_raises(tasks: Sequence[Task]) -> list[Reason]:
+    """The option that each task should have which has run out of memory; for a map, that of its largest instance."""
+    largest: dict[str, Task] = {}
+    for task in sorted((task for task in tasks if task.raises), key=lambda task: amounts_of(task.needs)[MEMORY]):
+        if task.state is not State.FAILED:  # Its reason says what helps.
+            largest[task.name.partition("[")[0]] = task
+    found = []
+    for task in largest.values():
+        option = memory_option(amounts_of(task.needs)[MEMORY])
+        text = f"ran out of memory and was tried again with more; to spare such attempts, give it {option}"
+        found.append(Reason("more_memory", subject_of(task), text))
+    return found
 
 
 def within_limits(dag_run: RunId, reason: Reason, nodes: Sequence[Node]) -> Reason:
@@ -212,7 +281,7 @@ def of_task(task: Task, nodes: Sequence[Node], subject: str = "") -> Reason:
             text = f"waits for its next attempt at {_format_time(task.next_at, task.ended_at)}{after}"
             return Reason("retry_backoff", subject, text, task.ended_at, task.next_at, traceback=traceback)
         case State.QUEUED | State.WAITING:
-            return of_queue(task.queue, subject, nodes, task.queued_at)
+            return of_needs(task.queue, task.needs, subject, nodes, task.queued_at)
         case State.RUNNING:
             return Reason("running", subject, f"runs on {task.node}", task.started_at)
         case State.COMPLETED if task.is_reused:
@@ -326,6 +395,7 @@ class _Group(Struct, frozen=False):
 def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
     """Why the tasks have not ended that do not wait for another task. Equal reasons appear only once."""
     groups: dict[tuple[bool, str], _Group] = {}
+    codes: dict[tuple[str, str], str] = {}
     delayed = []
     queued, running = State.QUEUED, State.RUNNING
     for task in tasks:
@@ -335,9 +405,16 @@ def of_tasks(tasks: Sequence[Task], nodes: Sequence[Node]) -> list[Reason]:
             delayed.append(task)
         elif task.state is queued or task.state is running:
             key = (True, task.node) if task.state is running else (False, task.queue)
+            if task.needs and task.state is queued:
+                key = False, codes.get(own := (task.queue, task.needs)) or codes.setdefault(own, _group_of(task, nodes))
             (groups.get(key) or groups.setdefault(key, _Group(task))).tasks.append(task)
     found = [of_task(group.first, nodes, _group_subject(group.tasks)) for group in groups.values()]
     return found + _of_delayed(delayed)
+
+
+def _group_of(task: Task, nodes: Sequence[Node]) -> str:
+    """Each instance of a map may need other amounts. Those that need the same things share a reason."""
+    return f"{task.queue}\n{[*amounts_of(task.needs)]}\n{of_needs(task.queue, task.needs, '', nodes).code}"
 
 
 def _of_delayed(tasks: Sequence[Task]) -> list[Reason]:
@@ -405,7 +482,7 @@ def within(run: Run, reason: Reason) -> Reason:
     """The reason of a task, if the state of its run is considered too: in a paused run, no task waits for a slot."""
     if run.paused_at is None or run.state.is_final:
         return reason
-    if reason.code in _OF_QUEUES:
+    if reason.code in _OF_QUEUES or reason.code in _OF_NEEDS:
         return _paused(run, reason.subject, "waits: its run is paused")
     return replace(reason, because=tuple(within(run, each) for each in reason.because))
 
@@ -454,7 +531,7 @@ def of_run(run: Run, nodes: Sequence[Node], now: float, store_error: str = "") -
         text = f"starts at {_format_time(run.start_at, now)}"
         return Reason("scheduled_later", subject, text, run.created_at, run.start_at)
     if run.state is State.QUEUED:
-        return of_queue(run.queue, subject, [node._replace(running=()) for node in nodes], run.created_at)
+        return of_queue(run.queue, subject, [node._replace(running=(), bookings=()) for node in nodes], run.created_at)
     because = (*_of_dags(run, nodes), *_of_all_tasks(run, nodes))
     stops = [dag.stopping for dag in run.dags.values() if not dag.state.is_final]
     if len(stops) == 1 and stops[0] is not None:
@@ -476,7 +553,7 @@ def _of_all_tasks(run: Run, nodes: Sequence[Node]) -> list[Reason]:
 
 
 def _of_dags(run: Run, nodes: Sequence[Node]) -> Iterator[Reason]:
-    idle = [node._replace(running=()) for node in nodes]  # Managing a dag run requires no slot.
+    idle = [node._replace(running=(), bookings=()) for node in nodes]  # Managing a dag run requires no slot.
     for dag in run.dags.values():
         if dag.state is State.QUEUED:
             yield of_queue(dag.queue, f"dag run {dag.name!r}", idle, dag.created_at)

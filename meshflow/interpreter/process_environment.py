@@ -33,6 +33,9 @@ REMOVED = "MESHFLOW_REMOVED_VARIABLES"
 package_variables: dict[bytes, bytes] = {}
 """The variables that installed packages have set when they were imported, since `watch_packages`."""
 
+pinned_variables: dict[str, str] = {}
+"""In a task process: the variables for the threads and devices of its tasks. Those of a program do not replace them."""
+
 _assignment_stack: list[set[bytes]] = []
 """For each script that is being imported, the variables that it has set, even to the values that they had."""
 _SET = r"""environ(?:\[["'](\w+)["']\] *=(?!=)|\.setdefault\(["'](\w+)["'])"""
@@ -51,7 +54,7 @@ class ProcessEnvironment(NamedTuple):
             sys.argv[:] = self.arguments
         current = environment()
         for name, text in self.variables.items():
-            if current.get(name) != text:
+            if current.get(name) != text and os.fsdecode(name) not in pinned_variables:
                 os.environb.pop(name, None)
                 if text is not None:
                     os.environb[name] = text
@@ -133,6 +136,8 @@ def set_variables(variables: Mapping[str, str]) -> None:
     for name in filter(None, variables.get(REMOVED, "").split("=")):
         os.environ.pop(name, None)
     os.environ.update((name, text) for name, text in variables.items() if name != REMOVED)
+    if pinned_variables:
+        os.environ.update(pinned_variables)
 
 
 def patch_dotenv_search(module: Any) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import DirectedAcyclicGraphUndefined, UsageError
+from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.task import BaseTask
 from meshflow.models.task_series import find_series, singleton_series, split_series
@@ -174,9 +175,11 @@ class Dag:
                 fingerprint=fingerprint,
                 has_files=task.has_files,
                 has_free_name=task.has_free_name,
-                follows=task.follows,
+                follows=() if task.job_need_functions else task.follows,  # The functions need the elements.
                 skip_failed=task.skips_failed,
                 always=task.runs_always,
+                needs=task.job_needs[:],
+                needs_code=_needs_code(task) if task.job_need_functions else "",
             )
             shapes += [shapes[-1] if shapes and shapes[-1] == shape else shape] * len(indices)
         head = (self._name, self._autostart, self._queue, compact(names, shapes), graph.edges, result)
@@ -256,6 +259,17 @@ def _cached_fingerprints(
     if len(known) <= _MAX_CACHED:
         _fingerprint_cache = known if len(_fingerprint_cache) > _MAX_CACHED else _fingerprint_cache | known
     return [known[key] for key in keys]
+
+
+def _needs_code(task: BaseTask) -> str:
+    """The digest of the functions for what the instances of a task need."""
+    if task.splits is None:
+        option = next(iter(task.job_need_functions))
+        raise UsageError(f"task {task.name!r}: {option} is a function, but the task is not mapped; give it a value")
+    try:
+        return digest_of(sorted(task.job_need_functions.items()))[:16]
+    except Exception:  # A user's __reduce__ may raise anything.
+        return "unknown"
 
 
 def _series(tasks: Sequence[BaseTask], series: Sequence[range], payloads: Sequence[str]) -> list[range]:

@@ -5,26 +5,23 @@ fingerprint.
 """
 
 import math
-import re
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from datetime import timedelta
-from numbers import Integral, Real
+from functools import lru_cache
 from typing import Any, TypeAlias, TypedDict, TypeVar
 
-from meshflow.config import durations, sizes
+from meshflow.config import durations
+from meshflow.config.amounts import is_count, is_number, memory_bytes, named_amounts
 from meshflow.errors import UsageError
-from meshflow.protocol.resources import BUILT_IN, CPUS, DURATION, GPUS, MAX_AMOUNT, MEMORY, amounts_of, to_text
+from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, to_text
 
 T = TypeVar("T")
 
 PerElement: TypeAlias = T | Callable[..., T | None] | None
 """A value; or, in a map, a function that gets the same elements as the task and returns the value."""
 
-_MIN_MEMORY_BYTES = 1024 * 1024
-"""No process is smaller, so the unit of such a size was forgotten."""
-
-_MAX_NAMES = 32
+_MAX_EXACT = 256
+"""After this number of different needs in a map, sizes and times are rounded, because each costs its owner memory."""
 
 granted = ""
 """What the node has set aside for the task that runs in this process."""
@@ -67,82 +64,71 @@ def split_needs(subject: str, timeout: float | None, options: Mapping[str, Any])
             f"{subject}: duration is {options[DURATION]!r}, but timeout={timeout:g} ends it before that; raise "
             "timeout, or lower duration"
         )
-    return sys.intern(to_text(amounts)), functions
+    return to_text(amounts), functions
 
 
-def needs_of_row(
-    subject: str, timeout: float | None, fixed: str, functions: Mapping[str, Any], row: Sequence[object]
-) -> str:
-    """The text for one row of a map, from the results of `split_needs`.
+class RowNeeds:
+    """Calls the `functions` of `split_needs` for each row of a map. The other arguments are those of that function."""
 
-    Raises: as `split_needs`, and all exceptions of the functions.
-    """
-    values = {option: function(*row) for option, function in functions.items()}
-    text, unread = split_needs(subject, timeout, values)
-    if unread:
-        raise UsageError(f"{subject}: the function for {', '.join(unread)} has returned a function, not a value")
-    return sys.intern(to_text({**amounts_of(fixed), **amounts_of(text)}))
+    def __init__(self, subject: str, timeout: float | None, functions: Mapping[str, Any]) -> None:
+        self._subject, self._timeout, self._functions = subject, timeout, functions
+        self._known: set[str] = set()
+
+    def of(self, *row: object, **keywords: object) -> str:
+        """The text of their results.
+
+        Raises: as `split_needs`, and all exceptions of the functions.
+        """
+        values = {option: function(*row, **keywords) for option, function in self._functions.items()}
+        text, unread = split_needs(f"{self._subject}, for {_short(row)}", self._timeout, values)
+        if unread:
+            raise UsageError(f"{self._subject}: the function for {', '.join(unread)} has returned a function")
+        if len(self._known) < _MAX_EXACT:
+            self._known.add(text)
+        if text in self._known:
+            return text
+        amounts = amounts_of(text)
+        return to_text({**amounts, **{name: _rounded_up(amounts.get(name, 0)) for name in (MEMORY, DURATION)}})
 
 
-def _is_number(value: Any) -> bool:
-    return type(value) is not bool and isinstance(value, Real) and 0 < float(value) < MAX_AMOUNT
+def _short(row: Sequence[object]) -> str:
+    return ", ".join(f"{each!r:.60}" if isinstance(each, str | int | float) else type(each).__name__ for each in row)
 
 
-def _is_count(value: Any) -> bool:
-    return type(value) is not bool and isinstance(value, Integral) and 0 <= int(value) < MAX_AMOUNT
+def _rounded_up(count: int) -> int:
+    """It is less than 1 % more."""
+    unit = 1 << max(0, count.bit_length() - 8)
+    return -(-count // unit) * unit
+
+
+class NeedsText(str):
+    """The needs in a task. Versions that would ignore them lack this class, and so cannot run the task."""
+
+    __slots__ = ()
+
+
+needs_text = lru_cache(maxsize=256)(NeedsText)
+"""Tasks with equal needs have one object, and so are of one series."""
 
 
 def _cpus(value: Any) -> int:
-    if not _is_number(value):
+    if not is_number(value):
         raise ValueError("but must be a number above 0, such as cpus=4")
     return math.ceil(float(value))
 
 
 def _gpus(value: Any) -> int:
-    if not _is_count(value):
+    if not is_count(value):
         raise ValueError("but must be a whole number of devices, such as gpus=1")
     return int(value)
-
-
-def memory_bytes(value: Any) -> int:
-    """The bytes in a number or a text.
-
-    Raises:
-        ValueError: it is no size of memory. The message follows the value.
-    """
-    size = sizes.bytes_of(value) if isinstance(value, str) else value
-    if size is None or not _is_number(size):
-        raise ValueError(f"but must be {sizes.EXPECTED}")
-    if size < _MIN_MEMORY_BYTES:
-        hint = f'did you mean "{size:g} {"GB" if size < 256 else "MB"}"?'
-        raise ValueError(f"which is {size:g} bytes; {hint if str(value)[-1].isdigit() else 'the least is 1 MB'}")
-    return math.ceil(float(size))
 
 
 def _duration_s(value: Any) -> int:
     seconds = durations.seconds_of(value) if isinstance(value, str) else value
     seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
-    if seconds is None or not _is_number(seconds):
+    if seconds is None or not is_number(seconds):
         raise ValueError('but must be seconds above 0, or a time such as "2h" or "45 min"')
     return math.ceil(float(seconds))
-
-
-def named_amounts(value: Any) -> dict[str, int]:
-    """The counts in a mapping of names.
-
-    Raises:
-        ValueError: it is something else. The message follows the value.
-    """
-    if not isinstance(value, Mapping) or len(value) > _MAX_NAMES or not all(map(_is_count, value.values())):
-        raise ValueError(
-            f'but must have a whole number for each of up to {_MAX_NAMES} names, such as {{"detector": 1}}'
-        )
-    for name, count in value.items():
-        if name in BUILT_IN:
-            raise ValueError(f"but {name} is an option of its own; write {name}={count}")
-        if not isinstance(name, str) or not re.fullmatch(r"\w[\w.:/-]{0,63}", name):
-            raise ValueError('but a name has up to 64 letters, digits and _ . : / -, as in {"detector": 1}')
-    return {name: int(count) for name, count in value.items()}
 
 
 _READERS: dict[str, Callable[[Any], int]] = {CPUS: _cpus, MEMORY: memory_bytes, GPUS: _gpus, DURATION: _duration_s}

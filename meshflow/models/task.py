@@ -13,7 +13,7 @@ from typing import Any, Protocol, Unpack
 from meshflow.errors import AbortWorkflow, MeshflowError, StopTask, TaskReturnActionInvalid, UsageError
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
-from meshflow.models.job_needs import NeedOptions, split_needs
+from meshflow.models.job_needs import NeedOptions, needs_text, split_needs
 from meshflow.models.job_options import JobOption, JobOptions, validate_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
@@ -192,7 +192,7 @@ class BaseTask:
     def _set_job_needs(self, name: str, timeout: float | None, options: NeedOptions) -> None:
         text, functions = split_needs(f"task {name!r}", timeout, options)
         if text:
-            self._job_needs = text
+            self._job_needs = needs_text(text)
         if functions:
             self._job_need_functions = functions
 

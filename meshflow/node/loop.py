@@ -7,6 +7,7 @@ a batch.
 """
 
 import asyncio
+import math
 import os
 import socket
 import time
@@ -21,6 +22,7 @@ from meshflow.ids import SCHEDULES, is_calls, workflow_of
 from meshflow.network.key_ring import KeyRing
 from meshflow.network.transport import Transport
 from meshflow.node.key_manager import KeyManager
+from meshflow.node.share import Share
 from meshflow.node.timer import LATE_S, Timer
 from meshflow.processes.supervisor.cache_service import ResultCache
 from meshflow.processes.supervisor.pool import SupervisorSettings
@@ -113,7 +115,7 @@ class NodeLoop:
         """Called with the open runs whenever this node has read them for itself."""
         self.on_schedules: Callable[[Sequence[RunRecord]], None] = lambda _: None
         """Called with all schedules whenever this node has read them."""
-        self._loop = loop
+        self._loop, self._shelf = loop, shelf
         self._max_value_bytes = supervisor_settings.max_value_bytes
         self._max_sent_bytes = transport.max_message_bytes - MARGIN_BYTES
         self._storage = storage(self._store_state)
@@ -152,6 +154,23 @@ class NodeLoop:
     def host_renamed(self, host: str, store: str) -> None:
         """Tell other nodes the new name of this host. By this name they know which nodes are on one host."""
         self._perform(self.node.host_renamed(host, store, self._now()))
+
+    def watch_resources(self, share: Share) -> None:
+        """Follow the changes of the node's share, and the memory of its tasks. To be called once a second."""
+        if share.update(self._now()):
+            self._perform(self.node.set_capacity(share.capacity, self._now()))
+        self._limit_shelf()
+        if share.capacity.memory_bytes and self._supervisor.is_busy:
+            # Without a limit of the user, a task that is alone may take all that the kernel gives it.
+            check = partial(
+                self._supervisor.check_memory, share.capacity.memory_bytes, spares_last=not share.has_own_limit
+            )
+            check()
+            self._loop.call_later(_POLL_S / 2, check)
+
+    def _limit_shelf(self) -> None:
+        booked_bytes = self.node.bookings.memory_bytes
+        self._shelf.limit(self.node.bookings.capacity.memory_bytes - booked_bytes if booked_bytes else math.inf)
 
     def drain(self) -> None:
         """Finish or return all tasks, then leave the mesh. `stopped` is set when this is done."""
@@ -324,6 +343,8 @@ class NodeLoop:
 
     def _start(self, job: Job, codes: dict[str, bytes]) -> None:
         """Fetch the large inputs of a job, then run it."""
+        if job.needs:
+            self._limit_shelf()
         if not job.blobs:
             self._supervisor.start(job, codes)
             return

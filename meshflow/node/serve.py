@@ -40,6 +40,7 @@ from meshflow.node.loop import NodeLoop
 from meshflow.node.monitoring import Monitoring
 from meshflow.node.notifier import Notices
 from meshflow.node.redis_service import RedisService
+from meshflow.node.share import Share, ShareOptions
 from meshflow.node.watchers import Watchers
 from meshflow.processes.supervisor.launcher import raise_descriptor_limit
 from meshflow.processes.supervisor.pool import SupervisorSettings
@@ -53,6 +54,7 @@ from meshflow.store.open import open_store, store_name
 from meshflow.store.process_start import drop_early_child
 from meshflow.store.remote import RemoteStore
 from meshflow.store.store_thread import StoreThread
+from meshflow.system import host_resources
 from meshflow.values.shelf import Shelf, default_limit_bytes
 from meshflow.values.spool import FileSpool
 from meshflow.version import BUILD, __version__
@@ -137,6 +139,7 @@ class NodeOptions(Struct):
     """Whether these messages go to the log instead, because a program reads stderr."""
     is_alone: bool = False
     """Whether it is the only node of a private mesh, so that it blocks nobody if it is suspended."""
+    share: ShareOptions = ShareOptions()
 
 
 def serve(options: NodeOptions) -> int:
@@ -156,8 +159,14 @@ def serve(options: NodeOptions) -> int:
     # The files of a node are for its user alone. The user decides about the files of tasks.
     umask = os.umask(_PRIVATE)
     try:
-        with ExitStack() as unused:
-            return asyncio.run(_serve(replace(options, supervisor=replace(options.supervisor, umask=umask)), unused))
+        name, slots = (
+            options.name or f"{socket.gethostname()}-{os.getpid()}",
+            options.slots or host_resources.cpu_count(),
+        )
+        options = replace(options, name=name, slots=slots, supervisor=replace(options.supervisor, umask=umask))
+        folder = runtime_folder(options.mesh, os.environ).ready().parent
+        with closing(Share(options.share, name, folder, time.monotonic())) as share, ExitStack() as unused:
+            return asyncio.run(_serve(options, share, unused))
     finally:
         os.umask(umask)
 
@@ -188,7 +197,7 @@ def _limit_connections(settings: TransportSettings) -> TransportSettings:
     return replace(settings, max_connections=min(settings.max_connections, max(1, soft // 2)))
 
 
-async def _serve(options: NodeOptions, unused: ExitStack) -> int:
+async def _serve(options: NodeOptions, share: Share, unused: ExitStack) -> int:
     """`unused` closes the store if the node does not start."""
     loop = asyncio.get_running_loop()
     folder = runtime_folder(options.mesh, os.environ)
@@ -207,8 +216,10 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
     key, *others = ring.keys
     limits = _limit_connections(options.transport)
     transport = Transport(me, key, str(bind), limits, advertise=options.advertise or "", toward=seeds, others=others)
-    member = _member(options, me, transport.address, has_store=not is_borrowing)
-    settings = NodeSettings(PRESETS[options.preset], WorkerSettings(slots=member.slots), retention=options.retention)
+    resources = share.capacity.text(options.slots, loop.time())
+    member = _member(options, me, transport.address, resources, has_store=not is_borrowing)
+    worker = WorkerSettings(slots=member.slots, capacity=share.capacity)
+    settings = NodeSettings(PRESETS[options.preset], worker, retention=options.retention)
     spool = FileSpool(lambda: state_folder(options.mesh, os.environ))
     definitions, rng = wire.StoredDefinitions(), random.SystemRandom()
     node = Node(member, settings, definitions, rng, loop.time(), __version__, spool, CronCalendar())
@@ -230,10 +241,8 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
     shell = NodeLoop(node, transport, storage, options.supervisor, loop, ring, shelf)
     registering: asyncio.Task[None] | None = None
     monitoring = Monitoring(options.notices, options.key_file or "", lambda: node.membership.me, node.membership.alive)
-    shell.on_run_end, shell.on_open_runs = (
-        monitoring.ended,
-        monitoring.check_open_runs if monitoring.wants_runs else None,
-    )
+    shell.on_run_end = monitoring.ended
+    shell.on_open_runs = monitoring.check_open_runs if monitoring.wants_runs else None
     watchers = Watchers(options.key_file or "", lambda: node.membership.me, node.membership.alive)
     shell.on_schedules = watchers.update
     redis = _redis_service(options, member, folder.ready(), node.membership.alive)
@@ -244,6 +253,7 @@ async def _serve(options: NodeOptions, unused: ExitStack) -> int:
         await asyncio.sleep(0)
         await redis.start()
         shell.pollers += [Collector().collect_if_due, redis.poll, partial(_follow_host, shell, options, moved)]
+        shell.pollers.append(partial(shell.watch_resources, share))
         return await _until_stopped(shell, loop, options)
     finally:
         if registering is not None:
@@ -309,20 +319,20 @@ def _stored_addresses(store: Store) -> list[str]:
     return [node.address for node in listed if isinstance(node, RegisterNode) and node.address]
 
 
-def _member(options: NodeOptions, me: NodeId, address: str, *, has_store: bool) -> Member:
-    host = socket.gethostname()
+def _member(options: NodeOptions, me: NodeId, address: str, resources: str, *, has_store: bool) -> Member:
     return Member(
         id=me,
         address=address,
-        name=options.name or f"{host}-{os.getpid()}",
-        host=host,
+        name=options.name,
+        host=socket.gethostname(),
         pid=os.getpid(),
         queues=options.queues,
-        slots=options.slots or len(os.sched_getaffinity(0)),
+        slots=options.slots,
         store=store_name(options.store_url, _embedded(options)) if has_store else "",
         has_store=has_store,
         mesh=options.mesh,
         build=BUILD,
+        resources=resources,
     )
 
 

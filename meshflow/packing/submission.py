@@ -63,6 +63,11 @@ class Submission:
     import_context: Callable[[], AbstractContextManager[object]] = field(default=nullcontext, compare=False, repr=False)
     """Within its block, this process can import the modules of the script."""
 
+    @property
+    def has_needs(self) -> bool:
+        """Whether one of its tasks needs more than a slot, or may."""
+        return any(dag.spec.has_needs for dag in self.dags.values())
+
 
 class CodeSource(NamedTuple):
     """Where the code of tasks comes from."""

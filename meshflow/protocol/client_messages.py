@@ -99,6 +99,8 @@ class NodeStatus(Struct, tag=24):
     """Whether it sends no jobs of its runs, because more than `max_backlog` entries of a log wait for the store."""
     calls: tuple[OpenCalls, ...] = ()
     """The calls of the clients that report to this node."""
+    booked: tuple[tuple[Attempt, str, bool], ...] = ()
+    """The attempts with needs: what each has (`resources.py`), and whether it waits for others and lends its cpus."""
 
 
 class Drain(Struct, tag=25):

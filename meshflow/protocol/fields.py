@@ -29,7 +29,7 @@ from typing import Annotated, Any, NamedTuple
 
 from meshflow.protocol import client_messages, graph, records, requests
 from meshflow.protocol.columns import from_columns, to_columns
-from meshflow.protocol.job_encoding import FlatJob, flatten
+from meshflow.protocol.job_encoding import FlatJob, job_row
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.native import INT_MAX, INT_MIN, from_native, refuse, to_native
 from meshflow.protocol.structs import TAG_OF, TAGS, Struct, Tagged, msgspec
@@ -166,7 +166,7 @@ def _codec(hint: Any) -> Codec:
     if hint in _LEAVES:
         return _LEAVES[hint]
     if hint == tuple[Job, ...]:
-        return _each(tuple, Codec(register(FlatJob), flatten))
+        return _each(tuple, Codec(register(FlatJob), job_row))
     if hint == Job:  # Only a node and its task processes send one by itself. It then names its kind.
         register(FlatJob)  # msgspec must first learn the classes of the fields.
         return Codec(hint)

@@ -65,6 +65,10 @@ class TaskSpec(NamedTuple):
     follows: tuple[str, ...] = ()
     """Those of `splits` of which an instance only needs the element with its own number. If such a parent is mapped
     too, the instance does not wait for the other elements."""
+    needs: str = ""
+    """What each attempt needs (`resources.py`); empty: one slot."""
+    needs_code: str = ""
+    """For a mapped task: the digest of the functions that compute further needs from each row; empty: it has none."""
     skip_failed: bool = False
     """For a mapped task: whether the run, and its successors, go on without the instances that have failed."""
     always: bool = False
@@ -216,6 +220,12 @@ class DagSpec(Struct, tag=82):
     """In a retry: the mapped tasks whose instances look for a result of the old run (`core/retry/elements.py`)."""
     forced: tuple[str, ...] = ()
     """In a retry: the tasks that must run even if the cache has their results."""
+
+    @property
+    def has_needs(self) -> bool:
+        """Whether one of its tasks needs more than a slot, or may."""
+        kinds = self.tasks.kinds() if isinstance(self.tasks, Tasks) else self.tasks
+        return any(task.needs or task.needs_code for task in kinds)
 
 
 class Submitted(NamedTuple):

@@ -39,6 +39,7 @@ class FlatJob(Struct, tag=45):
     transient: tuple[int, ...] = ()
     is_reusing: bool = False
     forced: tuple[str, ...] = ()
+    needs: str = ""
 
 
 _EMPTY: dict[str, Any] = {"workflow": "", "payload": "", "inputs": (), "initial": None}
@@ -57,6 +58,12 @@ def flatten(job: Job) -> FlatJob:
     if type(job) not in _FIELDS:
         refuse("a job", job)
     return FlatJob(**_EMPTY | _as_dict(job))
+
+
+def job_row(job: Job) -> tuple[Any, ...]:
+    """The fields that are written. That for needs is left out if there are none. Raises as `flatten`."""
+    row = msgspec.structs.astuple(flatten(job))  # type: ignore[arg-type]
+    return row if job.needs else row[:-1]
 
 
 def unflatten(flat: FlatJob) -> Job:

@@ -39,6 +39,8 @@ class _Job(Struct, kw_only=True, tag_field="kind"):
     queue: str
     profile: bytes = b""
     """What its code needs of its process (`profile.py`); empty: it is unknown."""
+    needs: str = ""
+    """What its node has booked for it (`resources.py`); empty: one slot. Packs, chains and leases have none."""
 
     @property
     def attempts(self) -> tuple[Attempt, ...]:

@@ -41,6 +41,8 @@ class Member(Struct, tag=46):
     """The name of its mesh. Empty: any mesh, as for nodes that do not send this field."""
     build: int = 0
     """The runs that it can manage: see `version.BUILD`."""
+    resources: str = ""
+    """All that it has (`resources.py`), with the time that it has left. Empty: it gets no jobs with needs."""
 
     def is_foreign_to(self, mesh: str) -> bool:
         """Whether it belongs to a different mesh."""

@@ -124,6 +124,35 @@ class Demand(Struct, tag=8):
     """To a client: its leases on this node have slots for which others wait, so it should end them soon."""
 
 
+class Want(Struct, tag=50):
+    """Waiting jobs with the same needs."""
+
+    needs: str
+    count: int
+    priority: int = 0
+    precedence: int = 0
+    """Above 0: they go before the plain jobs that wait at their owner; below 0: after them."""
+    waited_s: float = 0.0
+    """The time since a node has last booked one of them."""
+    holds: bool = False
+    """Whether the node should keep for one of them what becomes free."""
+
+
+class Wanted(Struct, tag=35):
+    """Owner to node: of the jobs with needs that wait here, these fit you. It replaces the last such message, and is
+    repeated while any wait."""
+
+    wants: tuple[Want, ...]
+    is_caller: bool = False
+    """As in Offer."""
+
+
+class Booked(Struct, tag=36):
+    """Node to owner: I have set aside these needs, each for one job. Answered by Work, and by Wanted."""
+
+    needs: tuple[str, ...]
+
+
 class Work(Struct, tag=9):
     """Owner to node: run these jobs."""
 
@@ -160,6 +189,10 @@ class Finished(Struct, tag=40):
     """What the attempt has used and changed (`dependencies.py`)."""
     labels: str = ""
     """A line for each of the rows, which names it for people; empty: they have no labels."""
+    needs: str = ""
+    """A line for each of the rows, with what its functions say that it needs; empty: there are no such functions."""
+    is_out_of_memory: bool = False
+    """Whether it has failed for lack of memory. `usage` has its peak."""
 
 
 class Completed(Struct, tag=49):
@@ -299,6 +332,8 @@ Message = (
     | Sync
     | Offer
     | Demand
+    | Wanted
+    | Booked
     | Work
     | Reports
     | ReportsAck

@@ -4,9 +4,11 @@ In messages and records they are a *text*, such as `cpus=4 memory=1073741824 det
 texts, and that of a plain task is empty, so it costs one byte and no work.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from types import MappingProxyType
+
+from meshflow.protocol.member import Member
 
 CPUS = "cpus"
 MEMORY = "memory"
@@ -21,6 +23,8 @@ Amounts = Mapping[str, int]
 
 MAX_AMOUNT = 1 << 60
 
+_DEVICES = " @"
+
 _UNITS = ("bytes", "KB", "MB", "GB", "TB", "PB")
 
 
@@ -33,13 +37,28 @@ def to_text(amounts: Amounts) -> str:
 @lru_cache(maxsize=4096)
 def amounts_of(text: str) -> Amounts:
     """The amounts in a text. Words that cannot be read are left out."""
-    words = [word.partition("=") for word in text.split()]
+    words = [word.partition("=") for word in text.partition(_DEVICES)[0].split()]
     return MappingProxyType({name: int(count) for name, _, count in words if count.isdecimal() and len(count) < 20})
 
 
 def cpus_of(text: str) -> int:
     """The slots that a task with these needs takes."""
     return amounts_of(text).get(CPUS) or 1
+
+
+def total_of(member: Member) -> Amounts:
+    """All that a node has. It is nothing if its build does not know needs."""
+    return amounts_of(member.resources)
+
+
+def with_devices(text: str, devices: Sequence[str]) -> str:
+    """The text of a job on its node, which names the devices that it gets."""
+    return f"{text}{_DEVICES}{','.join(devices)}" if devices else text
+
+
+def devices_of(text: str) -> list[str]:
+    """The devices in such a text."""
+    return text.partition(_DEVICES)[2].split(",") if _DEVICES in text else []
 
 
 def lacking(needs: Amounts, available: Amounts) -> list[str]:

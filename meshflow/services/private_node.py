@@ -38,13 +38,19 @@ def main() -> None:
             line = sys.stdin.readline()
             if not line:
                 return  # The other process no longer needs this node.
-            name, queues, slots, profile, is_alone = json.loads(line)
+            name, queues, slots, profile, is_alone, resources = json.loads(line)
             if not queues:
                 raise UsageError(f"the plan of node {name!r} names no queue")
             exit_with_stdin()
             install({}, logging.WARNING)
             options = node_options(
-                Config.from_file(None), name=name, queues=tuple(queues), slots=slots, on_ready=announce, quiet=True
+                Config.from_file(None),
+                name=name,
+                queues=tuple(queues),
+                slots=slots,
+                on_ready=announce,
+                quiet=True,
+                **resources,
             )
             supervisor = replace(options.supervisor, expected=profile_of(bytes.fromhex(profile)))
             code = serve(replace(options, supervisor=supervisor, is_alone=is_alone))

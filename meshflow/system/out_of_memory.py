@@ -7,7 +7,7 @@ was the victim, and a task process is killed by hand later.
 
 import mmap
 
-from meshflow.system.control_groups import groups, host_bytes, limit_bytes, read
+from meshflow.system.control_groups import groups, host_bytes, limit_bytes, read, read_numbers
 
 _MIB = 1024 * 1024
 
@@ -34,13 +34,13 @@ class OomKills:
 
 def is_short(root: str = "/") -> bool:
     """Whether the host, or a control group of this process, has little memory left. Cached files count as free."""
-    host = _numbers(root, "proc/meminfo")
+    host = read_numbers(root, "proc/meminfo")
     if host.get("MemAvailable:", 1) < _SHORT * host.get("MemTotal:", 0):
         return True
     for folder in groups(root):
         limit = read(folder, "memory.max") or read(folder, "memory.limit_in_bytes")
         if limit.isdigit():
-            used = _numbers(folder, "memory.stat")
+            used = read_numbers(folder, "memory.stat")
             used_bytes = sum(used.get(name, 0) for name in ("anon", "total_rss"))
             if used_bytes + used.get("total_shmem", used.get("shmem", 0)) > (1 - _SHORT) * int(limit):
                 return True
@@ -58,12 +58,6 @@ def _count(root: str) -> int:
     """The victims of the nearest group that counts them, or else of the host; 0 if nothing can be read."""
     places = [(folder, name) for folder in groups(root) for name in ("memory.events", "memory.oom_control")]
     for place in (*places, (root, "proc/vmstat")):
-        if (count := _numbers(*place).get("oom_kill")) is not None:
+        if (count := read_numbers(*place).get("oom_kill")) is not None:
             return count
     return 0
-
-
-def _numbers(folder: str, name: str) -> dict[str, int]:
-    """The lines of a file that begin with a name and a number."""
-    lines = map(str.split, read(folder, name).splitlines())
-    return {words[0]: int(words[1]) for words in lines if len(words) > 1 and words[1].isdigit()}

@@ -163,6 +163,19 @@ def children_by_parent() -> dict[int, list[int]]:
     return table
 
 
+def tree_of(root: int) -> list[int]:
+    """A process and its descendants, without a look at all other processes if the kernel lists children."""
+    if not os.path.exists(f"/proc/self/task/{os.getpid()}/children"):
+        return [root, *descendants(root, children_by_parent())]
+    found = [root]
+    for pid in found:
+        with suppress(OSError):  # The process or a thread has ended.
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                with open(f"/proc/{pid}/task/{thread}/children", "rb") as file:
+                    found += map(int, file.read().split())
+    return found
+
+
 def descendants(root: int, table: Mapping[int, list[int]]) -> list[int]:
     """All descendants of `root`, parents before their children."""
     found = list(table.get(root, ()))

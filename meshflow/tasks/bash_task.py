@@ -17,6 +17,7 @@ from signal import SIGHUP, SIGINT, SIGKILL, SIGTERM, strsignal
 from typing import IO, TypeAlias, Unpack
 
 from meshflow.errors import WorkflowError
+from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
@@ -65,7 +66,7 @@ class BashTask(BaseTask):
         name: Unique within its dag.
         command: The text for the shell.
         cwd: The working directory; None: that of the node.
-        env: The complete environment, to which nothing is added; None: that of the node.
+        env: The complete environment, with only the variables for `cpus` and `gpus` added; None: that of the node.
         user: Name or id; needs a node that runs as root. Alone, it changes only the user id. Give `group` too, so that
             the command does not have the groups of the node.
         group: Name or id. Together with `user`, the supplementary groups are those of the user.
@@ -176,7 +177,7 @@ class BashTask(BaseTask):
                         stdout=stdout if stdout.is_wanted else None,
                         stderr=stderr if stderr.is_wanted else None,
                         cwd=params.cwd,
-                        env=params.env,
+                        env=None if params.env is None else pinned_variables | dict(params.env),
                         identity=resolve(params.user, params.group),
                     )
                 )

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Unpack
 
 from meshflow.errors import WorkflowError
+from meshflow.interpreter.process_environment import pinned_variables
+from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.process_group import Sink, StopSignal, running
 from meshflow.tasks.command_step import Command, CommandStep, Execute
 from meshflow.tasks.executor import StepExecutor
@@ -20,10 +22,7 @@ from meshflow.tasks.options import StepOptions
 
 INHERITED = ("PATH", "HOME", "LANG", "TMPDIR")
 """The variables that commands get from the environment of their node: enough to find programs and to write files, and
-no secrets."""
-
-_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
-"""Commands always get these too. Without them, each of N commands on N cores would start N threads."""
+no secrets. They always get those for their threads and devices too."""
 
 
 class ShellTask(CommandStep):
@@ -88,7 +87,9 @@ class ShellTask(CommandStep):
     @contextmanager
     def _executing(self, staged: Path | None, stop: StopSignal | None) -> Iterator[Execute]:
         cwd = staged or self._cwd
-        env = {key: os.environ[key] for key in (*_THREADS, *self._inherit) if key in os.environ} | self._env
+        env = {
+            key: os.environ[key] for key in (*THREAD_VARIABLES, *pinned_variables, *self._inherit) if key in os.environ
+        } | self._env
 
         def execute(command: Command, stdout: Sink, stderr: Sink) -> int:
             with ExitStack() as stack:

@@ -61,7 +61,7 @@ class Shelf:
 
     def __init__(self, max_memory_bytes: int, folder: Callable[[], Path], loop: asyncio.AbstractEventLoop) -> None:
         self.memory_bytes = 0
-        self._max_memory_bytes = max_memory_bytes
+        self._max_memory_bytes = self._setting_bytes = max_memory_bytes
         self._folder = folder
         self._spiller = ThreadPoolExecutor(1, "meshflow-shelf")
         self._loop = loop
@@ -107,6 +107,12 @@ class Shelf:
             self._waiting.append(then)
         else:
             then()
+
+    def limit(self, room_bytes: float) -> None:
+        """Tasks leave this much memory. Values beyond it are moved to disk."""
+        before, self._max_memory_bytes = self._max_memory_bytes, int(min(self._setting_bytes, room_bytes))
+        if self._max_memory_bytes < before:
+            self.make_room(0)
 
     def has_room_for(self, size_bytes: int) -> bool:
         """Whether there is room for this number of bytes in memory. Any thread may call this."""

@@ -8,6 +8,7 @@ from meshflow.core.reasons import node_command
 from meshflow.protocol.client_messages import NodeStatus
 from meshflow.protocol.member import Member, Status
 from meshflow.protocol.records import RunRecord, State
+from meshflow.protocol.resources import CPUS, DURATION, amounts_of, cpus_of, total_of
 from meshflow.protocol.structs import Struct
 
 _MAX_SKEW_S = 5.0
@@ -25,6 +26,25 @@ class NodeReport(Struct):
     def of(cls, member: Member, status: NodeStatus | None) -> "NodeReport":
         """The report of a node about itself takes precedence over the reports of other nodes."""
         return cls(member if status is None else status.member, status)
+
+    @property
+    def busy_slots(self) -> int:
+        """The number of slots that its tasks take; 0 if it did not answer."""
+        if self.status is None:
+            return 0
+        return len(self.status.running) + sum(cpus_of(needs) - 1 for _, needs, lends in self.status.booked if not lends)
+
+    @property
+    def resources(self) -> dict[str, tuple[int, int]]:
+        """What it has besides slots and time: by name, the amount that its tasks have, and all of it."""
+        booked = [amounts_of(needs) for _, needs, _ in self.status.booked] if self.status else []
+        total = {name: count for name, count in total_of(self.member).items() if name not in (CPUS, DURATION)}
+        return {name: (sum(each.get(name, 0) for each in booked), count) for name, count in total.items()}
+
+    @property
+    def time_left_s(self) -> int | None:
+        """The time until its batch job ends, roughly; None: there is no such end."""
+        return total_of(self.member).get(DURATION)
 
     @property
     def state(self) -> str:

@@ -21,6 +21,7 @@ from typing import assert_never
 
 from meshflow.core.reasons import Stopping, all_started
 from meshflow.core.run.counts import Counts, state_of
+from meshflow.core.run.needs import first_needs, of_rows
 from meshflow.core.run.outcome import with_note
 from meshflow.core.run.packs import expand_packs
 from meshflow.core.run.retries import retry_wait_s
@@ -114,6 +115,10 @@ class TaskView(Struct, frozen=False, gc=False):
     """The input of an instance, such as `scan=S41`."""
     first_started_at: float | None = None
     """The start of its first attempt; None: no attempt was repeated."""
+    needs: str = ""
+    """What its latest or next attempt needs (`protocol/resources.py`)."""
+    raises: int = 0
+    """How often it has run out of memory, and has got more."""
 
     @property
     def title(self) -> str:
@@ -159,6 +164,9 @@ class DagView(Struct, frozen=False):
         tasks = Tasks.of(spec.tasks)
         self.tasks = list(map(TaskView, tasks.names, map(attrgetter("queue"), tasks.shapes)))
         self.counts = Counts(len(self.tasks))
+        if spec.has_needs:
+            for task, shape in zip(self.tasks, tasks.shapes, strict=True):
+                task.needs = first_needs(shape)
 
     def is_mapped(self, task: int) -> bool:
         """Whether the task at this place is a mapped task, split or not."""
@@ -526,7 +534,9 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         task.state, task.reason = State.STOPPED, "no instance was started, because its run was ending"
     if entry.retry:
         task.first_started_at = task.first_started_at or task.started_at
-    if entry.retry and entry.state is State.FAILED:
+    if entry.retry and entry.needs:
+        task.needs, task.raises = entry.needs, task.raises + 1
+    elif entry.retry and entry.state is State.FAILED:
         task.failures += 1
         task.next_at = task.ended_at + retry_wait_s(dag.spec_of(entry.task), task.failures)
     if task.state in (State.FAILED, State.ABORTED) and dag.stopping is None:
@@ -539,6 +549,11 @@ def _end(dag: DagView, entry: TaskEnded, at: float) -> None:
         dag.tasks += [TaskView(instance_name(task.name, each), task.queue) for each in range(count)]
         for instance, label in zip(dag.tasks[first:], entry.labels.split("\n"), strict=False):
             instance.label = label
+        if first_needs(spec := dag.spec_of(entry.task)):
+            for instance, needs in zip(
+                dag.tasks[first:], of_rows(spec, entry.needs) or [spec.needs] * count, strict=False
+            ):
+                instance.needs = needs
     task.is_reused = dag.started_at is None
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from meshflow.cli.arguments import resource_options
 from meshflow.cli.base import command, hint, load_config, mesh_options
 from meshflow.cli.web_process import PORT, check_packages, serve_page
 from meshflow.errors import UsageError
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 @command("node")
 @click.option("-q", "--queues", metavar="A,B", help="Queues to serve.  [default: workflow,dag,task]")
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
+@resource_options
 @click.option("--name", metavar="NAME", help="Name of the node.  [default: host and process id]")
 @click.option("--join", multiple=True, metavar="HOST:PORT", help="A node of the mesh on another host.")
 @click.option("--bind", metavar="HOST[:PORT]", help="Address to listen on.  [default: loopback only]")
@@ -113,8 +115,11 @@ def _log_start(member: "Member") -> None:
 
 
 def _print_banner(member: "Member") -> None:
+    from meshflow.protocol.resources import describe
+
     with suppress(OSError):  # The reader of the output may have ended, for example `head`. The node works without it.
         hint(f"meshflow {__version__}  node {member.name} (process {member.pid})")
         hint(f"queues   {', '.join(member.queues)}      slots {member.slots}")
+        hint(f"has      {describe(member.resources)}")
         hint(f"address  {member.address}      store {member.store or 'that of the mesh'}")
         hint("ready    waiting for work; Ctrl-C drains, twice stops at once")

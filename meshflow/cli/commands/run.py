@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from meshflow.cli.arguments import keep_going_option, workflow_arguments
+from meshflow.cli.arguments import keep_going_option, resource_options, workflow_arguments
 from meshflow.cli.base import command, load_config
 from meshflow.cli.plan import plan_options, show_plan
 from meshflow.cli.results import file_option
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 @keep_going_option
 @plan_options
 @click.option("-s", "--slots", type=click.IntRange(min=1), metavar="N", help="Tasks at once.  [default: one per core]")
+@resource_options
 @click.option("--timeout", type=click.FloatRange(min=0), metavar="SECONDS", help="Wait no longer than this.")
 @click.option("-o", "--output", type=click.Choice(["text", "json"]), default="text", help="Format of the output.")
 @file_option
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 @click.pass_context
 def run(
     ctx: click.Context,
+    /,
     workflow: str,
     pairs: tuple[str, ...],
     more: tuple[str, ...],
@@ -45,6 +47,7 @@ def run(
     output: str,
     output_file: Path | None,
     config: str | None,
+    **resources: object,
 ) -> None:
     """Run WORKFLOW (a name, see `meshflow workflows`, a Python file, or a YAML file with a flow of flows or a
     template), show it until it ends, and print its result.
@@ -62,15 +65,16 @@ def run(
         submission = load_submission(load_config(), workflow, [*pairs, *more], queue=queue, may_connect=False)
         show_plan(submission, output, adopts=adopt, is_dry=dry_run)
         return
+    resources["lowers_cpus"] = True
     with PrivateMesh() as mesh:  # The node starts while the workflow is imported.
         loaded = load_config()
         # The node imports the packages at the same time as the script does.
         if profile := _guess_profile(loaded, workflow):
-            mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile)])
+            mesh.start(loaded, [NodePlan("local", (queue, "dag", "task"), slots or 0, profile, resources)])
         submission = load_submission(loaded, workflow, [*pairs, *more], queue=queue, may_connect=False)
         from meshflow.client.resolver import queues_of
 
-        mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0)])
+        mesh.start(loaded, [NodePlan("local", queues_of(submission), slots or 0, resources=resources)])
         if profile:  # At its end, Python would search the objects of the packages for garbage several times.
             gc.collect()
             rarely_collected.settle()
@@ -119,10 +123,17 @@ def _follow(
             client.on(
                 notify.when, command=notify.command, webhook=notify.webhook, email=notify.email, longer_than=length
             )
+        check = None
+        if submission.has_needs:
+            from meshflow.cli.lone_node import LoneNode
+
+            check = LoneNode(client.mesh, submission).check
         run = client.submit_packed(submission, keep_going=keep_going)
         try:
             return exit_code_for_state(
-                follow_run(run, output, timeout_s, on_end=lambda view: report_result(run, view, path, output))
+                follow_run(
+                    run, output, timeout_s, check=check, on_end=lambda view: report_result(run, view, path, output)
+                )
             )
         except WaitTimeout:
             report_result(run, run.view(), path, output)

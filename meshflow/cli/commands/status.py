@@ -100,7 +100,7 @@ def _show_mesh(client: "Client", limit: int, output: str, time_format: str) -> N
         return
     up = [report for report in reports if report.state in ("alive", "draining", "suspect", "silent")]
     slots = sum(report.member.slots for report in up)
-    busy = sum(len(report.status.running) for report in up if report.status)
+    busy = sum(report.busy_slots for report in up)
     echo(
         f"mesh {client.config.settings.mesh.name}: {len(up)} nodes up, {busy} of {slots} slots busy, "
         f"{'runs pause' if store_error else f'{len(open_runs)} runs open'}\n"

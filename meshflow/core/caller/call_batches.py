@@ -56,6 +56,8 @@ class Function(Struct):
     """See `protocol/profile.py`."""
     depth: int = 0
     """The number of calls in a row that have made its large arguments, up to `MAX_DEPTH`."""
+    needs: str = ""
+    """What each call needs (`protocol/resources.py`); empty: one slot."""
 
     @property
     def rank(self) -> int:
@@ -66,7 +68,7 @@ class Function(Struct):
     @property
     def is_alone(self) -> bool:
         """Whether each call is sent separately."""
-        return self.timeout_s is not None or self.at_most_once
+        return self.timeout_s is not None or self.at_most_once or bool(self.needs)
 
 
 class LargeArguments(Protocol):
@@ -117,6 +119,8 @@ class Call(Struct, frozen=False, eq=False):
     """An object that must exist until the call has ended. The core does not use it."""
     batch: int = 0
     """The number of the batch with which it was sent last; 0: it waits, possibly again."""
+    raise_count: int = 0
+    """How often it has got more memory."""
 
 
 class CallQueue(Struct, frozen=False):

@@ -17,7 +17,7 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 
-from meshflow.core.caller.call_batches import Call, Function
+from meshflow.core.caller.call_batches import MAX_DEPTH, Call, Function
 from meshflow.core.caller.caller_settings import MARGIN_BYTES, CallerSettings
 from meshflow.core.caller.lease_supply import EndLease, LeaseSupply, SendCalls
 from meshflow.core.caller.leases import LeaseControl
@@ -27,6 +27,7 @@ from meshflow.core.caller.waiting_calls import WaitingCalls
 from meshflow.core.dispatch.dispatch import Dispatcher, DispatchSettings
 from meshflow.core.dispatch.queue import Waiting
 from meshflow.core.owner.active_attempts import ActiveAttempts
+from meshflow.core.run.needs import MAX_RAISES, memory_advice, with_more_memory
 from meshflow.ids import NodeId, RunId, calls_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.blob_messages import BlobsDone
@@ -35,6 +36,7 @@ from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import BatchJob, Job, LeaseJob
 from meshflow.protocol.member import Member
 from meshflow.protocol.messages import (
+    Booked,
     Cancel,
     Demand,
     Finished,
@@ -46,10 +48,12 @@ from meshflow.protocol.messages import (
     Reports,
     ReportsAck,
     Returned,
+    Wanted,
     Work,
 )
 from meshflow.protocol.records import State
 from meshflow.protocol.requests import WriteOutput
+from meshflow.protocol.structs import replace
 
 NOT_THERE = "NotThere"
 """The name of the error with which the reason begins if a process has not found the client's socket."""
@@ -79,7 +83,7 @@ class Caller:
         """Output of calls for the shell, which removes it."""
         self._run: RunId = calls_of(me)
         self._settings = settings
-        self._dispatcher = Dispatcher(DispatchSettings(), me)
+        self._dispatcher = Dispatcher(DispatchSettings(), me, MAX_DEPTH + 1)
         self._active = ActiveAttempts(settings.lost_s)
         self._waiting = WaitingCalls(self._run, self._dispatcher, settings)
         self.lease_supply = LeaseSupply(self._waiting, address, control)
@@ -113,6 +117,11 @@ class Caller:
     def unserved(self) -> dict[str, int]:
         """The number of calls that wait on queues without any node, by queue."""
         return self._waiting.unserved
+
+    @property
+    def unmet(self) -> list[tuple[str, str]]:
+        """The queues and needs of the calls that fit no node."""
+        return self._dispatcher.with_needs.unmet
 
     # --- what the client wants ---
 
@@ -199,12 +208,25 @@ class Caller:
 
     def _fail(self, calls: tuple[Call, ...], report: Finished) -> None:
         """One of these calls has ended its process. To find out which one, each is sent separately."""
+        if len(calls) == 1 and report.is_out_of_memory:
+            self._raise_memory(calls[0], report)
+            return
         if len(calls) == 1:
             self.ended.append(CallResults(calls, reason=report.reason or f"it ended {report.state.value}"))
             return
         for call in calls:
             call.is_alone = True
         self._waiting.requeue(calls)
+
+    def _raise_memory(self, call: Call, report: Finished) -> None:
+        """Make a call again with more memory, if that is possible."""
+        function, peak_bytes = call.function, report.usage.peak_bytes if report.usage else 0
+        more = with_more_memory(function.needs, peak_bytes, self._dispatcher.with_needs.totals(function.queue))
+        if not more or function.at_most_once or function.is_local or call.raise_count == MAX_RAISES:
+            self.ended.append(CallResults((call,), reason=f"{report.reason}; {memory_advice(more)}"))
+        elif not call.is_cancelled:
+            call.function, call.batch, call.raise_count = replace(function, needs=more), 0, call.raise_count + 1
+            self._waiting.add([call], self._waiting.line(function).code)
 
     # --- what the mesh says ---
 
@@ -229,6 +251,8 @@ class Caller:
                 self._demand(sender, granted, received, now)
                 if message.others_wait:
                     self._leases.shorten(sender)
+            case Booked(needs=needs):
+                self._dispatcher.with_needs.booked(sender, needs)
             case Reports(granted=granted, received=received):
                 self._demand(sender, granted, received, now)
                 return self._reports(sender, message, now)
@@ -376,6 +400,10 @@ class Caller:
             if to in self._seen or any(queues.values()):  # after a goodbye, a node needs no message that no calls wait
                 self._seen.setdefault(to, 0)
                 effects.append(Send(to, Offer(queues, is_caller=True)))
+        if self._dispatcher.with_needs.is_active:
+            for to, wants in self._dispatcher.with_needs.wants(now):
+                self._seen.setdefault(to, 0)
+                effects.append(Send(to, Wanted(wants, is_caller=True)))
         return effects
 
     def deadline(self) -> float:
@@ -405,7 +433,8 @@ class Caller:
                 continue
             calls = tuple(calls_queue.take(self._waiting.slots.get(queue, 0)))
             if not calls:
-                self._dispatcher.refund(to)
+                if not function.needs:
+                    self._dispatcher.refund(to)
                 continue
             for call in calls:
                 call.batch = number
@@ -426,6 +455,7 @@ class Caller:
                     name=name,
                     queue=queue,
                     profile=profile,
+                    needs=function.needs,
                     payload=sent.digest,
                     calls=sent.arguments,
                     timeout_s=function.timeout_s,

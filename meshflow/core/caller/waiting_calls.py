@@ -241,7 +241,11 @@ class WaitingCalls:
             self._last_number += 1
             line.places.append(self._last_number)
             self._places[self._last_number] = line
-            self._dispatcher.push([Waiting(self._run, self._last_number)], _queue_name(function), function.rank)
+            if function.needs:
+                place = function.queue, function.priority
+                self._dispatcher.push_tasks(self._run, (self._last_number,), *place, needs=function.needs)
+            else:
+                self._dispatcher.push([Waiting(self._run, self._last_number)], _queue_name(function), function.rank)
         while len(line.places) > count:
             number = line.places.pop()
             del self._places[number]

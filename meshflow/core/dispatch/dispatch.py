@@ -3,7 +3,7 @@ about jobs.
 
 A node that wants work grants credit: the total number of jobs that it will take from this owner. If an owner has a
 waiting job and credit, it sends the job at once. Without credit, it sends offers to nodes that serve the queue and have
-not been told yet.
+not been told yet. Jobs with needs take no credit: see `needs_queue.py`.
 
 Invariants:
 1. A node gets no more jobs than it has granted, and only jobs of its queues.
@@ -20,6 +20,7 @@ nodes that ask for work when they are free.
 import math
 from collections.abc import Container, Sequence
 
+from meshflow.core.dispatch.needs_queue import NeedsQueue
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
@@ -107,13 +108,17 @@ class Allotment(Struct):
     to: NodeId
     jobs: tuple[Waiting, ...]
     backlog: int
+    needs: str = ""
+    """What the node has booked for each job; empty: it has granted credit."""
 
 
 class Dispatcher:
-    """All jobs that wait at the owner `me`, for any of its dag runs."""
+    """All jobs that wait at the owner `me`, for any of its dag runs. Plain jobs have `ranks` priorities for each
+    one of the others."""
 
-    def __init__(self, settings: DispatchSettings, me: NodeId) -> None:
+    def __init__(self, settings: DispatchSettings, me: NodeId, ranks: int = 1) -> None:
         self.settings = settings
+        self.with_needs = NeedsQueue(me, lambda queues: self._priority_on(queues) // ranks)
         self.is_mixed = False
         """Whether a member is older than `STREAMING_BUILD`."""
         self._me = me
@@ -139,7 +144,12 @@ class Dispatcher:
     @property
     def waiting(self) -> dict[str, int]:
         """The number of waiting jobs by queue. Queues without jobs are left out."""
-        return {name: len(line.jobs) for name, line in self._lines.items()}
+        counts = self.with_needs.waiting
+        return counts | {name: len(line.jobs) + counts.get(name, 0) for name, line in self._lines.items()}
+
+    def _priority_on(self, queues: Sequence[str]) -> int:
+        lines = [self._lines[name].jobs for name in queues if name in self._lines]
+        return max((jobs.priority for jobs in lines if len(jobs)), default=0)
 
     def build_of(self, member: NodeId) -> int | None:
         """The `version.BUILD` of a member; None: it is gone."""
@@ -147,6 +157,7 @@ class Dispatcher:
 
     def set_members(self, members: Sequence[Member]) -> None:
         """Update the living members and their queues. Peers that are gone lose their credit."""
+        self.with_needs.set_members(members)
         before = self._queues
         self.is_mixed = any(member.build < STREAMING_BUILD and not member.is_keeper for member in members)
         has_streaming = self.is_mixed or any(name.endswith(_STREAMING) for name in self._lines)
@@ -184,10 +195,14 @@ class Dispatcher:
         queue: str,
         priority: int,
         home: NodeId = NO_NODE,
+        needs: str = "",
         *,
         is_first: bool = False,
     ) -> None:
         """The same for any number of tasks of one run. `is_first`: they go before its other tasks of this priority."""
+        if needs:
+            self.with_needs.push(run, tasks, queue, priority, home, needs, is_first=is_first)
+            return
         self._line_for(queue, len(tasks)).jobs.push_tasks(run, tasks, priority, home, is_first=is_first)
 
     def _line_for(self, queue: str, new_count: int) -> _QueueState:
@@ -200,6 +215,8 @@ class Dispatcher:
 
     def remove(self, job: Waiting) -> None:
         """The job no longer waits."""
+        if self.with_needs.is_active:
+            self.with_needs.remove(job)
         for name, line in self._lines.items():
             if job in line.jobs:
                 line.jobs.remove(job)
@@ -209,6 +226,7 @@ class Dispatcher:
 
     def drop_blocks(self, run: RunId) -> None:
         """No task of the run waits any more. `remove` only finds those at the front of a queue."""
+        self.with_needs.remove_run(run)
         for name, line in list(self._lines.items()):
             line.jobs.drop_blocks(run)
             if not len(line.jobs):
@@ -217,6 +235,7 @@ class Dispatcher:
     def remove_run(self, run: RunId) -> list[int]:
         """Remove and return all waiting tasks of a run."""
         tasks = [task for line in self._lines.values() for task in line.jobs.tasks_of(run)]
+        tasks += self.with_needs.remove_run(run)
         self.drop_blocks(run)
         for task in tasks:
             self.remove(Waiting(run, task))
@@ -287,7 +306,10 @@ class Dispatcher:
             self._distribute(line.jobs, takers, jobs, load, now)
             if not len(line.jobs):
                 self._close(name)
-        return [Allotment(to, tuple(given), self._backlog_for(to, now)) for to, given in jobs.items()]
+        allotments = [Allotment(to, tuple(given), self._backlog_for(to, now)) for to, given in jobs.items()]
+        if self.with_needs.is_active:
+            allotments += [Allotment(to, (*given,), 0, needs) for to, needs, given in self.with_needs.assign(now, load)]
+        return allotments
 
     def _distribute(
         self, queue: JobQueue, takers: list[NodeId], jobs: dict[NodeId, list[Waiting]], load: Load, now: float
@@ -378,4 +400,5 @@ class Dispatcher:
         """The time at which `offers` is next due."""
         if self._emptied:
             return -math.inf
-        return min((line.due_at(self.settings.spread_s) for line in self._lines.values()), default=math.inf)
+        due = min((line.due_at(self.settings.spread_s) for line in self._lines.values()), default=math.inf)
+        return min(due, self.with_needs.deadline()) if self.with_needs.is_active else due

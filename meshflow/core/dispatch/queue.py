@@ -143,6 +143,11 @@ class JobQueue:
     def __contains__(self, job: Waiting) -> bool:
         return any(job.task in line.front for line in self._lines_of(job.run))
 
+    @property
+    def priority(self) -> int:
+        """That of the next job. The queue must not be empty."""
+        return max(self._shares)
+
     def _lines_of(self, run: RunId) -> list[_RunQueue]:
         return list(self._lines.get(run, {}).values())
 

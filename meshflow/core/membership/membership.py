@@ -86,6 +86,7 @@ class MemberFields(TypedDict, total=False):
     store: str
     has_store: bool
     is_draining: bool
+    resources: str
 
 
 class Membership:

@@ -56,7 +56,7 @@ def is_acceptable(record: Member) -> bool:
 def record_length(record: Member) -> int:
     """The number of characters in the text fields of `record`, plus one for each queue."""
     texts = (record.id, record.address, record.name, record.host, record.store, record.mesh, *record.queues)
-    return sum(map(len, texts)) + len(record.queues)
+    return sum(map(len, texts)) + len(record.queues) + len(record.resources)
 
 
 def part_of(member: NodeId) -> int:

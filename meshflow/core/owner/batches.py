@@ -10,7 +10,7 @@ from meshflow.core.run.packs import size_for
 from meshflow.ids import NodeId, RunId
 from meshflow.protocol.effects import Effect, Send
 from meshflow.protocol.jobs import DagJob
-from meshflow.protocol.messages import Offer, Work
+from meshflow.protocol.messages import Offer, Wanted, Work
 
 _MAX_MESSAGE_BYTES = 8 * 1024 * 1024
 """A message that is larger than this carries one job."""
@@ -21,20 +21,23 @@ def dispatch_jobs(dispatcher: Dispatcher, dags: Mapping[RunId, DagOwner], agenda
     effects: list[Effect] = []
     for allotment in dispatcher.assign(now, lambda run: len(dags[run].active) if run in dags else 0):
         jobs: list[DagJob] = []
-        pack_size = size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
+        pack_size = 1 if allotment.needs else size_for(len(allotment.jobs), dispatcher.slots(allotment.to))
         of_runs: dict[RunId, list[int]] = {}
         for waiting in allotment.jobs:
             of_runs.setdefault(waiting.run, []).append(waiting.task)
         for run, tasks in of_runs.items():
             dag = dags.get(run)
-            open_tasks = [] if dag is None else dag.runnable_on(tasks, allotment.to)
-            for _ in range(len(tasks) - len(open_tasks)):
+            open_tasks = [] if dag is None else dag.runnable_on(tasks, allotment.to, allotment.needs)
+            for _ in range(0 if allotment.needs else len(tasks) - len(open_tasks)):
                 dispatcher.refund(allotment.to)
             if dag is not None:
                 jobs += dag.make_jobs(open_tasks, allotment.to, now, pack_size)
             agenda.touch(run)
         effects += _messages(dispatcher, dags, jobs, allotment.to, allotment.backlog)
-    return effects + [Send(to, Offer(queues)) for to, queues in dispatcher.offers(now)]
+    effects += [Send(to, Offer(queues)) for to, queues in dispatcher.offers(now)]
+    if dispatcher.with_needs.is_active:
+        effects += [Send(to, Wanted(wants)) for to, wants in dispatcher.with_needs.wants(now)]
+    return effects
 
 
 def _messages(

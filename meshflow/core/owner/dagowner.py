@@ -35,7 +35,7 @@ from meshflow.core.run import chains, order
 from meshflow.core.run.dagrun import DagRun, Step
 from meshflow.core.run.packs import end_entry, packs, split_completed, start_entry
 from meshflow.core.run.provenance import dag_provenance
-from meshflow.core.run.retries import finished_entry, lost_entry, retry_wait_s, returned_entry
+from meshflow.core.run.retries import finished_entry, lost_entry, out_of_memory_entry, retry_wait_s, returned_entry
 from meshflow.core.worker.backlog import rows_bytes
 from meshflow.ids import NodeId, RunId, dag_run_name, workflow_of
 from meshflow.protocol.attempts import Attempt
@@ -156,7 +156,7 @@ class DagOwner:
             first = {task: None for task in tasks if order.frees_memory(fold, task)}
             self._push_first([*first])
             tasks = [task for task in tasks if task not in first]
-        kind = self._place if self.blobs.has_homes else fold.tasks.shapes.__getitem__
+        kind = self._place if self.blobs.has_homes or fold.needs.own else fold.tasks.shapes.__getitem__
         for group in packs(tasks, kind, len(tasks)):
             self._dispatcher.push_tasks(self.run, group, *self._place(group[0]))
 
@@ -177,11 +177,12 @@ class DagOwner:
             paused_tasks, self._paused_tasks = self._paused_tasks, None
             self._push(self.waiting_of(paused_tasks))
 
-    def _place(self, task: int) -> tuple[str, int, NodeId]:
-        """The queue on which the task waits, its priority, and the node that suits it best."""
+    def _place(self, task: int) -> tuple[str, int, NodeId, str]:
+        """The queue on which the task waits, its priority, the node that suits it best, and what it needs."""
         spec = self.fold.tasks.shapes[task]
-        needs_streaming = self._dispatcher.is_mixed and self.fold.streams(task)
-        return streaming(spec.queue) if needs_streaming else spec.queue, spec.priority, self.blobs.home(task)
+        needs = self.fold.needs.of(task, spec)
+        is_streaming = self._dispatcher.is_mixed and not needs and self.fold.streams(task)
+        return streaming(spec.queue) if is_streaming else spec.queue, spec.priority, self.blobs.home(task), needs
 
     def _record_entry(self, entry: Entry, weight: int = 0, then: Sequence[Effect] = ()) -> Step:
         """Apply an entry to the fold, and add it to the log."""
@@ -204,10 +205,12 @@ class DagOwner:
         found = self.fold.open_of(self.active.without(tasks))
         return [task for task in found if task not in self._delayed] if self._delayed else found
 
-    def runnable_on(self, tasks: Sequence[int], to: NodeId) -> list[int]:
-        """Those of the tasks that need an attempt now, and can have it on that node. The others wait for another node
-        if they need one (invariant 9)."""
+    def runnable_on(self, tasks: Sequence[int], to: NodeId, needs: str = "") -> list[int]:
+        """Those of the tasks that need an attempt now, and can have it on that node, which has booked these `needs`.
+        The others wait for another node if they need one (invariant 9)."""
         found = self.waiting_of(tasks)
+        if own := self.fold.needs.own:  # A task that needs more by now waits in another line too.
+            found = [task for task in found if own.get(task, needs) == needs]
         if self._dispatcher.build(to) >= STREAMING_BUILD:
             return found
         self._push([task for task in found if self.fold.streams(task)])
@@ -292,8 +295,13 @@ class DagOwner:
         if report.files:
             self.blobs.files.note(sender, report.files)
         end = finished_entry(report, self.fold, self._names.get(sender, sender))
+        if report.is_out_of_memory:
+            nodes = self._dispatcher.with_needs.totals(self.fold.tasks.shapes[attempt.task].queue)
+            end = out_of_memory_entry(end, self.fold, nodes)
         effects = self._end_attempt(end)
-        if end.retry:
+        if end.retry and end.needs:
+            self._delayed.set(attempt.task, now)
+        elif end.retry:
             wait_s = retry_wait_s(self.fold.tasks[attempt.task], self.fold.failures[attempt.task])
             self._delayed.set(attempt.task, now + wait_s)
         return effects
@@ -315,7 +323,7 @@ class DagOwner:
         return [Emit(ResultDiscarded(*attempt, sender)) for attempt in stale]
 
     def _end_attempt(self, end: TaskEnded) -> list[Effect]:
-        was, weight = self.fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels)
+        was, weight = self.fold.stop, len(end.value.inline) + len(end.reason) + len(end.labels) + len(end.needs)
         step = self._record_entry(end, weight + rows_bytes(end.rows or end.new_rows))
         self._prioritize(order.memory_blockers(self.fold, end.task))
         if end.rows:

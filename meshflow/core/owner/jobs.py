@@ -73,9 +73,11 @@ class JobFactory:
         # A result that cannot be created again must not only be on a node. A split can always be repeated.
         persist = spec.persist or spec.at_most_once if spec.splits is None else not run.is_streaming
         fields = self._fields(task, inputs, persist=persist)
+        needs, timeout_s = run.needs.of(task, spec), spec.timeout_s
         if mapped := run.mapped_name(task):
-            return InstanceJob(**fields, mapped=mapped, timeout_s=spec.timeout_s, is_reusing=mapped in run.spec.reusing)
-        return TaskJob(**fields, initial=initial, timeout_s=spec.timeout_s)
+            is_reusing = mapped in run.spec.reusing
+            return InstanceJob(**fields, needs=needs, mapped=mapped, timeout_s=timeout_s, is_reusing=is_reusing)
+        return TaskJob(**fields, needs=needs, initial=initial, timeout_s=timeout_s)
 
     def _pack(self, tasks: Sequence[int], inputs: tuple[Input, ...], initial: Value | None) -> PackJob:
         first, more = tasks[0], tuple(tasks[1:])

@@ -40,6 +40,7 @@ DOWNSTREAM = "depends on these"
 FORCED = "asked for"
 UNOBSERVED = "made by an earlier version of MeshFlow"
 INCOMPLETE = "ran without the results of others"
+OTHER_NEEDS = "its instances need something else"
 OTHER_LIST = "its list has changed"
 
 _MAX_NAMED = 3

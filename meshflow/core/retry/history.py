@@ -76,6 +76,10 @@ class History:
         elif index is None and self._missing:
             self._completed_late[task] = None
 
+    def is_unfinished(self, task: int) -> bool:
+        """Whether a task, or one of its instances, has ended without a result."""
+        return task in self._missing
+
     def incomplete(self) -> Iterator[int]:
         """The tasks that have completed although the result of a parent was missing, or a part of it."""
         for parent, child, _ in self._spec.edges if self._completed_late else ():

@@ -11,6 +11,7 @@ from meshflow.core.retry.changes import (
     DOWNSTREAM,
     FORCED,
     INCOMPLETE,
+    OTHER_NEEDS,
     UNOBSERVED,
     Translation,
     align_names,
@@ -105,6 +106,7 @@ class Selection:
             if is_revised:
                 dag.old_spec = align_names(dag.old_spec, dag.spec, dag.history.limited)
                 dag.rerun = changes(dag.old_spec, dag.spec, dag.history.limited)
+                self._compare_needs(dag)
                 if not dag.history.is_observed and dag.spec.ingredients is not None:
                     dag.rerun = dict.fromkeys(numbers.values(), UNOBSERVED)
             for name in forced:
@@ -127,6 +129,17 @@ class Selection:
             known = ", ".join(names[:_MAX_NAMED]) + ", ..." * (len(names) > _MAX_NAMED)
             return f"it has no task {next(iter(unknown))!r}; its tasks are {known}"
         return ""
+
+    def _compare_needs(self, dag: OldDag) -> None:
+        """A map that has instances left is split again if other functions say what they need. The instances that have
+        completed keep their results (`reusing`)."""
+        for mapped in filter(dag.history.is_unfinished, dag.history.instances):
+            number = self._number(dag, mapped)
+            if number is not None and dag.spec.tasks[number].needs_code not in (
+                "",
+                dag.old_spec.tasks[mapped].needs_code,
+            ):
+                dag.rerun.setdefault(number, OTHER_NEEDS)
 
     def is_kept(self, attempt: RecordedAttempt) -> bool:
         """Whether its task keeps its result. For a request: whether the task runs again, and finds that dag run."""

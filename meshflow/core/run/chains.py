@@ -46,7 +46,7 @@ def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
     """Up to `limit` tasks that can follow `task` in a chain. `task` is about to be sent."""
     found: list[int] = []
     first, number, last = run.tasks.shapes[task], run.attempts[task], task
-    if not _is_plain(first):
+    if not _is_plain(first) or task in run.needs.own:
         return ()
     while len(found) < limit and (child := run.only_child(last)) is not None:
         spec = run.tasks.shapes[child]
@@ -61,5 +61,5 @@ def followers(run: DagRun, task: int, limit: int) -> tuple[int, ...]:
 
 
 def _is_plain(spec: TaskSpec) -> bool:
-    is_special = spec.at_most_once or spec.always or spec.files or spec.has_files
+    is_special = spec.at_most_once or spec.always or spec.files or spec.has_files or spec.needs
     return spec.timeout_s is None and not is_special and spec.splits is None

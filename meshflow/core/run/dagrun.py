@@ -35,6 +35,7 @@ from typing import TypeVar, assert_never
 
 from meshflow.core.run.counts import Counts
 from meshflow.core.run.failures import Failures
+from meshflow.core.run.needs import Needs
 from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
@@ -133,6 +134,7 @@ class DagRun:
         self.failures: Counter[int] = Counter()
         """The number of attempts that failed and were repeated."""
         self.losses: Counter[int] = Counter()
+        self.needs = Needs()
         self.started_on: dict[int, tuple[int, int, NodeId]] = {}
         """`{task: (attempt, epoch, node)}` of running attempts, according to the log."""
         self.ends: dict[int, TaskEnded] = {}
@@ -391,13 +393,14 @@ class DagRun:
             self._labels[task] = entry.labels
         if entry.rows is not None:
             self._add_instances(task, entry.rows, entry.follows)
+            self.needs.add_rows(self.instances(task), self.tasks.shapes[task], entry.needs)
         elif entry.new_rows is not None:
             self._unneeded += self.rows.renew(self.instances(task), entry.new_rows)
         if rows := entry.rows or entry.new_rows:
             self._note_large(task, rows)
         is_renewed = entry.new_rows is not None
         if entry.rows is not None or is_renewed:
-            entry = replace(entry, rows=None, new_rows=None, labels="")
+            entry = replace(entry, rows=None, new_rows=None, labels="", needs="")
         self._become_final(entry)
         if entry.state in _ENDS_RUN:
             reason = f"task {self.tasks.names[task]!r} {entry.state.value}: {entry.reason}"
@@ -435,6 +438,8 @@ class DagRun:
     def _await_retry(self, entry: TaskEnded) -> None:
         if entry.state is State.LOST:
             self.losses[entry.task] += 1
+        elif entry.needs:
+            self.needs.note_raise(entry.task, entry.needs)
         elif entry.state is State.FAILED:
             self.failures[entry.task] += 1
         # One that was given back before it started counts as neither. Its number is not used again: late words about it

@@ -5,12 +5,14 @@ from collections.abc import Sequence
 
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.lineage import tasks_to_recompute
+from meshflow.core.run.needs import MAX_RAISES, memory_advice, memory_option, with_more_memory
 from meshflow.core.run.outcome import is_outcome
 from meshflow.labels import labels_after
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.graph import TaskSpec
 from meshflow.protocol.messages import Finished
 from meshflow.protocol.records import State, Stop, TaskEnded
+from meshflow.protocol.resources import MEMORY, Amounts, amounts_of
 from meshflow.protocol.structs import replace
 
 
@@ -30,11 +32,25 @@ def finished_entry(report: Finished, fold: DagRun, node: str) -> TaskEnded:
     if rows is None:
         return end
     if not (count := len(fold.instances(task))):
-        return replace(end, labels=_labels(report.labels, len(rows), fold.earlier_labels(task)))
+        return replace(end, labels=_labels(report.labels, len(rows), fold.earlier_labels(task)), needs=report.needs)
     if len(rows) != count:
         reason = f"its lists were lost with their node; they had {count} elements, and have {len(rows)} now"
         return replace(end, state=State.FAILED, reason=reason, rows=None)
     return replace(end, rows=None, new_rows=rows)
+
+
+def out_of_memory_entry(end: TaskEnded, fold: DagRun, nodes: Sequence[Amounts]) -> TaskEnded:
+    """The entry for an attempt that has run out of memory. `nodes` is what the nodes of its queue have."""
+    if end.state is not State.FAILED or fold.stop is not Stop.NONE:
+        return end
+    spec, peak_bytes = fold.tasks.shapes[end.task], end.usage.peak_bytes if end.usage else 0
+    needs = fold.needs.of(end.task, spec)
+    more = with_more_memory(needs, peak_bytes, nodes)
+    summary, newline, rest = end.reason.partition("\n")
+    if more and not spec.at_most_once and fold.needs.raises[end.task] < MAX_RAISES:
+        reason = f"{summary}; it gets {memory_option(amounts_of(more)[MEMORY])} now{newline}{rest}"
+        return replace(end, retry=True, needs=more, reason=reason)
+    return replace(end, reason=f"{summary}; {memory_advice(more)}{newline}{rest}")
 
 
 def _labels(own: str, count: int, earlier: str) -> str:

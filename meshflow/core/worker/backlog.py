@@ -113,7 +113,9 @@ def attempts_of(report: Report | Spooled) -> tuple[Attempt, ...]:
 def size_of(report: Report) -> int:
     """The size of the values and texts in a report, in bytes."""
     if isinstance(report, Finished):
-        return len(report.value.inline) + len(report.reason) + len(report.labels) + rows_bytes(report.rows)
+        return (
+            len(report.value.inline) + len(report.reason) + len(report.labels + report.needs) + rows_bytes(report.rows)
+        )
     if isinstance(report, Completed):
         return sum(map(len, report.values))
     return len(report.chunk.data) if isinstance(report, Output) else 0

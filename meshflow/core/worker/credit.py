@@ -97,6 +97,11 @@ class Credit:
         idle."""
         return bool(self._busy)
 
+    @property
+    def is_wanted(self) -> bool:
+        """Whether an owner has jobs for which it has got no credit."""
+        return any(owner not in self._unused for owner in self._demanding)
+
     def others_wait(self, owner: NodeId) -> bool:
         """Whether another owner than this one has waiting jobs."""
         return len(self._busy) > (owner in self._busy)

@@ -43,7 +43,7 @@ class HeldJobs:
     def __len__(self) -> int:
         return len(self._held)
 
-    def __contains__(self, attempt: Attempt) -> bool:
+    def __contains__(self, attempt: object) -> bool:
         return attempt in self._held or attempt in self._behind
 
     def has_any(self, attempts: Iterable[Attempt]) -> bool:
@@ -81,7 +81,10 @@ class HeldJobs:
         held, attempts = HeldJob(job, codes, owner, now), job.attempts
         self._held.update(dict.fromkeys(attempts[: job.width], held))
         self._behind.update(dict.fromkeys(attempts[job.width :], held))
-        self._waiting.append(job.attempt)
+        if job.needs:  # Its slots are free.
+            self._waiting.appendleft(job.attempt)
+        else:
+            self._waiting.append(job.attempt)
         return held
 
     def start(self, slots: int, now: float) -> HeldJob:

@@ -31,7 +31,7 @@ def median_s(began_at: float, ended_at: Sequence[float]) -> float:
 
 def kind_of(job: Job) -> str:
     """The kind of a job. The durations of one kind say nothing about other kinds."""
-    return _KINDS.get(type(job), "task")
+    return "needs" if job.needs else _KINDS.get(type(job), "task")
 
 
 class Pace:

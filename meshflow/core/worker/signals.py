@@ -7,6 +7,7 @@ Invariants:
 """
 
 import math
+from collections.abc import Container
 
 from meshflow.ids import RunId
 from meshflow.protocol.attempts import Attempt
@@ -52,6 +53,11 @@ class PendingSignals:
     def lent_count(self) -> int:
         """The number of tasks that lend their slots."""
         return len(self._waiting)
+
+    @property
+    def lending(self) -> Container[Attempt]:
+        """These tasks."""
+        return self._waiting
 
     def add(self, attempt: Attempt, call: int, action: str, arguments: dict[str, object], data: Value | None) -> None:
         """Add a request of a task. The key of `start_dag` contains its number within the task and not the attempt, so

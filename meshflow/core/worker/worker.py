@@ -13,7 +13,7 @@ Invariants:
 5. A client is told once for each of its leases that other jobs wait for the slot.
 6. Large results count as work (`pace.py`). So the node holds few jobs that make them, and their successors go first.
 
-`credit.py` decides how much credit each owner gets.
+`credit.py` decides how much credit each owner gets, and `bookings.py` which jobs with needs the node takes.
 """
 
 import math
@@ -21,6 +21,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 
 from meshflow.core.worker.backlog import Backlog, Spool
+from meshflow.core.worker.bookings import Bookings
 from meshflow.core.worker.callers import Callers
 from meshflow.core.worker.credit import Credit
 from meshflow.core.worker.held_jobs import NO_OWNER, HeldJob, HeldJobs
@@ -35,6 +36,7 @@ from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.effects import Effect, Kill, NotifyStopping, Recall, Resize, Send, Start
 from meshflow.protocol.jobs import Job, LeaseJob, PackJob, TaskJob
 from meshflow.protocol.messages import (
+    Booked,
     Completed,
     Demand,
     Finished,
@@ -66,6 +68,9 @@ slot more often finds jobs that were not passed to other slots."""
 _BUSY_FACTOR = 10
 """A job waits for a slot this number of times longer if other nodes are busy, too."""
 
+_PLAIN_TURN_S = 0.1
+"""The time for a plain job to arrive after it was its turn, before a job with needs gets the slot."""
+
 _MAX_EPOCHS = 4096
 """The maximum number of runs whose epochs are remembered. With them, this node recognizes the claim of an outdated
 owner."""
@@ -78,6 +83,8 @@ class Worker:
         self.settings = settings
         self.is_draining, self.done_count = False, 0
         self._credit = Credit(settings.linger_s)
+        self.bookings = Bookings(settings.slots, settings.capacity)
+        self._plain_until = -math.inf
         self._held = HeldJobs()
         self._leases: dict[Attempt, NodeId] = {}
         """The leases whose clients were not told that others wait."""
@@ -111,7 +118,13 @@ class Worker:
     def running(self) -> list[tuple[Attempt, str, float]]:
         """The attempts in task processes: the attempt, the name of its task, and the time of its start. For a pack,
         only the running one. Short jobs also wait in the processes; these are the latest, and are left out."""
-        return self._held.running()[: self._slots + self._signals.lent_count]
+        return self._held.running()[: self.settings.slots + 2 * self._signals.lent_count]
+
+    @property
+    def booked(self) -> tuple[tuple[Attempt, str, bool], ...]:
+        """The attempts with needs, as in `NodeStatus`."""
+        jobs, lending = self.bookings.jobs, self._signals.lending
+        return tuple([(attempt, needs, attempt in lending) for attempt, needs in jobs.items() if attempt in self._held])
 
     def is_idle(self, *, is_last: bool = False) -> bool:
         """Whether this node has no jobs, and nothing to send. The last node that accepts tasks also counts as idle if
@@ -125,7 +138,9 @@ class Worker:
 
     def work(self, sender: NodeId, work: Work, now: float) -> None:
         """Jobs have arrived. A job that is already here is a repeated one and changes nothing."""
-        self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog)
+        if not (work.jobs and work.jobs[0].needs):
+            self._credit.arrived(sender, sum(job.width for job in work.jobs), work.backlog)
+            self.bookings.was_last, self._plain_until = False, -math.inf
         self._codes.add(work.codes)
         for job in work.jobs:
             attempt = job.attempt
@@ -134,17 +149,26 @@ class Worker:
             if not job.is_sound or self._held.has_any(job.attempts):
                 continue
             self._epochs.note(attempt.run, attempt.epoch)
-            self._pace.set_kind(kind_of(job))
             codes = self._codes.find(job.payloads)
             if self.is_draining or codes is None:
                 for each in job.attempts:
                     self._note_returned(job, each)
                     self._report(Returned(each, lacks_code=codes is None), sender)
                 continue
+            if job.needs:
+                self._accept(job, codes, sender, now)
+                continue
+            self._pace.set_kind(kind_of(job))
             for part in job.parts(self._pace.jobs_in(_PACK_S)) if isinstance(job, PackJob) else (job,):
                 held = self._held.add(part, codes, sender, now)
                 if len(self._held) > self._slots and not self._credit.may_wait(sender, part.width):
                     self._return_job(held)  # at once: a slot of another node may be free
+
+    def _accept(self, job: Job, codes: dict[str, bytes], owner: NodeId, now: float) -> None:
+        granted = self.bookings.accept(owner, job.attempt, job.needs, self._slots - len(self._held), now)
+        held = self._held.add(replace(job, needs=granted or job.needs), codes, owner, now)
+        if not granted:
+            self._return_job(held)
 
     def cancel(self, attempts: Sequence[Attempt]) -> list[Effect]:
         """End these attempts for their owner. Those that have not started are returned, and running ones are killed."""
@@ -180,6 +204,7 @@ class Worker:
         """A node is dead or has left, so its credit is void. Attempts and reports of its runs wait for a message of
         their next owner. In case this message is lost, the store is asked."""
         self._credit.gone(peer)
+        self.bookings.wanted(peer, (), now)
         orphans = [attempt.run for attempt, held in self._held.items() if held.owner == peer]
         orphans += [outbox.run for outbox in self._outboxes if outbox.owner == peer]
         for run in orphans:
@@ -188,6 +213,7 @@ class Worker:
     def caller_gone(self, client: NodeId) -> list[Effect]:
         """A client is gone: end its calls, and drop their results."""
         self._credit.gone(client)
+        self.bookings.wanted(client, (), 0.0)
         for attempt, held in self._held.items():
             if attempt.run == calls_of(client):
                 held.owner = NO_OWNER
@@ -286,6 +312,8 @@ class Worker:
         effects = self._probe_callers(now) if now >= self.callers.deadline() else []
         if self._is_overfull:
             effects += self._shed_jobs()
+        if self.bookings.is_active:
+            effects += self._book(now)
         effects += [*self._fill(now), *self._return_surplus(now)]
         if not self.is_draining:
             self._credit.grant(self._slots - len(self._held), self._prefetch(now), now)
@@ -304,6 +332,8 @@ class Worker:
         """When `flush` is next due without any input."""
         due = min(self._holding_at, self._credit.deadline(), self._signals.deadline())
         due = min(due, self._recall_at, self._lookups.deadline(), self.callers.deadline())
+        if self.bookings.is_active:
+            due = min(due, self.bookings.deadline(), self._plain_until if self._plain_until > -math.inf else due)
         gathers_until = self._gathers_until
         for outbox in self._outboxes:
             due = min(due, max(outbox.deadline(), gathers_until))
@@ -312,6 +342,18 @@ class Worker:
         return min(due, self._stuck_at)
 
     # --- inside ---
+
+    def _book(self, now: float) -> list[Effect]:
+        if self.is_draining:
+            self.bookings.clear()
+        if now >= self._plain_until:
+            self._plain_until = -math.inf
+        idle_slots = self.settings.slots + self._signals.lent_count - len(self._held)
+        plain_waits = self._credit.is_wanted or now < self._plain_until
+        booked = self.bookings.book(self._held, self._signals.lending, idle_slots, plain_waits, now)
+        if self._credit.is_wanted and self._slots > len(self._held):
+            self._plain_until = now + _PLAIN_TURN_S
+        return [Send(owner, Booked(tuple(needs))) for owner, needs in booked.items()]
 
     def _probe_callers(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
@@ -345,11 +387,12 @@ class Worker:
 
     @property
     def _slots(self) -> int:
-        return self.settings.slots + self._signals.lent_count
+        """The number of jobs that may run. It is below 0 while wide tasks take back what they have lent."""
+        return self.settings.slots + self._signals.lent_count - self.bookings.kept_slots
 
     def _fill(self, now: float) -> list[Effect]:
         effects: list[Effect] = []
-        slots = self._slots
+        slots = max(0, self._slots)
         if slots != self._announced_slots:
             self._announced_slots = slots
             effects.append(Resize(slots))
@@ -366,7 +409,7 @@ class Worker:
         return effects
 
     def _shorten_leases(self) -> list[Effect]:
-        is_crowded = len(self._held) > self._slots
+        is_crowded = len(self._held) > self._slots or self.bookings.lacks_slots
         leases = {lease: client for lease, client in self._leases.items() if lease in self._held}
         clients = {client: None for client in leases.values() if is_crowded or self._credit.others_wait(client)}
         self._leases = {lease: client for lease, client in leases.items() if client not in clients}
@@ -419,7 +462,7 @@ class Worker:
     def _prefetch(self, now: float) -> int:
         """The number of jobs worth holding beyond the slots. A slot with a task that already takes long may not be free
         soon."""
-        slots = self.settings.slots
+        slots = 0 if self.bookings.lacks_slots else max(0, self.settings.slots - self.bookings.kept_slots)
         most = self._pace.prefetch(slots)
         stuck_count = self._held.stuck_count(now - self.settings.stale_s) if most else 0
         return self._pace.prefetch(max(0, slots - stuck_count)) if stuck_count else most

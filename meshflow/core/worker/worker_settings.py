@@ -1,5 +1,6 @@
 """How a node accepts and runs jobs."""
 
+from meshflow.core.worker.bookings import Capacity
 from meshflow.protocol.structs import Struct
 
 
@@ -38,3 +39,5 @@ class WorkerSettings(Struct):
     max_backlog_bytes: int = 64 * 1024 * 1024
     """The maximum size of results and output that wait in memory for an owner's log, or for the store. Further ones
     wait on the disk of the node."""
+    capacity: Capacity = Capacity()
+    """What it has at its start, besides the slots."""

@@ -83,6 +83,8 @@ class TaskEnded(Struct):
     usage: Usage | None = None
     dependencies: bytes = b""
     labels: str = ""
+    needs: str = ""
+    is_out_of_memory: bool = False
 
 
 class TasksCompleted(Struct):

@@ -61,6 +61,8 @@ class Outcome(Struct):
     dependencies: bytes = b""
     """The record of the attempt."""
     labels: str = ""
+    needs: str = ""
+    is_out_of_memory: bool = False
     """A line for each of the rows."""
 
 

@@ -46,7 +46,7 @@ from meshflow.interpreter import process_environment
 from meshflow.packing import bundles
 from meshflow.processes.ipc.fork_requests import COMMAND, REPORT, Command, Endpoints, Imports, ProcessSetup, Report
 from meshflow.processes.ipc.frames import RunTask, pack
-from meshflow.processes.runner import code_folder, preload, shared_memory, taint
+from meshflow.processes.runner import code_folder, grant, preload, shared_memory, taint
 from meshflow.processes.runner.exit import NO_CHILDREN
 from meshflow.processes.runner.node_link import NodeLink
 from meshflow.processes.runner.runner import TaskRunner, run_tasks
@@ -97,7 +97,7 @@ def main(control_fileno: int) -> None:
     code_folder.precheck()
     gc.collect()
     control, oom_kills = socket.socket(fileno=control_fileno), out_of_memory.OomKills()
-    pages = None
+    grant.oom_kills, pages = oom_kills, None
     while True:
         runner, packet = warm_up(node_name)
         # The existing objects are never garbage. Collecting them in each fork would only copy their memory.

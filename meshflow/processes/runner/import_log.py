@@ -4,6 +4,7 @@ An import in advance must have the same effect as that of the task. So if a pack
 differs from the one in the job's profile, the log is *spoiled*: the node must not learn from this kind of job.
 """
 
+import os
 import sys
 from collections.abc import Sequence
 from importlib.abc import MetaPathFinder
@@ -38,9 +39,9 @@ class ImportLog(MetaPathFinder):
         """Called by `importlib`."""
         if self.profile and not process_environment.is_package_importing():
             expected = {**self._variables, **profile_of(self.profile).variables}
-            now = process_environment.environment()
+            now, pinned = process_environment.environment(), process_environment.pinned_variables
             changed = [name for name in {*expected, *now} if expected.get(name) != now.get(name)]
-            foreign = [name for name in changed if not name.startswith(_OWN)]
+            foreign = [name for name in changed if not name.startswith(_OWN) and os.fsdecode(name) not in pinned]
             self.imports[fullname] = all(
                 process_environment.package_variables.get(name, False) == now.get(name) for name in foreign
             )

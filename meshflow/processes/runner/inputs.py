@@ -3,6 +3,7 @@
 from contextlib import suppress
 
 from meshflow.errors import PickleFailed
+from meshflow.models.job_needs import RowNeeds
 from meshflow.models.task_data import MultiTaskData, append_instance_result, compose, empty_map_result
 from meshflow.packing.datasets import load_data
 from meshflow.packing.rows import dump_rows, row_data
@@ -50,20 +51,23 @@ def bind_row(task: Mappable, job: InstanceJob, files: dict[str, MemoryFile]) -> 
 
 def rows_of(
     task: Mappable, job: TaskJob, files: dict[str, MemoryFile]
-) -> tuple[tuple[Value, ...], MemoryFile | None, str]:
-    """Split the lists of a mapped task. Returns its rows, the file that contains large ones, and their labels.
+) -> tuple[tuple[Value, ...], MemoryFile | None, str, str]:
+    """Split the lists of a mapped task. Returns its rows, the file that contains large ones, their labels, and what
+    their functions say that they need.
 
     Raises the exceptions of `Mappable.rows` and `dump_rows`.
     """
     rows = task.rows(input_of(job, job.name, files), {each.task: each.count for each in job.inputs if each.count})
     labels = "\n".join(task.labels(rows))
+    needs = RowNeeds(f"task {task.name!r}", task.job_options.timeout, task.job_need_functions)
+    lines = "\n".join([needs.of(*row) or " " for row in rows]) if task.job_need_functions else ""
     if job.persist:  # The owner, or other nodes, cannot use rows on nodes.
-        return _inline(task.dump_rows(rows)), None, labels
+        return _inline(task.dump_rows(rows)), None, labels, lines
     if sum(each.value.size_bytes for each in job.inputs) <= _STORED_BYTES:
         with suppress(PickleFailed):  # They are too large, or the reason comes again.
-            return _inline(task.dump_rows(rows, _STORED_BYTES)), None, labels
+            return _inline(task.dump_rows(rows, _STORED_BYTES)), None, labels, lines
     sources = {files[each.value.blob]: each.value for each in job.inputs if each.value.holder}
-    return *dump_rows(rows, value_key(job.attempt, persist=False), sources), labels
+    return *dump_rows(rows, value_key(job.attempt, persist=False), sources), labels, lines
 
 
 def _inline(rows: list[bytes]) -> tuple[Value, ...]:

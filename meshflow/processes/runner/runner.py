@@ -33,7 +33,7 @@ import meshflow.tasks.function_task
 import meshflow.tasks.python_task  # noqa: F401
 from meshflow.core import spans
 from meshflow.dependencies.observer import observer
-from meshflow.errors import MeshflowError, StopTask
+from meshflow.errors import MeshflowError, StopTask, UsageError
 from meshflow.ids import dag_run_name, workflow_of
 from meshflow.interpreter.loaded_modules import LOADING_PARTS
 from meshflow.models.datastore import DataStoreDocument
@@ -48,7 +48,7 @@ from meshflow.pickling import buffers, class_states, random_streams
 from meshflow.processes.ipc.fork_requests import ProcessSetup
 from meshflow.processes.ipc.frames import RunTask, TaskEnded, pack, unpack_job
 from meshflow.processes.ipc.pack_results import MAX_VALUE_BYTES
-from meshflow.processes.runner import cache_client, calls, exit, termination
+from meshflow.processes.runner import cache_client, calls, exit, grant, termination
 from meshflow.processes.runner.cache_client import Outcome
 from meshflow.processes.runner.calls import Callees, outcome_of_calls
 from meshflow.processes.runner.import_log import ImportLog
@@ -98,6 +98,8 @@ longer one finds what it has left."""
 
 _OWN_MODULES = ("meshflow.processes.", *LOADING_PARTS, "meshflow.tasks.", "meshflow.flows.")
 """The modules whose frames are left out at the top of a traceback."""
+
+_OLD_OWNER = "the node that manages this run has an older build, which ignores what tasks need; upgrade it, and retry"
 
 _COMPLETED = State.COMPLETED  # Finding a member of an enumeration takes as long as a call.
 
@@ -247,6 +249,8 @@ class TaskRunner:
 
     def _run_job(self, number: int, job: Job, files: _Files) -> bool:
         """Run a job, and report the ends of its attempts. Returns whether the process can take no further job."""
+        if job.needs:
+            grant.apply(job.needs)
         if isinstance(job, DagJob):
             observer.listen()
             observer.enter_run(job.attempt.run)
@@ -360,8 +364,10 @@ class TaskRunner:
         """The outcome after any exception, also SystemExit and KeyboardInterrupt: a task must not end its process."""
         if isinstance(exc, Terminated) or os.getpid() != self._pid:
             raise exc
-        record = observer.end()
-        return Outcome(State.FAILED, describe(exc), b"", None, dependencies=record)
+        record, reason = observer.end(), describe(exc)
+        is_short = grant.is_out_of_memory(reason)
+        reason = f"ran out of memory: {reason}" if is_short else reason
+        return Outcome(State.FAILED, reason, b"", None, dependencies=record, is_out_of_memory=is_short)
 
     def _clean_up(self, took_s: float) -> bool:
         """Report what the user's code has imported and printed. Returns whether the process can take no further job."""
@@ -388,10 +394,12 @@ class TaskRunner:
     def _attempt(self, task: BaseTask, job: SingleJob, name: str, number: int, files: _Files) -> Outcome:
         """Run the task, unless its result is in the cache. Raises all exceptions of the task."""
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
-            rows, file, labels = rows_of(task, job, files)
+            rows, file, labels, needs = rows_of(task, job, files)
             observer.end()
             empty = datasets.dump_inline(empty_map_result())
-            return Outcome(_COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels)
+            return Outcome(
+                _COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels, needs=needs
+            )
         client, data, entry, cached = TaskClient(self._link, number), input_of(job, name, files), None, None
         if isinstance(task, Step):
             data = task.bind_inputs(data)
@@ -409,6 +417,8 @@ class TaskRunner:
         if cached is not None:
             observer.end()
             return cached
+        if task._job_needs and not job.needs:
+            raise UsageError(_OLD_OWNER)
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
         given = (vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),)
         observer.record_values(given, is_staged=task.has_files)
@@ -479,7 +489,7 @@ def _end_frame(
     small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels)
-    return TaskEnded(number, *first, 0, *more), large
+    return TaskEnded(number, *first, 0, *more, outcome.needs, outcome.is_out_of_memory), large
 
 
 def describe(exc: BaseException) -> str:

@@ -163,8 +163,10 @@ class Allocator:
         if assignment.job.attempt.run != self._checked_run:
             self._checked_run = assignment.job.attempt.run
             self._pool.check(run, assignment.profile)
+        if assignment.job.needs and not self._pool.free_devices(run):
+            return None
         if len(self.busy) < self._slots:
-            if (only := self._sole_process(run)) is not None:
+            if not assignment.job.needs and (only := self._sole_process(run)) is not None:
                 return only
             is_possible = not self.shortage.is_active or self._pool.has_idle(run)
             return self._pool.acquire(run, assignment.profile) if is_possible else None

@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from meshflow.ids import RunId, workflow_of
 from meshflow.protocol.attempts import Attempt
 from meshflow.protocol.jobs import GroupJob, Job
-from meshflow.protocol.profile import Profile, profile_of
-from meshflow.protocol.structs import Struct, field
+from meshflow.protocol.profile import NO_PROFILE, Profile, profile_of
+from meshflow.protocol.resources import CPUS, amounts_of, devices_of, with_devices
+from meshflow.protocol.structs import Struct, field, replace
+from meshflow.system.host_resources import THREAD_VARIABLES
 from meshflow.system.memory_file import MemoryFile
 
 WARM = "warm:"
@@ -53,12 +55,20 @@ class Assignment(Struct, frozen=False, eq=False):
     @property
     def profile(self) -> Profile:
         """What the job needs of its process."""
-        return profile_of(self.job.profile)
+        profile = profile_of(self.job.profile)
+        if not self.job.needs or not (cpus := amounts_of(self.job.needs).get(CPUS)) or profile is NO_PROFILE:
+            return profile
+        threads = {name.encode(): b"%d" % cpus for name in THREAD_VARIABLES}  # Libraries read them at their import.
+        return replace(profile, variables=profile.variables | threads)
 
     @property
     def tenant(self) -> RunId:
-        """Jobs share a process only if this is the same: their workflow run, their client, or the code of warm runs."""
-        return RunId(f"{WARM}{warm}") if (warm := self.profile.warm) else workflow_of(self.job.attempt.run)
+        """Jobs share a process only if this is the same: their workflow run, their client, or the code of warm runs;
+        and their threads and devices."""
+        tenant = RunId(f"{WARM}{warm}") if (warm := self.profile.warm) else workflow_of(self.job.attempt.run)
+        if not (needs := self.job.needs):
+            return tenant
+        return RunId(with_devices(f"{tenant} {amounts_of(needs).get(CPUS, '')}", devices_of(needs)))
 
     @property
     def attempt(self) -> Attempt:

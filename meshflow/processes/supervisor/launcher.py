@@ -63,9 +63,10 @@ earlier."""
 class LauncherEvents(Protocol):
     """Called for events of task processes. Processes are identified by their numbers."""
 
-    def exited(self, number: int, end: str, refused: OSError | None = None) -> None:
+    def exited(self, number: int, end: str, refused: OSError | None = None, oom_bytes: int = 0) -> None:
         """The process and all its child processes are dead, or it could not be started. `end` contains the reason, for
-        example `was killed by SIGKILL`. `refused` is the error of the host if the process could not be started."""
+        example `was killed by SIGKILL`. `refused` is the error of the host if the process could not be started.
+        `oom_bytes` is its peak if the kernel has killed it for lack of memory."""
 
 
 class ServerProcess:
@@ -306,16 +307,16 @@ class ServerLink:
             case Report.EXITED:
                 self._end(number, process_tree.describe_exit_code(os.waitstatus_to_exitcode(detail)))
             case Report.OUT_OF_MEMORY:
-                self._end(number, out_of_memory.describe(detail))
+                self._end(number, out_of_memory.describe(detail), oom_bytes=max(1, detail) << 20)
 
     def _refuse(self, number: int, filenos: Sequence[int], problem: OSError) -> None:
         _close(filenos)
         self._end(number, f"could not be started: {problem}", problem)
 
-    def _end(self, number: int, end: str, refused: OSError | None = None) -> None:
+    def _end(self, number: int, end: str, refused: OSError | None = None, oom_bytes: int = 0) -> None:
         if number in self._pids:
             del self._pids[number]
-            self._events.exited(number, end, refused)
+            self._events.exited(number, end, refused, oom_bytes)
 
     def _lose_server(self) -> None:
         self.drop()

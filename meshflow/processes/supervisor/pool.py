@@ -10,11 +10,10 @@ Invariants:
    was killed or has died, everything that it has started is dead when its end is reported.
 3. Every process that must end does: it is killed with SIGKILL after its time limit, and if the kernel cannot end it, it
    is abandoned.
+4. A process ends before its devices go to another one, because it may still have their memory.
 """
 
 import asyncio
-import os
-import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Protocol
@@ -26,8 +25,9 @@ from meshflow.processes.supervisor.fork_servers import ChildServer, ForkServers
 from meshflow.processes.supervisor.launcher import Launcher, ServerLink
 from meshflow.processes.supervisor.task_process import TaskProcess, TaskProcessEvents
 from meshflow.protocol.profile import NO_PROFILE, Profile
+from meshflow.protocol.resources import devices_of
 from meshflow.protocol.structs import Struct
-from meshflow.system import out_of_memory
+from meshflow.system import host_resources, out_of_memory
 from meshflow.system.file_stamps import are_current
 
 _RETIRE_S = 5.0
@@ -150,8 +150,7 @@ class Pool:
         """Keep this number of processes ready for further runs, at most as many as there are slots. They are forked in
         the background."""
         self._warm_count = count
-        cores = len(os.sched_getaffinity(0)) if sys.platform == "linux" else os.cpu_count() or 1
-        self._launcher.thread_count = max(1, cores // max(1, count))
+        self._launcher.thread_count = max(1, host_resources.cpu_count() // max(1, count))
         self._make_ready()
 
     def is_costly(self, process: TaskProcess) -> bool:
@@ -175,6 +174,20 @@ class Pool:
             own = [each for each in self._processes.values() if each.run == run and not self.is_expired(each)]
             if not all(each.is_ending or are_current(each.stamps.items()) for each in own):
                 self._invalidate_warm()
+
+    def free_devices(self, run: RunId) -> bool:
+        """End the other processes that have had the devices of a tenant. Returns whether there is none."""
+        wanted = set(devices_of(run))
+        users = [each for each in self._processes.values() if wanted.intersection(devices_of(each.run))]
+        others = [each for each in users if each.run != run or each.is_ending]
+        for process in others:
+            if not process.assignments and not process.is_evicted:
+                process.is_evicted = True
+                if process.is_ending:
+                    self._kill_later(process, _RETIRE_S)
+                else:
+                    self._retire(process, _RETIRE_S)
+        return not others
 
     def acquire(self, run: RunId, profile: Profile = NO_PROFILE) -> TaskProcess:
         """A process for a job of the tenant `run`. The caller must return it with `release`.
@@ -393,13 +406,14 @@ class Pool:
             self._loop.call_later(grace_s + _ABANDON_S, self.exited, process.number, "cannot be killed"),
         ]
 
-    def exited(self, number: int, end: str, refused: OSError | None = None) -> None:
-        """The launcher has reported the end of a process. `end` contains the reason. `refused` is the error if the
-        process could not be started."""
+    def exited(self, number: int, end: str, refused: OSError | None = None, oom_bytes: int = 0) -> None:
+        """The launcher has reported the end of a process. See `LauncherEvents`."""
         process = self._processes.pop(number, None)
         if process is None:
             return
         del self._links[number]
+        if oom_bytes and not process.end_reason:
+            process.oom_bytes = oom_bytes
         for timer in process.timers:
             timer.cancel()
         was_retired = process.is_ending and process.head is None

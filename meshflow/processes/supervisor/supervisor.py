@@ -43,8 +43,10 @@ from meshflow.protocol.client_messages import StoreAnswers
 from meshflow.protocol.dependencies import UNKNOWN
 from meshflow.protocol.jobs import BatchJob, ChainJob, GroupJob, InstanceJob, Job, TaskJob
 from meshflow.protocol.messages import Completed, Finished
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import Answer, ExtendField, GetBlob, GetField, PutBlob, Request, SetFields, WriteOutput
+from meshflow.protocol.resources import MEMORY, amounts_of
+from meshflow.protocol.structs import replace
 from meshflow.system.memory_file import MemoryFile
 
 _DISCONNECT_S = 1.0
@@ -55,6 +57,9 @@ _NO_FILES: Mapping[str, MemoryFile] = {}
 
 _MAX_DEATHS = 3
 """A job fails after this number of processes have died that had it as their next job, but had not started it."""
+
+_OUT_OF_MEMORY_S = 0.5
+"""The time to clean up for a task that is ended for its memory, which may still grow."""
 
 _NODE_STOPPED = "the node was stopped"
 
@@ -113,6 +118,11 @@ class Supervisor:
     def process_ids(self) -> tuple[int, ...]:
         """The task processes that exist now."""
         return self._pool.process_ids
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it has a job."""
+        return bool(self._jobs)
 
     def warm(self, count: int) -> None:
         """Keep at least this number of processes ready. Missing ones are forked in the background."""
@@ -197,6 +207,21 @@ class Supervisor:
             assignment.pending_kills = {**assignment.pending_kills, attempt: reason}
             split.divide(self._loop, process, assignment, partial(self._kill_pending, assignment, attempt, grace_s))
         self._allocator.place()
+
+    def check_memory(self, limit_bytes: int, *, spares_last: bool) -> None:
+        """End a task if all together use more than the limit. `spares_last`: unless no other one runs."""
+        busy = [(each, each.head) for each in self._allocator.busy.values() if each.head]
+        busy = [(process, head) for process, head in busy if self._pool.process_id(process)]
+        if len(busy) <= spares_last or any(process.end_reason for process, _ in busy):
+            return
+        from meshflow.processes.supervisor.memory_watch import Running, find_victim  # A node starts without it.
+
+        tasks = [Running(self._pool.process_id(each), amounts_of(head.job.needs).get(MEMORY, 0)) for each, head in busy]
+        if (victim := find_victim(tasks, limit_bytes)) is not None:
+            process, head = busy[victim.place]
+            self.kill(head.attempt, victim.reason, _OUT_OF_MEMORY_S)
+            if process.end_reason == victim.reason:
+                process.oom_bytes = victim.used_bytes
 
     def _kill_pending(self, assignment: Assignment, attempt: Attempt, grace_s: float, started_count: int) -> None:
         """It is now known which tasks of a pack the process has started. The attempt either runs by now, or never
@@ -288,7 +313,7 @@ class Supervisor:
                 self._allocator.requeue(self._singles(each, each.ended_count + 1))
                 is_foreign = not process.end_reason and end.endswith("killed by SIGTERM")
                 report = self._events.terminated if is_foreign else self._events.finished
-                self._finish(each, process.end_reason or _exit_reason(end), report)
+                self._finish(each, process.end_reason or _exit_reason(end), report, process.oom_bytes)
                 continue
             if each.timeout is not None:
                 each.timeout.cancel()
@@ -392,7 +417,9 @@ class Supervisor:
         value, times = Value(ended.value, size_bytes=len(ended.value)), (ended.started_at, ended.ended_at)
         more = (*times, ended.rows, ended.files, ended.usage, False, ended.dependencies, ended.labels)
         self._events.finished(
-            Finished(attempt, ended.state, value, ended.limit, ended.reason, *more),
+            Finished(
+                attempt, ended.state, value, ended.limit, ended.reason, *more, ended.needs, ended.is_out_of_memory
+            ),
             large,
             persist=head.job.persists(attempt),
         )
@@ -458,7 +485,9 @@ class Supervisor:
         for each in self._singles(assignment, 0):
             self._loop.call_soon(self._finish, each, reason)
 
-    def _finish(self, assignment: Assignment, reason: str, report: Callable[[Finished], None] | None = None) -> None:
+    def _finish(
+        self, assignment: Assignment, reason: str, report: Callable[[Finished], None] | None = None, oom_bytes: int = 0
+    ) -> None:
         """A job failed with its process."""
         attempt = assignment.attempt
         if self._jobs.pop(attempt, None) is None:
@@ -468,6 +497,8 @@ class Supervisor:
         now = time.time()
         started_at = assignment.wall_started_at or now
         failed = Finished(attempt, State.FAILED, Value(), None, reason, started_at, now, dependencies=UNKNOWN)
+        if oom_bytes:
+            failed = replace(failed, usage=Usage(0.0, oom_bytes), is_out_of_memory=True)
         (report or self._events.finished)(failed)
 
 

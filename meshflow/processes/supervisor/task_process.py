@@ -93,6 +93,11 @@ class TaskProcessEvents(Protocol):
 class TaskProcess:
     """One task process, from the time before its fork until its end was noticed."""
 
+    is_evicted = False
+    """Whether it was told to end because others need its devices."""
+    oom_bytes = 0
+    """The memory that it had when it was killed for lack of memory; 0: it was not."""
+
     def __init__(
         self,
         number: int,

@@ -22,12 +22,13 @@ from contextlib import nullcontext
 from dataclasses import fields
 from functools import lru_cache
 from operator import methodcaller
-from typing import Any, ParamSpec, Protocol, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, ParamSpec, Protocol, Self, TypeVar, Unpack, overload
 from weakref import WeakSet
 
 from meshflow.core.caller.call_batches import Call, Function
 from meshflow.core.upkeep.code import mark_used, save_requests
 from meshflow.errors import UsageError
+from meshflow.models.job_needs import NeedOptions, RowNeeds, split_needs
 from meshflow.models.workflow_function import WorkflowFunction
 from meshflow.packing.calls import PendingArguments, digest_of, dump_arguments, dump_function, with_current_folder
 from meshflow.packing.placeholders import extract_futures
@@ -35,6 +36,7 @@ from meshflow.passwords import hide_passwords
 from meshflow.pickling import manager_proxies, pickler, random_streams
 from meshflow.pickling.buffers import are_plain
 from meshflow.pickling.kept_value import ArgumentProxy
+from meshflow.protocol.resources import amounts_of, to_text
 from meshflow.protocol.structs import Struct, replace
 from meshflow.rare_collection import rarely_collected
 from meshflow.session.calls.dependencies import DeferredCall, DeferredCalls
@@ -68,6 +70,8 @@ class CallOptions(Struct):
     have started."""
     cache: bool = False
     """If the same code was already called with the same arguments, use the stored result and make no call."""
+    resources: tuple[tuple[str, Any], ...] = ()
+    """The options `cpus`, `memory`, `gpus`, `duration` and `needs` (`NeedOptions`), which `changed` takes by name."""
 
     def __post_init__(self) -> None:
         """Raises:
@@ -90,14 +94,30 @@ class CallOptions(Struct):
             TypeError: there is no such option.
             UsageError: one is out of its range.
         """
-        known = [field.name for field in fields(self)]
+        of_needs = [*NeedOptions.__annotations__]
+        known = [field.name for field in fields(self) if field.name != "resources"] + of_needs
         for name in changes:
             if name not in known:
                 raise TypeError(f"calls have no option {name!r}; there are {', '.join(known)}")
-        return replace(self, **changes)
+        changed = replace(self, **{name: value for name, value in changes.items() if name not in of_needs})
+        given = self._resources() | {name: value for name, value in changes.items() if name in of_needs}
+        if not given:
+            return changed
+        split_needs("the call", changed.timeout_s, given)
+        if isinstance(named := given.get("needs"), Mapping):  # Options are keys.
+            given["needs"] = tuple(named.items())
+        return replace(changed, resources=tuple(given.items()))
+
+    def needs(self, name: str) -> tuple[str, RowNeeds | None]:
+        """What each call of the function with this name needs, and what depends on its arguments, if anything does."""
+        text, functions = split_needs("", self.timeout_s, self._resources())
+        return text, RowNeeds(f"the call of {name}", self.timeout_s, functions) if functions else None
+
+    def _resources(self) -> dict[str, Any]:
+        return {name: dict(value) if type(value) is tuple else value for name, value in self.resources}
 
 
-class Options(TypedDict, total=False):
+class Options(NeedOptions, total=False):
     """The same options as keyword arguments, for type checkers."""
 
     queue: str
@@ -146,6 +166,10 @@ class PreparedFunction:
         self._held = None if managed_count == manager_proxies.pickled_count else function
         name = str(getattr(function, "__name__", "") or type(function).__name__)
         self._function = _function_record(digest, name, options, profile)
+        self._row_needs = None
+        if options.resources:
+            needs, self._row_needs = options.needs(name)
+            self._function = replace(self._function, needs=needs)
         self._key = function_key(function) if options.cache else None
 
     def call(
@@ -171,11 +195,14 @@ class PreparedFunction:
             call = KeyedCall(self._function, data, key=key, stream=str(numbers))
         if self._held is not None or managed_count != manager_proxies.pickled_count:
             call.held = self._held, arguments, keywords
+        if self._row_needs is not None:
+            own = amounts_of(self._row_needs.of(*arguments, **keywords or {}))
+            call.function = replace(self._function, needs=to_text({**amounts_of(self._function.needs), **own}))
         return call
 
     def plain_call(self, arguments: tuple[Any, ...]) -> Call | None:
         """The same as `call`, if there is nothing to do but to pickle numbers and short texts; otherwise None."""
-        if self._key is None and self._held is None and not self._streams and are_plain(arguments):
+        if self._key is None and self._held is None and not (self._streams or self._row_needs) and are_plain(arguments):
             return Call(self._function, pickler.dump_simple((arguments, None)))
         return None
 
@@ -186,8 +213,8 @@ class PreparedFunction:
             self.code += trailer
             digest = digest_of(self.code)
             self._function = replace(self._function, digest=digest + before[len(digest) :])
-        depth = call.function.depth
-        call.function = replace(self._function, depth=depth) if depth else self._function
+        depth, needs = call.function.depth, call.function.needs
+        call.function = replace(self._function, depth=depth, needs=needs) if depth or needs else self._function
 
     def empty_call(self) -> Call:
         """A call without arguments, for use with `fill`."""
@@ -200,6 +227,8 @@ class PreparedFunction:
         """Give a call its arguments. Raises as `call`."""
         filled = self.call(arguments, keywords, self._numbers.pop(id(call), None))
         call.data, call.held = filled.data, filled.held
+        if self._row_needs is not None:
+            call.function = replace(call.function, needs=filled.function.needs)
         if isinstance(call, KeyedCall) and isinstance(filled, KeyedCall):
             call.key, call.stream = filled.key, filled.stream
 
@@ -317,7 +346,7 @@ class Calls:
                         if (pending := prepared.pending_trailer) is not None:
                             yield pending
                             prepared.attach(pending.result(), call)
-                if prepared.code is not code:
+                if prepared.code is not code or (options.resources and batch and call.function != batch[0].function):
                     if batch:
                         sender.send(batch, code)
                     batch, code = [], prepared.code

@@ -151,6 +151,7 @@ class ClientLoop:
         """These events are set when all idle leases have ended."""
         self._unserved: dict[str, int] = {}
         """The number of consecutive checks at which no node served a queue."""
+        self._unmet: set[tuple[str, str]] = set()
         self._update_members(members)
         self._thread = threading.Thread(target=self._run, name="meshflow-client", daemon=True)
         self._thread.start()
@@ -548,6 +549,7 @@ class ClientLoop:
             for problem in problems:
                 if isinstance(problem, WrongKey):
                     self._fail_waiters(problem)
+        self._warn_of_needs()
         unserved = self._caller.unserved
         self._unserved = {queue: self._unserved.get(queue, 0) + 1 for queue in unserved}
         for queue in [queue for queue, count in self._unserved.items() if count == _WARN_AFTER]:
@@ -558,6 +560,17 @@ class ClientLoop:
                 unserved[queue],
                 served or "there is none",
             )
+
+    def _warn_of_needs(self) -> None:
+        """Say it once if calls wait that fit no node."""
+        unmet = self._caller.unmet
+        if unmet and self._unmet.isdisjoint(unmet):
+            from meshflow.core.shortfall import shortfall_among  # Few programs need it.
+
+            queue, needs = unmet[0]
+            if lack := shortfall_among(needs, queue, self._members):
+                _LOG.warning("a call waits: it %s; start such a node: %s", lack.text, lack.fix)
+        self._unmet.update(unmet)
 
 
 class Wakeup:

@@ -9,6 +9,7 @@ from itertools import dropwhile, takewhile
 from typing import TYPE_CHECKING
 
 from meshflow.core.reasons import (
+    Booking,
     Dag,
     Node,
     Reason,
@@ -16,7 +17,8 @@ from meshflow.core.reasons import (
     all_started,
     failed_tasks,
     failures,
-    of_queue,
+    of_needs,
+    of_raises,
     of_run,
     of_store,
     of_task,
@@ -107,10 +109,10 @@ def explain_run(
         reason = of_run(view, nodes, time.time(), store_error_of(reports))
         if with_output and view.state.is_final and reason.because:
             causes = zip(reason.because, failures(view.dags), strict=True)
-            return replace(reason, because=tuple(_with_output(run, view, own, *task) for own, task in causes))
-        if with_output and view.state.is_final:
-            return replace(reason, traceback=view.reason.partition("\n")[2])
-        return reason
+            reason = replace(reason, because=tuple(_with_output(run, view, own, *task) for own, task in causes))
+        elif with_output and view.state.is_final:
+            reason = replace(reason, traceback=view.reason.partition("\n")[2])
+        return _with_raises(reason, [each for dag in view.dags.values() for each in dag.tasks] if with_output else ())
     finder = finder or TaskFinder(view)
 
     def explain_task(dag: DagView, place: int) -> Reason:
@@ -127,14 +129,20 @@ def explain_run(
 
     found = finder.find(task)
     if len(found) == 1:
-        return explain_task(*found[0])
+        ((dag, place),) = found
+        own = dag.tasks[place].instances or range(place, place + 1)
+        return _with_raises(explain_task(dag, place), dag.tasks[own.start : own.stop] if with_output else ())
     if found:
         return _explain_same_name(task, found, explain_task)
     for name, flow in run.flows():
-        if (own := task.removeprefix(f"{name}/")) in flow.task_names():
-            return explain_run(flow, reports, own, with_output=with_output)
+        if (inner := task.removeprefix(f"{name}/")) in flow.task_names():
+            return explain_run(flow, reports, inner, with_output=with_output)
     check_task(task, _names(view), run.id)
     raise NotFound(f"run {run.id} has no task yet: {of_run(view, nodes, time.time())}")
+
+
+def _with_raises(reason: Reason, tasks: Sequence[Task]) -> Reason:
+    return replace(reason, because=(*reason.because, *of_raises(tasks)))
 
 
 def _explain_same_name(
@@ -248,15 +256,15 @@ def wait_reasons(view: RunView, reports: Sequence[NodeReport]) -> dict[tuple[str
 
 def _dag_wait_reasons(view: RunView, dag: DagView, nodes: Sequence[Node]) -> list[tuple[str, str]]:
     graph = None if dag.spec is None else Dag(dag.spec, dag.tasks)
-    by_queue: dict[str, str] = {}
+    texts: dict[tuple[str, str], str] = {}
     found = []
     for index, task in enumerate(dag.tasks):
         if task.state is State.QUEUED and task.next_at is not None:
             found.append((task.name, of_task(task, nodes).text))
         elif task.state is State.QUEUED:
-            if task.queue not in by_queue:
-                by_queue[task.queue] = within(view, within_limits(dag.run, of_queue(task.queue, "", nodes), nodes)).text
-            found.append((task.name, by_queue[task.queue]))
+            if (key := (task.queue, task.needs)) not in texts:
+                texts[key] = within(view, within_limits(dag.run, of_needs(*key, "", nodes), nodes)).text
+            found.append((task.name, texts[key]))
         elif task.state is State.WAITING and graph is not None and (names := graph.waits_for(index)):
             found.append((task.name, f"waits for {names}"))
     return found
@@ -275,4 +283,8 @@ def _node(report: NodeReport) -> Node:
     member, status = report.member, report.status
     running = () if status is None else tuple([name for _, name, _ in status.running])
     held = status.owned if status is not None and status.is_behind else ()
-    return Node(member.name, member.queues, member.slots, running, member.is_draining, held)
+    names = {attempt: name for attempt, name, _ in status.running} if status and status.booked else {}
+    booked = [Booking(names[each[0]], *each[1:]) for each in (status.booked if status else ()) if each[0] in names]
+    return Node(
+        member.name, member.queues, member.slots, running, member.is_draining, held, member.resources, (*booked,)
+    )

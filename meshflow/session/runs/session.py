@@ -160,6 +160,10 @@ class Session:
                 if isinstance(answer, Refused):
                     raise UsageError(f"workflow {record.name!r} cannot be submitted: {answer.reason}")
         self.mesh.hint(RunOpen(record.run))
+        if submission.has_needs:
+            from meshflow.session.runs.unmet_needs import warn_of_unmet_needs
+
+            warn_of_unmet_needs(submission.dags.values(), self.mesh)
         earlier = None if answer is True else self._submitted_before(id, record, submission)
         return earlier or RunHandle(self, record, submission.dags)
 

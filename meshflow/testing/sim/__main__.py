@@ -11,6 +11,7 @@ import argparse
 import sys
 import traceback
 from collections.abc import Sequence
+from dataclasses import fields
 
 from meshflow.testing.sim.faults import FAULT_PROFILES
 from meshflow.testing.sim.report import format_report
@@ -58,7 +59,7 @@ def _run(simulation: Simulation) -> str:
 
 
 def _scenario(options: argparse.Namespace, seed: int) -> Scenario:
-    return Scenario(seed, options.nodes, options.trouble, options.runs, options.tasks, options.retry, options.streams)
+    return Scenario(seed, *[getattr(options, field.name) for field in fields(Scenario)[1:]])
 
 
 def _range(text: str) -> tuple[int, int]:
@@ -78,6 +79,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--tasks", type=int, default=plain.tasks, help=f"most tasks of a dag (default: {plain.tasks})")
     parser.add_argument("--retry", action="store_true", help="retry what did not complete, under more faults")
     parser.add_argument("--streams", action="store_true", help="map most tasks over the results of others")
+    parser.add_argument("--needs", action="store_true", help="let most tasks need cpus, memory or devices")
     parser.add_argument("--verbose", action="store_true", help="show every event and every execution")
     return parser
 

@@ -18,6 +18,7 @@ from meshflow.core.node import Node
 from meshflow.core.node_settings import NodeSettings
 from meshflow.core.retry.retry import Retry
 from meshflow.core.upkeep.schedules import Calendar, as_schedule
+from meshflow.core.worker.bookings import Capacity
 from meshflow.ids import NodeId, RunId, new_node_id, new_run_id
 from meshflow.protocol import wire
 from meshflow.protocol.client_messages import StoreAsk
@@ -72,6 +73,8 @@ class Cluster:
         """`{run: the run that it retries}`."""
         self.stops: dict[RunId, Stop] = {}
         """The runs that clients have asked to stop."""
+        self.capacity = Capacity()
+        """What new nodes have, unless they are given something else."""
         self._calendar = calendar
         self._settings = settings or NodeSettings(MembershipSettings())
 
@@ -82,9 +85,9 @@ class Cluster:
 
     # --- building and breaking ---
 
-    def add_node(self, queues: Sequence[str] = QUEUES, slots: int = 2) -> NodeId:
+    def add_node(self, queues: Sequence[str] = QUEUES, slots: int = 2, capacity: Capacity | None = None) -> NodeId:
         """Start a node that joins through some living nodes. The first one is alone."""
-        id_ = new_node_id(self.rng)
+        id_, capacity = new_node_id(self.rng), capacity or self.capacity
         me = Member(
             id_,
             f"sim://{id_}",
@@ -93,8 +96,9 @@ class Cluster:
             slots=slots,
             store="sim",
             build=BUILD,
+            resources=capacity.text(slots, self.now),
         )
-        settings = replace(self._settings, worker=replace(self._settings.worker, slots=slots))
+        settings = replace(self._settings, worker=replace(self._settings.worker, slots=slots, capacity=capacity))
         rng = random.Random(self.rng.random())
         core = Node(me, settings, wire.StoredDefinitions(), rng, self.now, calendar=self._calendar)
         self.start(core, [self.nodes[node].address for node in self.alive()[-3:]])

@@ -29,6 +29,7 @@ class Options(TypedDict, total=False):
     splits: tuple[str, ...]
     follows: tuple[str, ...]
     persist: bool
+    needs: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +41,7 @@ class Program:
     addition, `("push", key)` and `("set", key)` write to the document, `("keep", key)` keeps a blob, and `("print",
     text)` prints. The first `failures` complete executions of a task fail. After them, it ends in `state`. A mapped
     task is split into this number of `rows`, and its instances do the rest. With `is_large`, the result is a blob;
-    with `has_large_rows`, the rows are parts of one.
+    with `has_large_rows`, the rows are parts of one. It runs out of memory unless it has `peak_bytes`.
     """
 
     duration_s: float = 0.01
@@ -51,6 +52,7 @@ class Program:
     rows: int | None = None
     is_large: bool = False
     has_large_rows: bool = False
+    peak_bytes: int = 0
 
     def encode(self) -> bytes:
         """The program in place of pickled code."""
@@ -65,13 +67,14 @@ class Program:
                 self.rows,
                 self.is_large,
                 self.has_large_rows,
+                *([self.peak_bytes] if self.peak_bytes else []),
             ]
         ).encode()
 
     @staticmethod
     def decode(code: bytes) -> "Program":
         """The program in `code`."""
-        duration_s, signals, state, limit, failures, rows, is_large, has_large_rows = json.loads(code)
+        duration_s, signals, state, limit, failures, rows, is_large, has_large_rows, *peak = json.loads(code)
         return Program(
             duration_s,
             tuple((action, argument) for action, argument in signals),
@@ -81,6 +84,7 @@ class Program:
             rows,
             is_large,
             has_large_rows,
+            *peak,
         )
 
     def of(self, *, is_split: bool) -> "Program":

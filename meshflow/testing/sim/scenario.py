@@ -13,7 +13,7 @@ from meshflow.store.base import Store
 from meshflow.testing.sim.checks import are_views_equal, check_all, check_quiet, check_shelves, check_views
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.faults import FAULT_PROFILES, Faults
-from meshflow.testing.sim.workloads import submit_random
+from meshflow.testing.sim.workloads import CAPACITY, submit_random
 
 FINAL_S = 30.0
 """The seconds within which all runs must end after the end of all faults."""
@@ -42,6 +42,8 @@ class Scenario:
     """Whether runs that did not complete are retried after the end of all runs, with faults of the same kind."""
     streams: bool = False
     """Whether most tasks are mapped over the results of others."""
+    needs: bool = False
+    """Whether most tasks need several cpus, memory, devices or a named resource."""
 
     @property
     def command(self) -> str:
@@ -60,6 +62,8 @@ class Simulation:
     def __init__(self, scenario: Scenario, store: Store | None = None) -> None:
         self.scenario = scenario
         self.cluster = Cluster(scenario.seed, store=store)
+        if scenario.needs:
+            self.cluster.capacity = CAPACITY
         self.final_s = 0.0
         """The seconds from the end of the faults to the end of the last run."""
         self.views_s = 0.0
@@ -85,7 +89,8 @@ class Simulation:
             self.cluster.add_node()
         self.cluster.run(_JOINED_S)
         within_s = self.faults.profile.seconds
-        submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, has_streams=scenario.streams)
+        kinds = {"has_streams": scenario.streams, "has_needs": scenario.needs}
+        submit_random(self.cluster, self._rng, scenario.runs, scenario.tasks, within_s, **kinds)
         self.faults.run()
 
     def _retry(self) -> None:

@@ -3,6 +3,7 @@
 Processes continue while their node is paused, as real ones do. Their messages wait for the node.
 """
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -13,15 +14,20 @@ from meshflow.protocol.effects import AnswerTask
 from meshflow.protocol.jobs import ChainJob, InstanceJob, Job, PackJob, SingleJob, TaskJob
 from meshflow.protocol.keys import Part, part_key, value_key
 from meshflow.protocol.messages import Completed, Finished, Output, Returned
-from meshflow.protocol.records import State, Value
+from meshflow.protocol.records import State, Usage, Value
 from meshflow.protocol.requests import ExtendField, PutBlob, Request, SetFields, WriteOutput
+from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, cpus_of, devices_of, lacking, total_of
 from meshflow.testing.sim.commits import Commits
 from meshflow.testing.sim.programs import Program, result_of_job
 from meshflow.testing.sim.shelves import LARGE_BYTES, Shelf
+from meshflow.testing.sim.violation import require
 from meshflow.testing.sim.world import Execution, Lifecycle, World
 
 _KILL_S = 0.001
 """The seconds from the order to kill a process to the report of its end."""
+
+_PEAK_SHARE = 0.5
+"""The part of its memory that a task has got when it is killed for lack of more."""
 
 _ANSWER_S = 0.0001
 """The seconds for an answer on its way to the process."""
@@ -206,11 +212,24 @@ class Tasks:
         self._world.executions.append(execution)
         self._world.trace("start", self._core.id, repr(job.attempt))
         self._processes[job.attempt] = process = _Process(job, program, execution)
+        self._check_room(job)
         self._later(program.duration_s * self._life.slowness, process, self._continue)
         if job.attempt in self._chains:
             self._later(_LONG_S, process, self._on_slow_task)
         if job.timeout_s is not None:
             self._later(job.timeout_s, process, lambda process: self._end(process, "timed out"))
+
+    def _check_room(self, job: SingleJob) -> None:
+        """The processes, with that of this job, have no more than the node. Those that send requests may have lent
+        their cpus."""
+        me, processes = self._core.membership.me, self._processes.values()
+        used: Counter[str] = Counter()
+        for each in processes:
+            used.update({**amounts_of(each.job.needs), CPUS: 0 if each.step else cpus_of(each.job.needs), DURATION: 0})
+        over = lacking(used, {**total_of(me), CPUS: me.slots})
+        require(not over, f"with {job.attempt}, node {me.name} is overbooked: {dict(used)}")
+        devices = [device for each in processes for device in devices_of(each.job.needs)]
+        require(len(set(devices)) == len(devices) == used[GPUS], f"node {me.name} has given out the devices {devices}")
 
     def _on_slow_task(self, process: _Process) -> None:
         self._break_chain(process.job.attempt)
@@ -291,6 +310,9 @@ class Tasks:
         attempt, program, now = process.job.attempt, process.program, self._world.clock.now
         del self._processes[attempt]
         task = (attempt.run, attempt.task)
+        memory_bytes = amounts_of(process.job.needs).get(MEMORY, 0)
+        is_short = not killed and program.peak_bytes > memory_bytes
+        killed = "it ran out of memory" if is_short else killed
         must_fail = not killed and self._world.failures[task] < program.failures
         self._world.failures[task] += must_fail
         state = State.FAILED if killed or must_fail else program.state
@@ -302,6 +324,8 @@ class Tasks:
         values = None if rows is None else tuple(map(Value, rows))
         times = (execution.started_at, now)
         finished = Finished(attempt, state, value, program.limit, reason, *times, values)
+        if is_short:
+            finished = replace(finished, usage=Usage(0.0, int(_PEAK_SHARE * program.peak_bytes)), is_out_of_memory=True)
         if self._continue_chain(finished, process):
             return
         self._break_chain(attempt)

@@ -5,22 +5,29 @@ from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 
+from meshflow.core.worker.bookings import Capacity
 from meshflow.ids import RunId
 from meshflow.protocol.graph import DagDefinition, WorkflowSpec
 from meshflow.protocol.records import State, Stop
+from meshflow.protocol.resources import CPUS, GPUS, MEMORY, to_text
 from meshflow.testing.sim.cluster import Cluster
 from meshflow.testing.sim.programs import Options, Program, define, workflow
 
 _DURATIONS_S = (0.001, 0.02, 0.3, 1.0)
+_NEEDS = {CPUS: (0, 1, 2), MEMORY: (0, 1 << 30, 5 << 30), GPUS: (0, 0, 1, 2), "detector": (0, 0, 0, 1)}
+
+CAPACITY = Capacity(8 << 30, ("a", "b"), (("detector", 1),))
+"""With two slots, it is enough for each task."""
+
 _JOINS = (("join_dags", "mine"), ("join_dags", ""))
 
 
 def random_workflow(
-    rng: random.Random, number: int, max_tasks: int = 9, *, has_streams: bool = False
+    rng: random.Random, number: int, max_tasks: int = 9, *, has_streams: bool = False, has_needs: bool = False
 ) -> tuple[WorkflowSpec, list[DagDefinition]]:
     """A workflow with branches, limits, retries, priorities, `at_most_once`, and sub-dags with joins. In one of four
     workflows, a task fails, aborts the workflow, or ends itself early. `has_streams`: most tasks are mapped over the
-    results of others."""
+    results of others. `has_needs`: most tasks need a part of `CAPACITY`."""
     names = [f"t{index}" for index in range(rng.randint(2, max_tasks))]
     edges = [
         (names[parent], name)
@@ -48,6 +55,8 @@ def random_workflow(
     if has_streams:
         _stream_most(rng, tasks, edges, options)
     _enlarge_some(random.Random(repr(names + edges)), tasks, options)
+    if has_needs:
+        _give_needs(rng, tasks, options)
     main = define("main", tasks, edges, options)
     sub = {"s1": Program(0.01), "s2": Program(0.02, (("start_dag", "leaf"), *rng.choice((_JOINS[:1], ()))))}
     dags = [
@@ -93,6 +102,15 @@ def _stream_most(
             options[name] |= {"splits": splits, "follows": tuple(each for each in splits if rng.random() < 0.9)}
 
 
+def _give_needs(rng: random.Random, tasks: dict[str, Program], options: dict[str, Options]) -> None:
+    """Let most tasks need something, and some of them more memory than they say."""
+    for name in tasks:
+        if rng.random() < 0.75:
+            options[name]["needs"] = to_text({each: rng.choice(counts) for each, counts in _NEEDS.items()})
+        if rng.random() < 0.15 and not options[name]["at_most_once"]:
+            tasks[name] = replace(tasks[name], peak_bytes=3 << 30)
+
+
 def _enlarge_some(rng: random.Random, tasks: dict[str, Program], options: dict[str, Options]) -> None:
     """Make the results of some tasks large, and persist some of them."""
     for name in tasks:
@@ -117,13 +135,13 @@ def _add_failure(rng: random.Random, tasks: dict[str, Program], name: str) -> No
 
 
 def submit_random(
-    cluster: Cluster, rng: random.Random, count: int, max_tasks: int, within_s: float, *, has_streams: bool = False
+    cluster: Cluster, rng: random.Random, count: int, max_tasks: int, within_s: float, **kinds: bool
 ) -> None:
     """Submit `count` random workflows within the next seconds. Every second one is submitted through a node, and one of
-    ten is asked to stop soon after."""
+    ten is asked to stop soon after. `kinds` are for `random_workflow`."""
 
     def submit(number: int) -> None:
-        workflow = random_workflow(rng, number, max_tasks, has_streams=has_streams)
+        workflow = random_workflow(rng, number, max_tasks, **kinds)
         if number % 2:
             cluster.submit_via_node(*workflow, stop_some)
         else:

@@ -1,0 +1,58 @@
+"""The needs of tasks under `meshflow run`, whose mesh will never get another node."""
+
+import time
+from typing import TYPE_CHECKING
+
+from meshflow.cli.base import hint
+from meshflow.core.shortfall import shortfall_among
+from meshflow.errors import WorkflowError
+from meshflow.protocol.records import State
+from meshflow.protocol.resources import cpus_of
+from meshflow.session.runs.unmet_needs import tasks_with_needs, unmet_needs
+
+if TYPE_CHECKING:
+    from meshflow.packing.submission import Submission
+    from meshflow.session.connection.mesh import Mesh
+    from meshflow.views.run import RunView
+
+_CHECK_S = 1.0
+
+_FIX = "lower what it needs, or say what this machine has with --memory, --gpus or --offers"
+
+
+class LoneNode:
+    """The only node of this mesh, for a run of this submission."""
+
+    def __init__(self, mesh: "Mesh", submission: "Submission") -> None:
+        """Raises:
+        WorkflowError: a task needs what the node lacks. If it lacks only cpus, there is a note instead.
+        """
+        self._mesh = mesh
+        self._check_at = time.monotonic() + _CHECK_S
+        mesh.connect()
+        if unmet := unmet_needs(submission.dags.values(), mesh):
+            raise WorkflowError(f"{'; '.join(each.text for each in unmet)}; {_FIX}")
+        slots = max(member.slots for member in mesh.living())
+        wide = [task for task in tasks_with_needs(submission.dags.values()) if cpus_of(task.needs) > slots]
+        if wide:
+            task, others = wide[0], ", and so do other tasks" if len(wide) > 1 else ""
+            hint(f"note: task {task.name!r} needs {cpus_of(task.needs)} cpus, and runs with the {slots} here{others}")
+
+    def check(self, view: "RunView") -> None:
+        """Notice needs that are only known during the run.
+
+        Raises:
+            WorkflowError: all tasks that could run now need what the node lacks.
+        """
+        if time.monotonic() < self._check_at:
+            return
+        self._check_at = time.monotonic() + _CHECK_S
+        tasks = [task for dag in view.dags.values() for task in dag.tasks]
+        if any(task.state is State.RUNNING for task in tasks):
+            return
+        queued = {(task.needs, task.queue): task for task in tasks if task.state is State.QUEUED}
+        members = [report.member for report in self._mesh.nodes()] if queued else []
+        lacks = [(task, shortfall_among(*key, members)) for key, task in queued.items()]
+        if lacks and all(lack for _, lack in lacks):
+            task, lack = lacks[0]
+            raise WorkflowError(f"task {task.title!r} {lack and lack.text}; {_FIX}")

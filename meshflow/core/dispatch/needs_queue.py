@@ -1,0 +1,272 @@
+"""The jobs with needs that wait at an owner, and what nodes are told about them.
+
+Credit counts equal slots, so these jobs go another way. The owner tells nodes what its jobs need (`Wanted`). A node
+sets the amounts aside (`Booked`, see `core/worker/bookings.py`), and gets one job for each booking. Only the node knows
+what is free, so nothing that is lost or repeated here can overbook it.
+
+A *line* has the jobs of one queue, priority and needs. Lines that differ only a little in memory and duration are of
+one *kind*, and take turns to be among the `_WINDOW` of which nodes are told.
+
+Invariants:
+1. A node is only told of jobs that fit into all that it has. Lines that fit no node cause no work.
+2. When a line has got no booking for `HOLD_S`, one node is asked to hold, and one more whenever the wait doubles.
+3. The work for a job does not grow with the number of jobs, or of the lines of a kind.
+"""
+
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Iterator, Sequence
+
+from meshflow.core.dispatch.queue import JobQueue, Load, Waiting
+from meshflow.ids import NodeId, RunId
+from meshflow.protocol.member import Member
+from meshflow.protocol.messages import Want
+from meshflow.protocol.resources import DURATION, MEMORY, Amounts, amounts_of, lacking, total_of
+from meshflow.protocol.structs import Struct, field, replace
+
+HOLD_S = 5.0
+
+_WINDOW = 16
+
+_FIRST_PAUSE_S, _REPEAT_S = 0.002, 1.0
+"""The pause between two rounds of messages doubles from the first to the second."""
+
+_MIN_TOLD, _MAX_TOLD = 16, 256
+"""The number of nodes that are told of a kind in one round."""
+
+
+class _Line(Struct, frozen=False, eq=False):
+    queue: str
+    priority: int
+    needs: str
+    jobs: JobQueue = field(default_factory=JobQueue)
+    since: float = math.inf
+    """The time of its last booking, or of the first round after its first job."""
+    nodes: dict[NodeId, None] = field(default_factory=dict)
+    """Those that fit it, in the order in which they are asked to hold. Lines with the same nodes share this."""
+    holders: Sequence[NodeId] = ()
+
+    @property
+    def kind(self) -> tuple[object, ...]:
+        amounts = amounts_of(self.needs).items()
+        rough = [(name, count.bit_length() if name in (MEMORY, DURATION) else count) for name, count in amounts]
+        return self.queue, self.priority, *rough
+
+
+class NeedsQueue:
+    """The waiting jobs with needs of the owner `me`. `plain_priority` returns the highest priority of its other jobs
+    that wait on some queues."""
+
+    def __init__(self, me: NodeId, plain_priority: Callable[[Sequence[str]], int]) -> None:
+        self._turn = self._offset = int.from_bytes(me.encode(), "big")
+        self._plain_priority = plain_priority
+        self._members: Sequence[Member] = ()
+        self._by_id: dict[NodeId, Member] | None = None
+        self._fitting: dict[tuple[NodeId, ...], dict[NodeId, None]] = {}
+        self._lines: dict[str, dict[tuple[str, int], _Line]] = {}
+        """By needs, and by queue and priority."""
+        self._kinds: dict[tuple[object, ...], OrderedDict[_Line, None]] = {}
+        """The lines that fit a node."""
+        self._places: dict[RunId, dict[int, _Line]] = {}
+        self._bookings: dict[NodeId, list[str]] = {}
+        self._told: dict[NodeId, tuple[object, float]] = {}
+        """What each node was told last, and when."""
+        self._owed: dict[NodeId, None] = {}
+        """The nodes that must be told now."""
+        self._round_at = self._last_round_at = -math.inf
+        self._pause_s = _FIRST_PAUSE_S
+        self.is_active = False
+        """False: nothing waits, and there is nothing to say."""
+
+    @property
+    def waiting(self) -> dict[str, int]:
+        """The number of jobs by queue."""
+        counts: dict[str, int] = {}
+        for line in self._all_lines():
+            counts[line.queue] = counts.get(line.queue, 0) + len(line.jobs)
+        return counts
+
+    @property
+    def unmet(self) -> list[tuple[str, str]]:
+        """The queues and needs of the jobs that fit no node."""
+        return [(line.queue, line.needs) for line in self._all_lines() if not line.nodes]
+
+    def _all_lines(self) -> Iterator[_Line]:
+        return (line for lines in self._lines.values() for line in lines.values())
+
+    def set_members(self, members: Sequence[Member]) -> None:
+        """Update the living members."""
+        self._members, self._by_id, self._fitting = members, None, {}
+        if self.is_active:
+            self._told = {node: told for node, told in self._told.items() if node in self._nodes}
+            self._kinds = {}
+            for line in sorted(self._all_lines(), key=lambda line: line.since):
+                self._match(line)
+            self._hurry()
+
+    @property
+    def _nodes(self) -> dict[NodeId, Member]:
+        """The members that take jobs. Each owner begins with another one."""
+        if self._by_id is None:
+            members = [member for member in self._members if member.resources and not member.is_draining]
+            first = self._offset % max(1, len(members))
+            self._by_id = {member.id: member for member in (*members[first:], *members[:first])}
+        return self._by_id
+
+    def totals(self, queue: str) -> list[Amounts]:
+        """What each node that serves a queue has."""
+        return [total_of(member) for member in self._members if queue in member.queues]
+
+    def _match(self, line: _Line) -> None:
+        needs = amounts_of(line.needs)
+        serving = [member for member in self._nodes.values() if line.queue in member.queues]
+        fitting = tuple([member.id for member in serving if not lacking(needs, total_of(member))])
+        line.nodes = self._fitting.setdefault(fitting, dict.fromkeys(fitting))
+        if fitting:
+            self._kinds.setdefault(line.kind, OrderedDict())[line] = None
+
+    def _hurry(self) -> None:
+        self.is_active, self._pause_s = True, _FIRST_PAUSE_S
+        self._round_at = self._last_round_at + _FIRST_PAUSE_S
+
+    # --- jobs ---
+
+    def push(
+        self, run: RunId, tasks: Sequence[int], queue: str, priority: int, home: NodeId, needs: str, *, is_first: bool
+    ) -> None:
+        """Add tasks of a run, as `JobQueue.push_tasks` does."""
+        lines = self._lines.setdefault(needs, {})
+        if (line := lines.get((queue, priority))) is None:
+            line = lines[queue, priority] = _Line(queue, priority, needs)
+            self._match(line)
+        line.jobs.push_tasks(run, tasks, priority, home, is_first=is_first)
+        self._places.setdefault(run, {}).update(dict.fromkeys(tasks, line))
+        self._hurry()
+
+    def remove(self, job: Waiting) -> None:
+        """The job no longer waits."""
+        if (line := self._forget(job)) is not None:
+            line.jobs.remove(job)
+            self._close_if_empty(line)
+
+    def _forget(self, job: Waiting) -> _Line | None:
+        places = self._places.get(job.run, {})
+        line = places.pop(job.task, None)
+        if not places:
+            self._places.pop(job.run, None)
+        return line
+
+    def remove_run(self, run: RunId) -> list[int]:
+        """Remove and return all waiting tasks of a run."""
+        places = dict(self._places.get(run, {}))
+        for line in dict.fromkeys(places.values()):
+            line.jobs.drop_blocks(run)
+        for task in places:
+            self.remove(Waiting(run, task))
+        return list(places)
+
+    def _close_if_empty(self, line: _Line) -> None:
+        if len(line.jobs) or self._lines.get(line.needs, {}).get((line.queue, line.priority)) is not line:
+            return
+        self._release_holders(line)
+        del self._lines[line.needs][line.queue, line.priority]
+        if not self._lines[line.needs]:
+            del self._lines[line.needs]
+        if line.nodes:
+            del self._kinds[kind := line.kind][line]
+            if not self._kinds[kind]:
+                del self._kinds[kind]
+        if not self._kinds:
+            self._owed.update(dict.fromkeys(self._told))
+
+    def _release_holders(self, line: _Line) -> None:
+        self._owed.update(dict.fromkeys(line.holders))
+        line.holders = ()
+
+    # --- nodes ---
+
+    def booked(self, node: NodeId, needs: Sequence[str]) -> None:
+        """A node has set aside what these jobs need."""
+        if node in self._nodes:
+            self._bookings.setdefault(node, []).extend(needs)
+            self.is_active = True
+
+    def assign(self, now: float, load: Load) -> Iterator[tuple[NodeId, str, list[Waiting]]]:
+        """Use the bookings: each node with the needs that it has booked, and the jobs for them."""
+        bookings, self._bookings = self._bookings, {}
+        for node, booked in bookings.items():
+            self._owed[node] = None  # So it learns which of its bookings were not needed.
+            jobs: dict[str, list[Waiting]] = {}
+            for needs in booked:
+                if (job := self._pop(node, needs, now, load)) is not None:
+                    jobs.setdefault(needs, []).append(job)
+            yield from ((node, needs, given) for needs, given in jobs.items())
+
+    def _pop(self, node: NodeId, needs: str, now: float, load: Load) -> Waiting | None:
+        while lines := [line for line in self._lines.get(needs, {}).values() if node in line.nodes]:
+            line = min(lines, key=lambda line: (-line.priority, line.since))
+            (job,) = line.jobs.pop_for((node,), load, now)
+            line.since = now
+            self._release_holders(line)
+            self._kinds[line.kind].move_to_end(line)
+            self._close_if_empty(line)
+            if self._places.get(job.run, {}).get(job.task) is line:  # A removed job may have stayed in a block.
+                self._forget(job)
+                return job
+        return None
+
+    def wants(self, now: float) -> list[tuple[NodeId, tuple[Want, ...]]]:
+        """The nodes that must be told now what waits for them. Must be called after `assign`."""
+        if now < self.deadline():
+            return []
+        windows = [[line for line, _ in zip(lines, range(_WINDOW), strict=False)] for lines in self._kinds.values()]
+        lines = [line for window in windows for line in window]
+        owed, self._owed = self._owed, {}
+        chosen = self._round(windows, now) if now >= self._round_at else {}
+        messages = []
+        for node in [node for node in {**owed, **chosen} if node in self._nodes]:
+            wants = self._wants_of(self._nodes[node], lines, now)
+            content = [replace(want, waited_s=0.0) for want in wants]
+            before, told_at = self._told.get(node, ([], -math.inf))
+            if node in owed or content != before or (wants and now - told_at >= _REPEAT_S / 2):
+                messages.append((node, wants))
+                self._told[node] = content, now
+            if not wants:
+                self._told.pop(node, None)
+        self.is_active = bool(self._lines)
+        return messages
+
+    def _round(self, windows: Sequence[Sequence[_Line]], now: float) -> dict[NodeId, None]:
+        """The nodes whose turn it is, and those that hold."""
+        self._last_round_at, self._round_at = now, now + self._pause_s
+        self._pause_s = min(2 * self._pause_s, _REPEAT_S)
+        self._turn += _MIN_TOLD
+        chosen: dict[NodeId, None] = {}
+        for window in windows:
+            count = min(_MAX_TOLD, max(_MIN_TOLD, sum(len(line.jobs) for line in window)))
+            nodes = list(max(window, key=lambda line: len(line.nodes)).nodes)
+            chosen.update({nodes[(self._turn + step) % len(nodes)]: None for step in range(min(count, len(nodes)))})
+            for line in window:
+                line.since = min(line.since, now)
+                if holder_count := int((now - line.since) / HOLD_S).bit_length():
+                    line.holders = [node for node, _ in zip(line.nodes, range(holder_count), strict=False)]
+                    chosen.update(dict.fromkeys(line.holders))
+        return chosen
+
+    def _wants_of(self, member: Member, lines: Sequence[_Line], now: float) -> tuple[Want, ...]:
+        plain = self._plain_priority(member.queues)
+        wants: dict[str, Want] = {}
+        for line in sorted(lines, key=lambda line: (-line.priority, line.since)):
+            if member.id in line.nodes and line.needs not in wants:
+                count, waited_s = min(len(line.jobs), member.slots), max(0.0, now - line.since)
+                precedence = (line.priority > plain) - (line.priority < plain)
+                wants[line.needs] = Want(
+                    line.needs, count, line.priority, precedence, waited_s, member.id in line.holders
+                )
+        return tuple(wants.values())
+
+    def deadline(self) -> float:
+        """The time at which `assign` and `wants` are next due."""
+        if self._owed or self._bookings:
+            return -math.inf
+        return self._round_at if self._kinds else math.inf

@@ -1,0 +1,73 @@
+"""Says in words why a job with needs fits no node, and what helps."""
+
+import shlex
+from collections.abc import Iterable, Sequence
+from difflib import get_close_matches
+from typing import NamedTuple
+
+from meshflow.protocol.member import Member
+from meshflow.protocol.resources import (
+    BUILT_IN,
+    CPUS,
+    DURATION,
+    GPUS,
+    MEMORY,
+    amount_text,
+    amounts_of,
+    lacking,
+    size_text,
+)
+
+
+class Shortfall(NamedTuple):
+    """What is missing."""
+
+    text: str
+    """It follows the subject: `needs 2 gpus, but ...`."""
+    fix: str
+    """The command for a node that would have it."""
+
+
+def shortfall(needs: str, queue: str, nodes: Sequence[tuple[str, str]]) -> Shortfall | None:
+    """`nodes` are the names and resources of those that serve the queue. None: one of them fits."""
+    amounts = amounts_of(needs)
+    missing = [(lacking(amounts, amounts_of(has)), name, amounts_of(has)) for name, has in nodes if has]
+    if not all(names for names, _, _ in missing):
+        return None
+    fix = _node_command(needs, queue)
+    if not missing:
+        why = "its nodes have an older build of MeshFlow" if nodes else "no node serves it"
+        wanted = ", ".join(amount_text(*each) for each in amounts.items())
+        return Shortfall(f"needs {wanted} on queue {queue!r}, but {why}", fix)
+    names, nearest, has = min(missing, key=lambda each: sum(1 - each[2].get(at, 0) / amounts[at] for at in each[0]))
+    wanted, got = (" and ".join(amount_text(name, each.get(name, 0)) for name in names) for each in (amounts, has))
+    text = f"needs {wanted}, but the nearest node, {nearest}, has {got}"
+    offered = {name: None for _, _, each in missing for name in each if name not in BUILT_IN}
+    for name in [name for name in names if name not in BUILT_IN and name not in offered]:
+        text += f"; no node offers {name!r}{_similar(name, list(offered))}"
+    return Shortfall(text, fix)
+
+
+def shortfall_among(needs: str, queue: str, members: Iterable[Member]) -> Shortfall | None:
+    """The same for these living members."""
+    serving = [member for member in members if queue in member.queues and not member.is_draining]
+    return shortfall(needs, queue, [(member.name, member.resources) for member in serving])
+
+
+def _similar(name: str, offered: list[str]) -> str:
+    close = get_close_matches(name, [*offered, *BUILT_IN], 3)
+    if close and close[0] in BUILT_IN:
+        return f"; did you mean the option {close[0]}=?"
+    return f"; did you mean {' or '.join(map(repr, close))}?" if close else ""
+
+
+def _node_command(needs: str, queue: str) -> str:
+    words = ["meshflow", "node", *(() if queue == "task" else ("--queues", queue))]
+    for name, count in amounts_of(needs).items():
+        if name == MEMORY:
+            words += ["--memory", size_text(count).replace(" ", "")]
+        elif name in (CPUS, GPUS):
+            words += ["--slots" if name == CPUS else "--gpus", str(count)]
+        elif name != DURATION:
+            words += ["--offers", f"{name}={count}"]
+    return shlex.join(words)

@@ -1,0 +1,209 @@
+"""What a node has set aside for jobs with needs. `core/dispatch/needs_queue.py` is the owner's side.
+
+Owners say what their jobs want. The node *books* the amounts for one job, and tells the owner, which sends it.
+
+Invariants:
+1. The bookings and the jobs together never need more than the node has. A job without a booking is accepted only if
+   it could be booked now. A task that waits for others lends its cpus, and keeps everything else.
+2. Wants are served by priority, and then in turns. Jobs with needs and plain jobs share the slots.
+3. The first want that asks for it *holds*: what one such job needs is kept for it as it becomes free. Memory is only
+   kept once the devices and named resources are there, and cpus once the memory is, so other jobs run meanwhile.
+   A want does not hold if it needs what a waiting task keeps, whose children could then never start.
+4. Bookings and wants lapse if their owner is silent.
+"""
+
+import math
+from collections.abc import Container, Sequence
+
+from meshflow.ids import NodeId
+from meshflow.protocol.attempts import Attempt
+from meshflow.protocol.messages import Want
+from meshflow.protocol.resources import CPUS, DURATION, GPUS, MEMORY, amounts_of, lacking, to_text, with_devices
+from meshflow.protocol.structs import Struct, replace
+
+_BOOKING_S = 1.0
+_WANT_S = 3.0
+
+
+class Capacity(Struct):
+    """What a node has besides its slots."""
+
+    memory_bytes: int = 0
+    devices: tuple[str, ...] = ()
+    offers: tuple[tuple[str, int], ...] = ()
+    ends_at: float = math.inf
+    """The end of its batch job, on the monotonic clock."""
+    max_cpus: int = 0
+    """It accepts jobs with this many cpus, and gives them as many as it has slots. 0: the number of its slots."""
+
+    def amounts(self, slots: int, now: float) -> dict[str, int]:
+        """All that it has."""
+        amounts = {CPUS: slots, MEMORY: self.memory_bytes, GPUS: len(self.devices), **dict(self.offers)}
+        return amounts if self.ends_at == math.inf else amounts | {DURATION: max(1, int(self.ends_at - now))}
+
+    def text(self, slots: int, now: float) -> str:
+        """The same for `Member.resources`."""
+        return to_text(self.amounts(self.max_cpus or slots, now))
+
+
+class _Want(Struct, frozen=False):
+    owner: NodeId
+    want: Want
+    count: int
+    """The number of jobs that have not arrived."""
+    since: float
+    lapses_at: float
+
+
+class _Booking(Struct):
+    needs: dict[str, int]
+    lapses_at: float = math.inf
+    devices: tuple[str, ...] = ()
+
+
+class Bookings:
+    """The bookings of a node with this number of slots."""
+
+    def __init__(self, slots: int, capacity: Capacity) -> None:
+        self.is_active = False
+        """False: there is no want, booking or job."""
+        self.kept_slots = 0
+        """The slots that other jobs must not have, besides one for each job with needs that is here."""
+        self.lacks_slots = False
+        """Whether a job waits only for slots, or is about to arrive, so that plain jobs must not queue up for them."""
+        self._slots = slots
+        self._wants: dict[tuple[NodeId, str], _Want] = {}
+        self._booked: dict[tuple[NodeId, str], list[_Booking]] = {}
+        self._jobs: dict[Attempt, _Booking] = {}
+        self.was_last = False
+        """Whether no plain job has arrived since the last booking."""
+        self._held: dict[str, int] = {}
+        """What is kept for the want that holds."""
+        self.capacity = capacity
+
+    @property
+    def jobs(self) -> dict[Attempt, str]:
+        """What each job here has."""
+        return {attempt: to_text(job.needs) for attempt, job in self._jobs.items()}
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory of the jobs here."""
+        return sum(job.needs.get(MEMORY, 0) for job in self._jobs.values())
+
+    def wanted(self, owner: NodeId, wants: Sequence[Want], now: float) -> None:
+        """These jobs wait at the owner, and no others."""
+        self._wants = {key: want for key, want in self._wants.items() if key[0] != owner}
+        for want in wants:
+            self._wants[owner, want.needs] = _Want(owner, want, want.count, now - want.waited_s, now + _WANT_S)
+        for key, booked in self._booked.items():
+            if key[0] == owner:
+                del booked[self._wants[key].count if key in self._wants else 0 :]
+        self.is_active = True
+
+    def clear(self) -> None:
+        """The node accepts no more jobs."""
+        self._wants.clear()
+        self._booked.clear()
+
+    def accept(self, owner: NodeId, attempt: Attempt, needs: str, free_slots: int, now: float) -> str:
+        """A job has arrived. Returns what it gets, with its devices; empty: there is no room for it. `free_slots` does
+        not contain `kept_slots`."""
+        amounts = self._amounts(needs)
+        if booked := self._booked.get((owner, needs)):
+            del booked[0]
+            self.kept_slots -= 1
+        elif lacking(amounts, _minus(self._free(now), self._held) | {CPUS: free_slots}):
+            return ""
+        else:
+            self.kept_slots += amounts[CPUS] - 1
+        if (want := self._wants.get((owner, needs))) is not None:
+            want.count -= 1
+        used = [device for job in self._jobs.values() for device in job.devices]
+        devices = tuple([device for device in self.capacity.devices if device not in used][: amounts.get(GPUS, 0)])
+        self._jobs[attempt], self.is_active = _Booking(amounts, devices=devices), True
+        return with_devices(to_text(amounts if CPUS in amounts_of(needs) else amounts | {CPUS: 0}), devices)
+
+    def book(
+        self, present: Container[Attempt], lending: Container[Attempt], idle_slots: int, plain_waits: bool, now: float
+    ) -> dict[NodeId, list[str]]:
+        """Book what is free. Returns the needs of the new bookings, by owner. `present` are the attempts on this node,
+        and `lending` those that wait for others. `idle_slots` would be free if each of them took one."""
+        self._expire(present, now)
+        wide = sum(job.needs[CPUS] - 1 for attempt, job in self._jobs.items() if attempt not in lending)
+        self.kept_slots = wide + sum(each.needs[CPUS] for booked in self._booked.values() for each in booked)
+        used = self.kept_slots + sum(attempt not in lending for attempt in self._jobs)
+        free = self._free(now) | {CPUS: idle_slots - self.kept_slots}
+        lent = [job.needs | {CPUS: 0} for attempt, job in self._jobs.items() if attempt in lending]
+        reachable = _minus(self.capacity.amounts(self._slots, now), *lent)
+        self._held, self.lacks_slots = {}, False
+        new: dict[NodeId, list[str]] = {}
+        held_slots = 0
+        wants = sorted(self._wants.values(), key=lambda each: (-each.want.priority, not each.want.holds, each.since))
+        for each in wants:  # It grows: a want that was served comes again after the others.
+            key, needs = (each.owner, each.want.needs), self._amounts(each.want.needs)
+            if each.count <= len(self._booked.get(key, ())):
+                continue
+            missing, holds = lacking(needs, free), each.want.holds and not self._held
+            has_turn = not plain_waits or self._has_turn(each.want, used, needs[CPUS])
+            if has_turn and not missing:
+                self._booked.setdefault(key, []).append(_Booking(needs, now + _BOOKING_S))
+                new.setdefault(each.owner, []).append(each.want.needs)
+                free, used, self.kept_slots = _minus(free, needs), used + needs[CPUS], self.kept_slots + needs[CPUS]
+                each.since, each.want, self.was_last = now, replace(each.want, holds=False), True
+                place = len(wants) - sum(other.want.priority < each.want.priority for other in wants)
+                wants.insert(place, each)
+            elif holds and not lacking(needs, reachable):
+                self._held = _kept_for(needs, missing)
+                free, held_slots = _minus(free, self._held), self._held.get(CPUS, 0) if has_turn else 0
+            else:
+                self.lacks_slots |= has_turn and missing == [CPUS] and needs[CPUS] == 1
+        self.lacks_slots |= bool(held_slots or self._booked)
+        own_count = sum(attempt not in lending for attempt in self._jobs)  # Their slots are theirs already.
+        self.kept_slots += min(held_slots, max(0, self._slots - self.kept_slots - own_count))
+        self.is_active = bool(self._wants or self._booked or self._jobs)
+        return new
+
+    def _has_turn(self, want: Want, used: int, cpus: int) -> bool:
+        """Whether a job may have slots for which plain jobs wait too. Each side gets half, or every second turn."""
+        if want.precedence:
+            return want.precedence > 0
+        if self.was_last:
+            return 2 * (used + cpus) <= self._slots
+        return want.holds or 2 * used < self._slots
+
+    def _amounts(self, needs: str) -> dict[str, int]:
+        amounts = amounts_of(needs)
+        cpus = amounts.get(CPUS) or 1
+        return {**amounts, CPUS: min(cpus, self._slots) if cpus <= self.capacity.max_cpus else cpus}
+
+    def _free(self, now: float) -> dict[str, int]:
+        taken = [*self._jobs.values(), *(each for booked in self._booked.values() for each in booked)]
+        return _minus(self.capacity.amounts(self._slots, now), *[each.needs for each in taken])
+
+    def _expire(self, present: Container[Attempt], now: float) -> None:
+        self._jobs = {attempt: job for attempt, job in self._jobs.items() if attempt in present}
+        self._wants = {key: want for key, want in self._wants.items() if want.lapses_at > now}
+        left = {key: [each for each in booked if each.lapses_at > now] for key, booked in self._booked.items()}
+        self._booked = {key: booked for key, booked in left.items() if booked}
+
+    def deadline(self) -> float:
+        """The next time at which something lapses."""
+        booked = [each.lapses_at for booked in self._booked.values() for each in booked]
+        return min([*booked, *(want.lapses_at for want in self._wants.values())], default=math.inf)
+
+
+def _minus(amounts: dict[str, int], *taken: dict[str, int]) -> dict[str, int]:
+    left = dict(amounts)
+    for needs in taken:
+        for name, count in needs.items():
+            if name != DURATION:
+                left[name] = left.get(name, 0) - count
+    return left
+
+
+def _kept_for(needs: dict[str, int], missing: Sequence[str]) -> dict[str, int]:
+    """What is kept for a want that holds, and lacks the `missing` names (invariant 3)."""
+    if any(name not in (CPUS, MEMORY) for name in missing):
+        return needs | {CPUS: 0, MEMORY: 0}
+    return needs | {CPUS: 0} if MEMORY in missing else needs

@@ -1,0 +1,41 @@
+"""Tells the task in this process what its node has set aside for it."""
+
+import os
+import re
+import sys
+from contextlib import suppress
+
+from meshflow.interpreter import process_environment
+from meshflow.models import job_needs
+from meshflow.protocol.resources import CPUS, amounts_of, devices_of
+from meshflow.system import host_resources
+from meshflow.system.out_of_memory import OomKills
+
+oom_kills: OomKills | None = None
+"""Those that the fork server counts."""
+
+_KILLED = r"\b(?:code|status) (?:137|-9)\b|SIGKILL|BrokenProcessPool|TerminatedWorkerError"
+"""How errors say that a child process was killed."""
+
+
+def apply(needs: str) -> None:
+    """Set the variables for threads and devices. All jobs of a process have the same ones (`Assignment.tenant`)."""
+    is_first, job_needs.granted = not job_needs.granted, needs
+    pinned, cpus = process_environment.pinned_variables, amounts_of(needs).get(CPUS)
+    if cpus:
+        pinned |= dict.fromkeys(host_resources.THREAD_VARIABLES, str(cpus))
+    if devices := devices_of(needs):
+        pinned[host_resources.device_variable()] = ",".join(devices)
+    os.environ.update(pinned)
+    if cpus and is_first and "numpy" in sys.modules:  # With `node.preload`, it has read the variables of the node.
+        with suppress(ImportError):
+            from threadpoolctl import threadpool_limits
+
+            threadpool_limits(cpus)
+
+
+def is_out_of_memory(reason: str) -> bool:
+    """Whether a task has failed with this reason because the kernel has killed one of its programs for lack of memory.
+    The exit code alone does not tell. A container at its own limit would not get more."""
+    is_killed = re.search(_KILLED, reason.partition("\n")[0]) is not None
+    return is_killed and oom_kills is not None and oom_kills.take() and "memory limit" not in reason

@@ -1,0 +1,41 @@
+"""Finds the tasks of a workflow that need more than any node has, before it runs."""
+
+import logging
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from itertools import islice
+
+from meshflow.core.shortfall import Shortfall, shortfall_among
+from meshflow.protocol.graph import DagDefinition, TaskSpec
+from meshflow.session.connection.mesh import Mesh, NoMesh
+
+_LOG = logging.getLogger(__name__)
+
+_MAX_TOLD = 5
+
+
+def tasks_with_needs(dags: Iterable[DagDefinition]) -> Iterator[TaskSpec]:
+    """The first task for each queue and needs."""
+    seen: set[tuple[str, str]] = set()
+    for dag in dags:
+        for task in dag.spec.tasks if dag.spec.has_needs else ():
+            if task.needs and (task.queue, task.needs) not in seen:
+                seen.add((task.queue, task.needs))
+                yield task
+
+
+def unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> list[Shortfall]:
+    """What the first such tasks lack, each text with its task."""
+    tasks = [task for task in tasks_with_needs(dags) if shortfall_among(task.needs, task.queue, mesh.living())]
+    if tasks:
+        with suppress(NoMesh):
+            mesh.nodes()  # A node may have joined since this client has last heard of them.
+    lacks = ((task, shortfall_among(task.needs, task.queue, mesh.living())) for task in tasks)
+    named = (lack._replace(text=f"task {task.name!r} {lack.text}") for task, lack in lacks if lack)
+    return list(islice(named, _MAX_TOLD))
+
+
+def warn_of_unmet_needs(dags: Iterable[DagDefinition], mesh: Mesh) -> None:
+    """Log a warning for each of them."""
+    for lack in unmet_needs(dags, mesh):
+        _LOG.warning("%s; it waits for a node that has it: %s", lack.text, lack.fix)
