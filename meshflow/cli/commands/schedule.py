@@ -190,7 +190,8 @@ def list_(output: str) -> None:
         for plan in plans
     ]
     if rows:
-        table(["SCHEDULE", "WORKFLOW", "CRON", "NEXT", "LAST RUN", "STATE"], rows)
+        when = "CRON OR FILES" if any(plan.files for plan in plans) else "CRON"
+        table(["SCHEDULE", "WORKFLOW", when, "NEXT", "LAST RUN", "STATE"], rows)
         for plan in plans:
             if plan.reason.code in ("limit_reached", "watch_problem", "no_node_for_queue"):
                 show_reason(plan.reason, time.time())
