@@ -116,6 +116,17 @@ def test_priority_counts_between_tasks_with_other_needs(urgent: str, other: str)
     assert [each.name[0] for each in cluster.world.executions][:6] == list("ouuuuu")
 
 
+def test_a_task_with_needs_does_not_wait_behind_jobs_that_were_taken_for_short() -> None:
+    cluster = mesh(slots=2)
+    submit(cluster, "short", Program(0.00001), 100)
+    assert cluster.run_until_final(5.0)
+    tasks = {f"slow{at}": Program(0.02 + at * 1e-6) for at in range(1000)}
+    cluster.submit(workflow("slow", [dag := define("slow", tasks)]), [dag])
+    cluster.run(0.1)
+    submit(cluster, "later", Program(), needs="cpus=1")
+    assert cluster.run(0.5, lambda: bool(started(cluster, "later")))
+
+
 def test_a_hold_does_not_keep_the_children_of_a_waiting_task_from_starting() -> None:
     cluster = mesh(slots=2)
     parent = Program(7.0, (("start_dag", "sub"), ("join_dags", "mine")))

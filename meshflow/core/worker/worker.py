@@ -348,6 +348,8 @@ class Worker:
             self.bookings.clear()
         if now >= self._plain_until:
             self._plain_until = -math.inf
+        while self.bookings.lacks_slots and (first := self._held.first) and now >= first.since + self.settings.stale_s:
+            self._return_job(first)  # There may be seconds of them, if they were taken for shorter.
         idle_slots = self.settings.slots + self._signals.lent_count - len(self._held)
         plain_waits = self._credit.is_wanted or now < self._plain_until
         booked = self.bookings.book(self._held, self._signals.lending, idle_slots, plain_waits, now)
