@@ -102,7 +102,9 @@ class Share:
             self._file = None
 
     def _take(self, *, is_first: bool) -> None:
-        with _locked(self._folder):
+        with _locked(self._folder, _LOCK_S if is_first else 0.0) as is_locked:
+            if not (is_locked or is_first):
+                return
             others = self._others()
             wanted = self._portion(others, is_first=is_first)
             self._has_all = wanted == self._portion([], is_first=False)
@@ -178,15 +180,15 @@ def _try_lock(fileno: int) -> bool:
 
 
 @contextmanager
-def _locked(folder: Path) -> Iterator[None]:
-    """One node at a time takes its share, as far as the folder allows it."""
-    fileno, give_up_at = -1, time.monotonic() + _LOCK_S
+def _locked(folder: Path, wait_s: float) -> Iterator[bool]:
+    """One node at a time takes its share. False: the lock was not to be had in this time."""
+    fileno, is_locked, give_up_at = -1, False, time.monotonic() + wait_s
     try:
         with suppress(OSError):
             fileno = os.open(folder, os.O_RDONLY)
-            while not _try_lock(fileno) and time.monotonic() < give_up_at:
+            while not (is_locked := _try_lock(fileno)) and time.monotonic() < give_up_at:
                 time.sleep(_LOCK_POLL_S)
-        yield
+        yield is_locked
     finally:
         if fileno >= 0:
             os.close(fileno)

@@ -18,6 +18,7 @@ from meshflow.containers.running import adapt_spec
 from meshflow.containers.runtimes import Runtime
 from meshflow.errors import StopTask, UsageError, WorkflowError
 from meshflow.executors import Executor
+from meshflow.interpreter.process_environment import pinned_variables
 from meshflow.models.action import Action
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task import BaseTask
@@ -69,6 +70,14 @@ def test_24_a_file_at_the_top_of_the_workspace_is_visible_and_outputs_belong_to_
     assert data["text"] == "seen"
     for path in (tmp_path / "made", tmp_path / "made" / "copy"):
         assert (path.stat().st_uid, path.stat().st_gid) == (os.geteuid(), os.getegid())
+
+
+def test_a_container_gets_the_devices_of_its_task(
+    contain: Contain, data: MultiTaskData, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(pinned_variables, "CUDA_VISIBLE_DEVICES", "x,y")
+    contain("echo $$CUDA_VISIBLE_DEVICES", gpus=2, arg="text")
+    assert data["text"] == "x,y"
 
 
 def test_a_command_may_be_longer_than_an_argument(contain: Contain, tmp_path: Path, data: MultiTaskData) -> None:

@@ -88,3 +88,12 @@ def test_container_is_inspected_and_removed_by_name() -> None:
         assert inspect_command(runtime, "c1") == asked
         assert list_command(runtime, "c") == (runtime, "ps", "--all", "--filter=name=c", "--format={{.Names}}")
     assert list_command(Runtime.APPTAINER, "c") is None
+
+
+@pytest.mark.parametrize(
+    ("runtime", "option"),
+    [(Runtime.PODMAN, "--device=nvidia.com/gpu=all"), (Runtime.DOCKER, "--gpus=all"), (Runtime.APPTAINER, "--nv")],
+)
+def test_only_a_task_with_devices_may_use_the_driver(runtime: Runtime, option: str) -> None:
+    assert option in run_command(runtime, order(gpu_driver="nvidia"), "c1").arguments
+    assert option not in run_command(runtime, order(), "c1").arguments

@@ -1,5 +1,6 @@
 """What a node finds of its host, and how the nodes of a host divide it. GPUs and Slurm are stood in for."""
 
+import fcntl
 import math
 import os
 import time
@@ -10,9 +11,11 @@ from typing import Any
 
 import pytest
 
-from meshflow.errors import UsageError
+from meshflow.config.config import Config
+from meshflow.errors import ConfigLoadError, UsageError
 from meshflow.node.share import Share, ShareOptions
 from meshflow.system import control_groups, host_resources
+from meshflow.workers import node_options
 
 MB = 1 << 20
 
@@ -96,6 +99,15 @@ def test_the_first_node_takes_all_and_the_second_takes_over(start: Start) -> Non
     assert start("c").capacity.memory_bytes == 0
 
 
+def test_a_running_node_does_not_wait_for_a_suspended_one(start: Start, tmp_path: Path) -> None:
+    first, second = start("a"), start("b")
+    first.close()
+    fcntl.flock(folder := os.open(tmp_path, os.O_RDONLY), fcntl.LOCK_EX)
+    is_changed = second.update(1.0)
+    os.close(folder)
+    assert (is_changed, second.update(2.0)) == (False, True)
+
+
 def test_nodes_divide_a_host_and_get_no_more_than_is_free(start: Start) -> None:
     assert start("a", memory_bytes=60 * MB, gpus=2).capacity.devices == ("0", "1")
     with pytest.raises(UsageError, match=r"--gpus is 2, but 1 are free; devices: 0 \(node a\), .* MIG-x \(free\)"):
@@ -116,3 +128,17 @@ def test_each_batch_job_on_a_host_has_its_own_part_and_end(start: Start, monkeyp
     assert first.capacity.ends_at == math.inf
     assert 3500 < second.capacity.ends_at <= 3600
     assert [second.update(now) for now in (0.0, 1.0, 1000.0)] == [True, False, True]
+
+
+def test_options_of_a_node_go_before_its_settings() -> None:
+    config = Config()
+    config.load_from_dict({"node": {"memory": "60GB", "gpus": 2, "offers": {"detector": 1}}})
+    assert node_options(config).share == ShareOptions(60 << 30, 2, (), (("detector", 1),))
+    given = node_options(config, memory="1 GB", gpus=0, offers=("licence=3", "camera")).share
+    assert (given.memory_bytes, given.gpus, given.offers) == (1 << 30, 0, (("licence", 3), ("camera", 1)))
+
+
+@pytest.mark.parametrize(("name", "value"), [("memory", 30), ("memory", "lots"), ("gpus", 1.5), ("offers", ["cpus=2"])])
+def test_bad_settings_are_refused(name: str, value: object) -> None:
+    with pytest.raises(ConfigLoadError, match=f"'node.{name}' is .*; expected"):
+        Config().load_from_dict({"node": {name: value}})

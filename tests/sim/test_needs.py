@@ -154,6 +154,18 @@ def test_a_task_waits_in_silence_until_a_node_with_enough_time_joins() -> None:
     check_quiet(cluster)
 
 
+def test_a_node_of_an_older_build_gets_no_task_with_needs() -> None:
+    cluster = mesh(0)
+    cluster.add_node(queues=("workflow", "dag"))
+    old = cluster.nodes[cluster.add_node(queues=("task",))]
+    old.input(lambda core: core.membership.update_self(cluster.now, resources=""))
+    cluster.run(1.0)
+    submit(cluster, "needy", Program(), needs="cpus=1")
+    submit(cluster, "plain", Program())
+    cluster.run(10.0)
+    assert [each.name for each in cluster.world.executions] == ["plain0"]
+
+
 def test_more_memory_follows_from_the_log_when_the_owner_dies() -> None:
     cluster = mesh(0)
     owner = cluster.add_node(queues=("workflow", "dag"))

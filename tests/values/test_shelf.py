@@ -62,6 +62,16 @@ def test_values_over_memory_limit_spill_to_disk_and_stay_readable(bench: Bench) 
     assert bench.numbers("0", "1", "2", "3", "4", "5") == [0, 1, 2, 3, 4, None]
 
 
+def test_values_move_to_disk_while_tasks_need_their_room(bench: Bench) -> None:
+    for number in range(2):
+        bench.shelf.put(RUN, f"{number}", value(number))
+    bench.shelf.limit(SIZE)
+    bench.settle()
+    assert (bench.shelf.memory_bytes, bench.numbers("0", "1")) == (SIZE, [0, 1])
+    bench.shelf.limit(10 * SIZE)
+    assert (bench.shelf.has_room_for(SIZE), bench.shelf.has_room_for(2 * SIZE)) == (True, False)
+
+
 def test_recently_used_values_stay_in_memory(bench: Bench) -> None:
     bench.shelf.put(RUN, "a", value(1))
     bench.shelf.put(RUN, "b", value(2))
