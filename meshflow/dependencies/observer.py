@@ -22,7 +22,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from functools import partial, update_wrapper
 from pathlib import PurePath
 from tempfile import gettempdir
@@ -85,6 +85,8 @@ class Observer:
         """Whether the next task should get a new process."""
         self._recording: Recording | None = None
         self._next_recording = Recording()
+        self._muted: Recording | None = None
+        """The recording, within `only_added`."""
         self._stacks: dict[Dependency, Sequence[CodeType]] = {}
         self._modules: ModuleTracker | None = None
         self._compiled = CompiledPackages()
@@ -169,14 +171,18 @@ class Observer:
         self._recording = self._next_recording
         self._next_recording.started_ns = time.time_ns()
 
-    @contextmanager
-    def paused(self) -> Iterator[None]:
+    def paused(self) -> "_Switch":
         """Record nothing within this block."""
-        recording, self._recording = self._recording, None
-        try:
-            yield
-        finally:
-            self._recording = recording
+        return _Switch(self, None, None)
+
+    def only_added(self) -> "_Switch":
+        """Record only what `add` is given within this block. For MeshFlow's own work with files, which is much faster
+        then."""
+        return _Switch(self, None, self._recording or self._muted)
+
+    def resumed(self) -> "_Switch":
+        """Within `only_added`: record everything again within this block."""
+        return _Switch(self, self._recording or self._muted, None)
 
     def record_code(self, key: object, functions: Sequence[object], *, is_loaded: bool = False) -> None:
         """The task consists of these functions and classes, which were unpickled since `begin`, or earlier with the
@@ -267,6 +273,8 @@ class Observer:
         """Add dependencies that only the caller can know."""
         if self._recording is not None:
             self._handle(lambda _: self._events.extend(found), ())
+        elif self._muted is not None:
+            self._muted.events += found
 
     def record_notebook(self, cells: Iterable[tuple[str, object]], folder: str) -> None:
         """A kernel is about to run these cells in a folder."""
@@ -608,6 +616,22 @@ class Observer:
         if not text.startswith("/") and dependency_name(folder := os.getcwd()):
             self._events.append(Dependency(Kind.CWD, folder))
         return absolute
+
+
+class _Switch:
+    """Gives the observer another recording, and another muted one, within a block."""
+
+    __slots__ = ("_observer", "_other")
+
+    def __init__(self, observer: Observer, recording: Recording | None, muted: Recording | None) -> None:
+        self._observer, self._other = observer, (recording, muted)
+
+    def __enter__(self, *_: object) -> None:
+        observer, other = self._observer, self._other
+        self._other = observer._recording, observer._muted
+        observer._recording, observer._muted = other
+
+    __exit__ = __enter__
 
 
 def _module_source(path: object, flags: int) -> str | None:

@@ -5,6 +5,7 @@ the snapshot have their path in it as their name, so a record also holds for ano
 """
 
 import os
+import re
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
@@ -33,6 +34,7 @@ _SCRATCH = (
     "/pymp-",
     "/joblib_memmapping",
 )
+_is_scratch = re.compile("|".join(_SCRATCH)).search
 
 
 @lru_cache(maxsize=1)
@@ -49,16 +51,18 @@ def _excluded_folders() -> tuple[str, ...]:
 def dependency_name(path: str) -> str:
     """The name of an absolute path in a record; empty if it does not count."""
     active, inner = importer.active, f"{path}/"
-    if any(each in inner for each in _SCRATCH):
+    if _is_scratch(inner):
         return ""
     if active is not None and active.origin.snapshot and path.startswith(f"{active.folder}/"):
         return path[len(active.folder) + 1 :]
     if is_installed(inner):
         return ""
+    if not inner.startswith(_excluded_folders()):
+        return path
     excluded = [each for each in _excluded_folders() if inner.startswith(each)]
-    roots = () if active is None or not excluded else active.origin.roots
+    roots = () if active is None else active.origin.roots
     is_own = any(inner.startswith(f"{root}/") and root.startswith(tuple(excluded)) for root in roots)
-    return path if is_own or not excluded else ""
+    return path if is_own else ""
 
 
 def encode_record(found: Sequence[Dependency]) -> bytes:

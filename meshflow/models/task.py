@@ -5,7 +5,7 @@ pickle. The information that the mesh needs (queue, flags, retries) is sent sepa
 """
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import astuple
 from enum import IntEnum
 from typing import Any, Protocol, Unpack
@@ -17,7 +17,7 @@ from meshflow.models.job_needs import NeedOptions, needs_text, split_needs
 from meshflow.models.job_options import JobOption, JobOptions, validate_options
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData, compose, to_parts
+from meshflow.models.task_data import MultiTaskData, TaskData, compose, to_parts
 
 
 class TaskState(IntEnum):
@@ -353,6 +353,10 @@ class BaseTask:
     def label_parts(self, content: Mapping[str, object]) -> dict[str, object]:
         """The parts of `fingerprint_parts`, by names for users."""
         return {f"its {name.lstrip('_').replace('_', ' ')}": value for name, value in content.items()}
+
+    def reachable_values(self, datasets: Iterable[TaskData]) -> Sequence[object]:
+        """The values among which may be paths that compiled code or a program opens unseen."""
+        return (vars(self), *[[*each.data.values()] for each in datasets])
 
     def receipt_parts(self) -> dict[str, object] | None:
         """For a task whose results are kept beside its files: the parts of its fingerprint that count there."""

@@ -149,6 +149,8 @@ class Bundle:
         self._make_code: Callable[[], list[object]] | None = None
         """None before the first task is created."""
         self._patches: module_state.Patches | None = None
+        self._copiers: dict[str, Callable[[], object]] = {}
+        """For mapped tasks whose instances need not be unpickled (`Step.copier`)."""
         self._factories: dict[bytes, Callable[[Sequence[object]], object] | None] = {}
         """For each pickle that tasks share, the function that creates these tasks; None: it must be unpickled each
         time."""
@@ -174,6 +176,7 @@ class Bundle:
             if active is not self._active:
                 self._make_code, self._active = None, active
                 self._factories.clear()
+                self._copiers.clear()
             is_first = self._make_code is None
             if self._make_code is None:
                 self._make_code = code_factory(loads(self._code)) or partial(loads, self._code)
@@ -183,8 +186,13 @@ class Bundle:
             module_state.current, self._last_code = self._patches, code
             if active is not None:
                 active.code = code
+            if is_instance and name in self._copiers:
+                return self._copiers[name]()
             if isinstance(packed, bytes):
-                return TaskUnpickler(packed, code).load()
+                task = TaskUnpickler(packed, code).load()
+                if is_instance and getattr(task, "is_reusable", False) and not random_streams.code_streams:
+                    return self._copiers.setdefault(name, task.copier())()
+                return task
             return self._clone(*packed, name, code)
         except Exception as exc:  # Unpickling runs the user's code and imports; anything may come out of it.
             raise WorkflowImportError(

@@ -1,6 +1,7 @@
 """The data that tasks pass to each other (`models/task_data.py`) as bytes, and back."""
 
 import sys
+from typing import Any
 
 from meshflow.errors import PickleFailed
 from meshflow.models.task_data import RETURNED, MultiTaskData, from_parts, to_parts
@@ -18,6 +19,10 @@ from meshflow.system.memory_file import MemoryFile, write_memory_file
 _RESULT_LABEL = "the result of the task"
 
 _SIMPLE = frozenset((str, int, float, bool, type(None)))
+
+_FILES = "meshflow.files"
+"""The key of `volumes/output_files.py`."""
+_MAX_ROW_OBJECTS = 500
 
 
 def dump_inline(data: MultiTaskData, *, max_bytes: int = MAX_PAYLOAD_BYTES) -> bytes:
@@ -60,8 +65,22 @@ def _dump_simple(data: MultiTaskData) -> bytes | None:
     for content, history in datasets:
         for each in (*content, *content.values(), *history, *aliases):
             if type(each) not in _SIMPLE:
-                return None
+                return dump_simple(flat) if _FILES in content and _is_row_with_files(flat) else None
     return dump_simple(flat)
+
+
+def _is_row_with_files(flat: object) -> bool:
+    """Whether it has only a few numbers, texts and files, as the results of most steps."""
+    worklist: list[Any] = [flat]
+    for each in worklist:
+        kind = type(each)
+        if kind is dict or kind is tuple or kind is list:
+            if len(worklist) + len(each) > _MAX_ROW_OBJECTS:
+                return False
+            worklist += (*each, *each.values()) if kind is dict else each
+        elif kind not in _SIMPLE and (kind.__module__ != "meshflow.volumes.file_ref" or each.volume.options):
+            return False
+    return True
 
 
 def dump_data(data: MultiTaskData, *, may_move: bool = False) -> bytes | MemoryFile:

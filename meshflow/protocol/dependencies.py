@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from enum import StrEnum
 from hashlib import blake2b
-from json import dumps, loads  # By name, because a task may have replaced them in their module.
+from json import JSONEncoder, loads  # By name, because a task may have replaced them in their module.
 from typing import NamedTuple
 
 from meshflow.protocol import wire
@@ -32,10 +32,12 @@ MEASURED = "measured"
 
 DIGITS = 24
 
-_PLAIN_BYTES = 512
+_PLAIN_BYTES = 1024
 """Longer records are compressed."""
 _INLINE_BYTES = 1024
 """Larger values of the data store are only known by their digests."""
+
+_dumps = JSONEncoder(separators=(",", ":")).encode
 
 
 class Kind(StrEnum):
@@ -100,7 +102,7 @@ class Record(NamedTuple):
 
 def encode(record: Record) -> bytes:
     """The record as bytes; empty if it has no dependencies."""
-    data = dumps(record, separators=(",", ":")).encode() if record.dependencies else b""
+    data = _dumps(record).encode() if record.dependencies else b""
     return data if len(data) <= _PLAIN_BYTES else zlib.compress(data, 1)
 
 

@@ -4,7 +4,7 @@ All values are found before the first command starts. The output of the commands
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, TypeAlias, Unpack
@@ -14,7 +14,7 @@ from meshflow.models.action import Action
 from meshflow.models.datastore import DataStoreDocument
 from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
-from meshflow.models.task_data import MultiTaskData
+from meshflow.models.task_data import MultiTaskData, TaskData
 from meshflow.protocol.resources import CPUS
 from meshflow.system.output_stream import MAX_RECORDED_BYTES, RecordedOutput
 from meshflow.system.process_group import Sink, StopSignal
@@ -67,7 +67,7 @@ class CommandStep(Step, ABC):
     @property
     def value_names(self) -> tuple[str, ...]:
         """The names in its commands and files."""
-        return (*(name for command in self._commands for name in command.names), *self._names_in_files)
+        return (*[name for command in self._commands for name in command.names], *self._names_in_files)
 
     def check(self, names: Collection[str]) -> None:
         """Refuse a command with a placeholder that is neither among `names` nor a variable of the executor.
@@ -87,6 +87,15 @@ class CommandStep(Step, ABC):
         """As for all steps, with its commands as they are written."""
         texts = [(type(each) is ShellTemplate, each.text) for each in self._commands]
         return {"its command": texts, **super().receipt_values(data, store)}
+
+    def reachable_values(self, datasets: Iterable[TaskData]) -> Sequence[object]:
+        """Values reach a program only through its command, which is observed, and through its environment."""
+        return [*self._env.values()] if self.has_declared_inputs_only else super().reachable_values(datasets)
+
+    @property
+    def is_reusable(self) -> bool:
+        """No code of the user gets hold of its attributes."""
+        return self.has_declared_inputs_only
 
     def commands(self, data: MultiTaskData, store: DataStoreDocument, files: StepFiles) -> list[Command]:
         """Its commands with their values.

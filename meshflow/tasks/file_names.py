@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import lru_cache
 from string import Template
 from typing import Any, Protocol
 
@@ -34,9 +35,9 @@ class FileName:
             raise UsageError(f"the file name {text!r} has a dollar that is no placeholder; write $$")
 
     @property
-    def placeholders(self) -> list[str]:
+    def placeholders(self) -> tuple[str, ...]:
         """The names of the values that it needs."""
-        return self._template.get_identifiers()
+        return _parsed(self.text)[0]
 
     @property
     def has_star(self) -> bool:
@@ -82,6 +83,8 @@ class FileName:
         Raises:
             UsageError: the lists have different lengths, or a result is no valid file name.
         """
+        if {*map(type, values.values())} <= {str, int}:
+            return [validate_key(_parsed(self.text)[1].format_map(values))]
         found: dict[str, str | FileRef] = {}
         for each in self._each(values):
             ref = next((one for one in each.values() if isinstance(one, FileRef) and self.is_one_placeholder), None)
@@ -122,6 +125,15 @@ class FileName:
             f"file {self.text!r} of task {task!r} has the placeholder {name!r}, for which neither the executor nor the "
             "run has a value"
         )
+
+
+@lru_cache(maxsize=1024)
+def _parsed(text: str) -> tuple[tuple[str, ...], str]:
+    """The placeholders of a name, and the name for `format`. Each instance of a map needs them."""
+    names = Template(text).get_identifiers()
+    marked = Template(text).substitute({name: f"\0{name}\0" for name in names})
+    pieces = marked.replace("{", "{{").replace("}", "}}").split("\0")
+    return tuple(names), "".join(f"{{{piece}}}" if at % 2 else piece for at, piece in enumerate(pieces))
 
 
 def parse_name(text: str, *, is_written: bool = False) -> FileName:
@@ -166,7 +178,7 @@ class FileNames:
     @property
     def placeholders(self) -> tuple[str, ...]:
         """The names of the values that they need."""
-        return tuple(name for each in self._names for name in each.placeholders)
+        return tuple([name for each in self._names for name in _parsed(each.text)[0]])
 
     @property
     def has_star(self) -> bool:

@@ -7,7 +7,7 @@ A step that declares files works in a new folder with its inputs, from which its
 `meshflow.volumes`.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from copy import copy
 from pathlib import Path
@@ -71,6 +71,8 @@ class Step(CallableStep):
     _volume: Volume | None = None
     _log: Log | None = None
     _copy_inputs = True
+    _names: tuple[bool, list[str]] | None = None
+    """In the copies of `copier`: `has_declared_inputs_only` and `_key_names`."""
     _earlier_written: tuple[str, ...] = ()
     """The `_written` of earlier steps, if it searches files."""
     _given: TaskOptions = {}  # noqa: RUF012  # It is never changed.
@@ -420,8 +422,26 @@ class Step(CallableStep):
         return [*self._key_names, *(self._log.name.placeholders if self._log else ())]
 
     @property
+    def is_reusable(self) -> bool:
+        """Whether its instances may share its attributes, because running it changes none of their objects."""
+        return False
+
+    def copier(self) -> Callable[[], "Step"]:
+        """A function that makes instances much faster than unpickling. This step must not be used afterwards."""
+        kind, content = type(self), {**vars(self), "_names": (self.has_declared_inputs_only, self._key_names)}
+
+        def make() -> Step:
+            step = object.__new__(kind)
+            step.__dict__ = content.copy()
+            return step
+
+        return make
+
+    @property
     def _key_names(self) -> list[str]:
         """The names of the values that come from the run."""
+        if self._names is not None:
+            return self._names[1]
         in_files = {*self._inputs.placeholders} | ({*self._outputs.placeholders} - {*self._inputs.labels})
         own = {*self._vars} | ({*self._path_names} - in_files)
         return [name for name in self.value_names or () if name not in own]
@@ -429,6 +449,8 @@ class Step(CallableStep):
     @property
     def has_declared_inputs_only(self) -> bool:
         """Whether it only uses the values and files that it names, and passes on all other data unchanged."""
+        if self._names is not None:
+            return self._names[0]
         is_known = self.value_names is not None and type(self).__module__.startswith("meshflow.")
         return is_known and not self._has_callbacks
 
@@ -457,18 +479,19 @@ class Step(CallableStep):
             values["its data"] = self.name, user_values(data), self._bound and self._bound.rows.row
         return {"its environment": self._env, **values}
 
-    def own_values(self, result: MultiTaskData) -> dict[Any, object]:
-        """The values that an attempt has added to the data, or has returned with its `result`."""
+    def own_result(self, load: Callable[[], MultiTaskData]) -> tuple[dict[Any, object], dict[str, tuple[FileRef, ...]]]:
+        """The values and the outputs that an attempt has made. `load` gives the data that it has returned."""
         if self._bound is not None:
-            return self._bound.results
-        if self.has_declared_inputs_only:
-            return {name: result[name] for name in self.result_names}
-        return without_files(result)
+            return self._bound.results, {key: files for (_, _, key), files in self._bound.outputs.items()}
+        result = load()
+        is_named = self.has_declared_inputs_only
+        values = {name: result[name] for name in self.result_names} if is_named else without_files(result)
+        return values, declared_outputs(result, self.name)
 
     def result_with(
         self, data: MultiTaskData, values: Mapping[Any, object], outputs: dict[str, tuple[FileRef, ...]]
     ) -> MultiTaskData:
-        """The result for this data, if an attempt with the same inputs had these `own_values` and outputs."""
+        """The result for this data, if an attempt with the same inputs had this `own_result`."""
         if self._bound is None and not self.has_declared_inputs_only:
             data.flatten()
             for name in without_files(data):
@@ -495,7 +518,7 @@ class Step(CallableStep):
     @property
     def _vars(self) -> dict[str, object]:
         """Values that no variable of a run replaces. They may be `Spelled`."""
-        is_wide = CPUS in amounts_of(self.job_needs) or CPUS in self.job_need_functions
+        is_wide = (self.job_needs and CPUS in amounts_of(self.job_needs)) or CPUS in self.job_need_functions
         own = {CPUS: cpus_of(job_needs.granted)} if is_wide else {}
         return {**own, **self.spellings, **({} if self._executor is None else self._executor.vars)}
 

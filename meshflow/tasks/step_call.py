@@ -79,6 +79,7 @@ class BoundCall:
     """None: they were not needed yet."""
     results: dict[str, Any] = field(default_factory=dict)
     """What the step itself has given for its `result_names`, if it has `cache`."""
+    outputs: Entries = field(default_factory=dict)
 
 
 class CallableStep(Mappable):
@@ -186,7 +187,7 @@ class CallableStep(Mappable):
         if (bound := self._bound) is None:
             return super()._finalize_result(action)
         data = action.data
-        own = {entry: files for entry, files in entries_of(data).items() if entry[1] == self.name}
+        own = bound.outputs = {entry: files for entry, files in entries_of(data).items() if entry[1] == self.name}
         result = {name: data[name] for name in self.result_names if name in data}
         bound.results = dict(result) if self.job_options.cache else {}
         paths = {} if bound.files is None else bound.files.output_paths

@@ -25,3 +25,12 @@ class FileRef:
 
     def __str__(self) -> str:
         return self.key
+
+    # As those of `dataclass`, which look up the fields each time. A merge gets thousands of references.
+
+    def __getstate__(self) -> list[object]:
+        return [self.volume, self.key, self.type, self.size, self.sha256, getattr(self, "mode", None)]
+
+    def __setstate__(self, state: list[object]) -> None:
+        for name, value in zip(self.__slots__, state, strict=False):
+            object.__setattr__(self, name, value)

@@ -28,13 +28,13 @@ def validate_key(key: object) -> str:
         return ALL
     if not isinstance(key, str) or not key:
         raise BadKey(f"a file is named {key!r:.80}, but must have a text that is not empty")
-    parts = key.removesuffix("/").split("/")
-    if any(part in ("", ".", "..") for part in parts) or "\0" in key:
+    path = f"/{key.removesuffix('/')}/"
+    if "//" in path or "/./" in path or "/../" in path or "\0" in path:
         raise BadKey(
             f"a file cannot be named {key!r:.200}: write its path from the top of the volume on, as in 'docs/a.txt', "
             "without '.' and '..'"
         )
-    if parts[0] == RESERVED:
+    if path.startswith(f"/{RESERVED}/"):
         raise BadKey(f"a file cannot be named {key!r:.200}: {RESERVED!r} is reserved for files that were replaced")
     return key
 
@@ -51,7 +51,10 @@ def covers(key: str, other: str) -> bool:
 
 def covering(key: str) -> list[str]:
     """The key, and the trees that contain it, from the inside out; without `ALL`."""
-    return [key, *(key[: at + 1] for at in range(len(key) - 2, -1, -1) if key[at] == "/")]
+    found, at = [key], len(key) - 1
+    while (at := key.rfind("/", 0, at)) >= 0:
+        found.append(key[: at + 1])
+    return found
 
 
 def format_keys(keys: Collection[str], most: int = _MAX_LISTED) -> str:

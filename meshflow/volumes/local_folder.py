@@ -83,8 +83,12 @@ class LocalFolder:
 
     def pipe_file(self, path: str, data: bytes) -> None:
         """Create a file with this content."""
-        with open(path, "xb") as file:
-            file.write(data)
+        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o666)
+        try:
+            while data:
+                data = data[os.write(file, data) :]
+        finally:
+            os.close(file)
 
     def cp_file(self, source: str, target: str) -> bool:
         """Copy the content of a file. Returns whether the disk could share the blocks instead."""

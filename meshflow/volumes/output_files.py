@@ -53,6 +53,8 @@ class OutputFiles:
     def find(self, key: str) -> tuple[dict[str, FileRef], bool]:
         """The latest version of each file that `key` includes, by its own key. Also returns whether these are all
         files: False if the volume may have others below a tree."""
+        if not self._declared:
+            return {}, False
         found = {file.key: file for place, file in self._below.get(key, ()) if place >= self._latest(file.key)}
         return found, self._latest(key) >= 0
 
@@ -73,7 +75,7 @@ class OutputFiles:
 
     def _latest(self, key: str) -> int:
         """The place of the last entry that includes all of `key`; -1 if there is none."""
-        return max(self._declared.get(each, -1) for each in covering(key))
+        return max([self._declared.get(each, -1) for each in covering(key)])
 
 
 def find_outputs(data: MultiTaskData, key: str) -> tuple[dict[str, FileRef], bool]:

@@ -7,7 +7,7 @@ Invariant: whatever the bytes are, `decode` returns a well-formed receipt or Non
 
 from collections.abc import Mapping
 from hashlib import blake2b
-from json import dumps, loads  # By name, because a task may have replaced them in their module.
+from json import JSONEncoder, loads  # By name, because a task may have replaced them in their module.
 from typing import Any, NamedTuple
 
 from meshflow.dependencies.check import ON_DISK
@@ -20,6 +20,7 @@ KINDS = frozenset((*ON_DISK, Kind.APPENDED, Kind.CWD, Kind.GET, Kind.STREAM))
 """The dependencies that a receipt may have. Those on volumes contain pickles."""
 
 _FORMAT = 1
+_dumps = JSONEncoder(separators=(",", ":")).encode
 
 
 class File(NamedTuple):
@@ -85,7 +86,7 @@ def encode(receipt: Receipt) -> bytes:
         name: {key: [*file.state, file.mode] for key, file in getattr(receipt, name).items()}
         for name in ("inputs", "outputs")
     }
-    body = dumps({"format": _FORMAT, **receipt._asdict(), **files}, separators=(",", ":")).encode() + b"\n"
+    body = _dumps({"format": _FORMAT, **receipt._asdict(), **files}).encode() + b"\n"
     return f"{short_digest(body)}\n".encode() + body
 
 

@@ -12,10 +12,11 @@ import logging
 import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import partial
 from itertools import chain
 from pathlib import Path
 
+from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Kind
@@ -64,11 +65,14 @@ class Staging:
         self._task = task
         self._volume = volume
         self._data = data
+        self._earlier_outputs = OutputFiles(data)
         self._storages: list[tuple[Volume, Storage]] = []
-        self._cacheable: list[tuple[Path, str, _Stamp]] = []
+        self._cacheable: list[tuple[str, str, _Stamp]] = []
         """Files that may stay on this node after the step, with their checksums and stamps."""
-        self._inputs: dict[Path, _Stamp] = {}
+        self._inputs: dict[str, _Stamp] = {}
         """The inputs, with their stamps."""
+        self._folders = {ALL}
+        """Those that it has made in the working folder."""
         self._external_inputs: dict[str, None] = {}
         """The keys of the inputs that no step has made."""
         self.sizes: dict[str, int] = {}
@@ -89,37 +93,46 @@ class Staging:
             UsageError: the volume is missing, or a file would be replaced that no step has made.
             VolumeFailed: a volume cannot be reached.
         """
-        if outputs:  # An error now is better than one after hours of work.
-            self._own_storage("its outputs").check_writable()
-        area = self._own_storage("its outputs").work_area() if outputs else None
-        with (
-            working_folder(area, is_frequent=True) as folder,
-            retain_on_failure(self._task, folder, self._is_input),
-            self._caching(),
-        ):
-            declared = self._declared_outputs = set(outputs)
-            for each in inputs:
-                self._stage_input(each, declared, folder)
-            self._hint_at_links()
-            for key in outputs:
-                path = folder / key
-                (path if is_tree(key) else path.parent).mkdir(parents=True, exist_ok=True)
-            try:
-                yield folder
-            except Exception as exc:
-                for problem in filter(None, (self._save_report(report, folder), self._changed_link())):
-                    exc.add_note(problem)
-                raise
-            if problem := self._changed_link():
-                raise FileChanged(problem)
-            produced = self._publish_outputs(outputs, folder) if outputs else {}
-            if not any(covers(key, report or key) for key in outputs) and (
-                problem := self._save_report(report, folder)
+        with observer.only_added():
+            if outputs:  # An error now is better than one after hours of work.
+                self._own_storage("its outputs").check_writable()
+            area = self._own_storage("its outputs").work_area() if outputs else None
+            with (
+                working_folder(area, is_frequent=True) as folder,
+                retain_on_failure(self._task, folder, self._is_input),
             ):
-                _log.warning(problem)
-            if produced:
-                record_outputs(self._data, self._task, produced)
-                stale_files.warn_of_outputs(self._data, self._task)
+                try:
+                    self._prepare(inputs, outputs, top := str(folder))
+                    try:
+                        with observer.resumed():
+                            yield folder
+                    except Exception as exc:
+                        for problem in filter(None, (self._save_report(report, top), self._changed_link())):
+                            exc.add_note(problem)
+                        raise
+                    self._finish(outputs, report, top)
+                finally:
+                    self._keep_copies()
+
+    def _prepare(self, inputs: Sequence[str | FileRef], outputs: Sequence[str], folder: str) -> None:
+        declared = self._declared_outputs = set(outputs)
+        for each in inputs:
+            self._stage_input(each, declared, folder)
+        self._hint_at_links()
+        for key in outputs:
+            self._make_folders(folder, key)
+
+    def _finish(self, outputs: Sequence[str], report: str | None, folder: str) -> None:
+        if problem := self._changed_link():
+            raise FileChanged(problem)
+        produced = self._publish_outputs(outputs, folder) if outputs else {}
+        is_output = report is None or any(covers(key, report) for key in outputs)
+        if not is_output and (problem := self._save_report(report, folder)):
+            _log.warning(problem)
+        if produced:
+            record_outputs(self._data, self._task, produced)
+        if any(map(is_tree, produced)):
+            stale_files.warn_of_outputs(self._data, self._task)
 
     def _hint_at_links(self) -> None:
         copied_bytes, step = sum(each.copied_bytes for _, each in self._storages), self._task.partition("[")[0]
@@ -146,9 +159,9 @@ class Staging:
                 )
         return ""
 
-    def _save_report(self, report: str | None, folder: Path) -> str:
+    def _save_report(self, report: str | None, folder: str) -> str:
         """Save one file on the volume. If this fails, return the reason."""
-        if report is None or self._volume is None or not (folder / report).is_file():
+        if report is None or self._volume is None or not os.path.isfile(f"{folder}/{report}"):
             return ""
         try:
             self._publish({report: [report]}, folder)
@@ -156,24 +169,17 @@ class Staging:
             return f"{report!r} of task {self._task!r} was not kept: {problem}"
         return ""
 
-    @contextmanager
-    def _caching(self) -> Iterator[None]:
-        """After the block, this node keeps the files that it would have to copy again, except those that the step has
-        changed."""
-        try:
-            yield
-        finally:
-            file_cache.add([(path, sha256) for path, sha256, stamp in self._cacheable if _stamp(path) == stamp])
+    def _keep_copies(self) -> None:
+        """This node keeps the files that it would have to copy again, except those that the step has changed."""
+        if self._cacheable:
+            file_cache.add([(Path(path), sha256) for path, sha256, stamp in self._cacheable if _stamp(path) == stamp])
 
-    @cached_property
-    def _earlier_outputs(self) -> OutputFiles:
-        return OutputFiles(self._data)
-
-    def _is_input(self, path: Path) -> bool:
+    def _is_input(self, file: Path) -> bool:
         """Whether the file is an input that the step has not changed, or one that did not arrive."""
+        path = str(file)
         return path in self._inputs and self._inputs[path] in (None, _stamp(path))
 
-    def _stage_input(self, wanted: str | FileRef, outputs: set[str], folder: Path) -> None:
+    def _stage_input(self, wanted: str | FileRef, outputs: set[str], folder: str) -> None:
         name = str(wanted)
         self.sizes[name] = 0
         if isinstance(wanted, FileRef):
@@ -181,7 +187,7 @@ class Staging:
             return
         found, is_complete = self._earlier_outputs.find(wanted)
         for key, ref in found.items():
-            if wanted != ALL or folder / key not in self._inputs:
+            if wanted != ALL or f"{folder}/{key}" not in self._inputs:
                 self._fetch(name, ref, folder)
         others = [*self._external_files(wanted, found, is_complete=is_complete)]
         if is_tree(wanted) and others and (links := others[0][0].ignored_links):
@@ -248,7 +254,7 @@ class Staging:
         """Its own volume. Raises as `folder`."""
         return self._own_storage("its files")
 
-    def _fetch(self, name: str, ref: FileRef, folder: Path) -> None:
+    def _fetch(self, name: str, ref: FileRef, folder: str) -> None:
         storage, path = self._storage(ref.volume), self._input_path(folder, ref.key)
         if self._links_to(storage, ref.key):
             when_visible(storage, ref.key, partial(self._link_version, storage, ref, path))
@@ -262,31 +268,31 @@ class Staging:
             return False
         return not any(each in self._declared_outputs for each in covering(key))
 
-    def _link_version(self, storage: Storage, ref: FileRef, path: Path) -> None:
+    def _link_version(self, storage: Storage, ref: FileRef, path: str) -> None:
         self._link(storage, ref.key, *storage.locate(ref), path=path)
 
     def _link(
-        self, storage: Storage, name: str, key: str, state: FileState | None = None, *, path: Path
+        self, storage: Storage, name: str, key: str, state: FileState | None = None, *, path: str
     ) -> tuple[int, str]:
         state = state or storage.existing_state(key)
-        path.symlink_to(os.path.realpath(f"{storage.folder}/{key}"))
+        os.symlink(f"{storage.folder}/{key}", path)
         self._links.append((storage, name, key, state))
         return state.size, state.sha256
 
-    def _record_input(self, name: str, storage: Storage, path: Path, size: int, sha256: str) -> None:
+    def _record_input(self, name: str, storage: Storage, path: str, size: int, sha256: str) -> None:
         self.sizes[name] += size
         self._inputs[path] = _stamp(path)
         if storage.is_remote:
             self._cacheable.append((path, sha256, self._inputs[path]))
 
-    def _output_keys(self, key: str, folder: Path) -> list[str]:
+    def _output_keys(self, key: str, folder: str) -> list[str]:
         """The files of an output, by their keys."""
         if key == ALL:
             return self._new_files(folder)
-        path = folder / key
+        if not is_tree(key) and os.path.isfile(f"{folder}/{key}"):
+            return [key]
+        path = Path(folder, key)
         if not is_tree(key):
-            if path.is_file():
-                return [key]
             is_folder = "; it is a directory, which is declared with a slash at the end" if path.is_dir() else ""
             raise MissingFile(f"task {self._task!r} has not written its output {key!r}{is_folder}")
         files: list[str] = []
@@ -300,9 +306,9 @@ class Staging:
             raise MissingFile(f"task {self._task!r} has not written any file below its output {key!r}")
         return files
 
-    def _new_files(self, folder: Path) -> list[str]:
+    def _new_files(self, folder: str) -> list[str]:
         """All files that the step has written, by their keys."""
-        paths = [path for path in sorted(folder.rglob("*")) if path.is_file()]
+        paths = [path for path in sorted(Path(folder).rglob("*")) if path.is_file()]
         files = [path.relative_to(folder).as_posix() for path in paths if not self._is_input(path)]
         if changed := self._external_inputs.keys() & set(files):
             raise UsageError(
@@ -311,7 +317,7 @@ class Staging:
             )
         return files
 
-    def _publish_outputs(self, outputs: Sequence[str], folder: Path) -> dict[str, tuple[FileRef, ...]]:
+    def _publish_outputs(self, outputs: Sequence[str], folder: str) -> dict[str, tuple[FileRef, ...]]:
         """Save the outputs on the volume. If the volume refuses them, the files of the step stay on this node for
         good, because they are right, and their computation may have taken days."""
         try:
@@ -321,7 +327,7 @@ class Staging:
             if ALL in outputs:
                 self.sizes[ALL] = sum(self.sizes[key] for key in new)
         except VolumeFailed as exc:
-            saved = folder.rename(folder.with_name(folder.name.replace("step", "outputs")))
+            saved = Path(folder).rename(Path(folder).with_name(Path(folder).name.replace("step", "outputs")))
             raise type(exc)(
                 f"{exc}; what task {self._task!r} has written is in {saved} on {os.uname().nodename}, where nobody but "
                 "you removes it"
@@ -329,15 +335,18 @@ class Staging:
         return produced
 
     def _publish(
-        self, files: dict[str, list[str]], folder: Path, *, may_move: bool = False
+        self, files: dict[str, list[str]], folder: str, *, may_move: bool = False
     ) -> dict[str, tuple[FileRef, ...]]:
         storage = self._own_storage("its outputs")
         drafts: dict[str, Draft] = {}
         try:
             # Servers give files the time of their arrival, and an index must not be older than its data.
-            for key in sorted(dict.fromkeys(chain(*files.values())), key=lambda key: _stamp(folder / key) or ()):
+            keys = [*dict.fromkeys(chain(*files.values()))]
+            for key in (
+                keys if storage.folder is not None else sorted(keys, key=lambda key: _stamp(f"{folder}/{key}") or ())
+            ):
                 is_own = may_move and _lies_in(folder, key)
-                drafts[key] = storage.upload(folder / key, key, type_of_name(key), may_move=is_own)
+                drafts[key] = storage.upload(f"{folder}/{key}", key, type_of_name(key), may_move=is_own)
             storage.publish_all([*drafts.values()])
         except BaseException:
             for draft in drafts.values():
@@ -347,22 +356,29 @@ class Staging:
         produced = {output: tuple(refs[key] for key in keys) for output, keys in files.items()}
         self.sizes |= {output: sum(ref.size for ref in own) for output, own in produced.items()}
         if storage.is_remote:
-            self._cacheable += [(folder / key, ref.sha256, _stamp(folder / key)) for key, ref in refs.items()]
+            self._cacheable += [(f"{folder}/{key}", ref.sha256, _stamp(f"{folder}/{key}")) for key, ref in refs.items()]
         return produced
 
-    def _input_path(self, folder: Path, key: str) -> Path:
-        path = folder / key
+    def _input_path(self, folder: str, key: str) -> str:
+        path = f"{folder}/{key}"
         try:
-            path.parent.mkdir(parents=True, exist_ok=True)
-        except (FileExistsError, NotADirectoryError):
+            self._make_folders(folder, key)
+        except FileExistsError:
             raise UsageError(
                 f"task {self._task!r} cannot have the input {key!r}, for another input is a file with the name of one "
                 "of its folders"
             ) from None
         if path in self._inputs:  # Two inputs include the same file. A copy must not be written through a link.
-            path.unlink(missing_ok=True)
+            os.unlink(path)
         self._inputs[path] = None
         return path
+
+    def _make_folders(self, folder: str, key: str) -> None:
+        """Those above a file, or up to a tree."""
+        for tree in reversed(covering(key)):
+            if is_tree(tree) and tree not in self._folders:
+                os.mkdir(f"{folder}/{tree[:-1]}")
+                self._folders.add(tree)
 
     def _own_storage(self, purpose: str) -> Storage:
         if self._volume is None:
@@ -374,20 +390,20 @@ class Staging:
 
     def _storage(self, volume: Volume) -> Storage:
         for known, storage in self._storages:
-            if known == volume:
+            if known is volume or known == volume:
                 return storage
         self._storages.append((volume, Storage(volume, writes_notes=self._writes_notes)))
         return self._storages[-1][1]
 
 
-def _lies_in(folder: Path, key: str) -> bool:
+def _lies_in(folder: str, key: str) -> bool:
     """Whether no link leads to this file, which might be one of the measured data."""
     return not any(os.path.islink(f"{folder}/{each.removesuffix('/')}") for each in covering(key))
 
 
-def _stamp(path: Path) -> _Stamp:
+def _stamp(path: str) -> _Stamp:
     try:
-        found = path.lstat()
+        found = os.lstat(path)
     except OSError:
         return None
     return found.st_mtime_ns, found.st_size, found.st_ino

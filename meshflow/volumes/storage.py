@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
-from functools import cached_property
+from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, BinaryIO
@@ -36,6 +36,8 @@ from meshflow.volumes.keys import RESERVED
 from meshflow.volumes.known_hosts import HostKeyRefused
 from meshflow.volumes.local_folder import LocalFolder, is_own_disk
 from meshflow.volumes.volume import Volume
+
+_Path = str | Path
 
 _TRIES = 3
 """The number of attempts to read a file that changes meanwhile."""
@@ -98,30 +100,32 @@ class Storage:
         self._fs: Any = None
         self.ignored_links: list[str] = []
         """The links that the last `keys_below` has left out, because they lead to no file."""
-        with self._translate_errors("opened"):
-            try:
-                self._fs, self._top = open_filesystem(volume)
-            except HostKeyRefused as exc:
-                raise VolumeFailed(f"volume {volume.name!r} is not opened: {exc}") from None
-            except ImportError as exc:
-                raise VolumeFailed(
-                    f"volume {volume.name!r} cannot be opened: {exc}; the node needs the extra 'volumes', and for "
-                    "s3:// and sftp:// that of the same name"
-                ) from exc
+        try:
+            self._fs, self._top = open_filesystem(volume)
+        except HostKeyRefused as exc:
+            raise VolumeFailed(f"volume {volume.name!r} is not opened: {exc}") from None
+        except ImportError as exc:
+            raise VolumeFailed(
+                f"volume {volume.name!r} cannot be opened: {exc}; the node needs the extra 'volumes', and for "
+                "s3:// and sftp:// that of the same name"
+            ) from exc
+        except Exception as exc:
+            raise self._failure(exc, "opened") from None
         self._is_local = isinstance(self._fs, LocalFolder)
         self._check_folder()
+        self._device, self._is_beside_tmpdir = _disk_of(self._top, gettempdir()) if self._is_local else (-1, False)
+        self.is_remote = (
+            not (self._is_beside_tmpdir or is_own_disk(self._top))
+            if self._is_local
+            else "memory" not in self._fs.protocol
+        )
+        """Whether copies of its files on this node save time."""
+        self._description = _describe(volume) if volume.options else _describe_plain(volume.name, volume.url)
 
     @property
     def folder(self) -> str | None:
         """Its path without a slash at the end; None: it is no folder of this host."""
         return self._top if self._is_local else None
-
-    @cached_property
-    def is_remote(self) -> bool:
-        """Whether copies of its files on this node save time."""
-        if not self._is_local:
-            return "memory" not in self._fs.protocol  # This is the memory of this process.
-        return not self._is_beside_tmpdir and not is_own_disk(self._top)
 
     def work_area(self) -> Path | None:
         """The place for working folders from which outputs are renamed; None: `TMPDIR` serves as well, or better."""
@@ -167,7 +171,7 @@ class Storage:
             return sorted(names)
         return []
 
-    def fetch(self, key: str, target: Path) -> tuple[int, str]:
+    def fetch(self, key: str, target: _Path) -> tuple[int, str]:
         """Copy the current file under `key` into a new file of this node. Returns its size and checksum.
 
         Raises:
@@ -179,7 +183,7 @@ class Storage:
         found = self._info(path, key)
         for _ in range(_TRIES):
             state = self._state(path, found)
-            if self.is_remote and (cached := file_cache.fetch(state, target, _settled_at(found))):
+            if self.is_remote and (cached := file_cache.fetch(state, Path(target), _settled_at(found))):
                 self._copy_metadata(found, target)
                 return cached
             is_settled = not unsettled_s(found)
@@ -195,7 +199,7 @@ class Storage:
                 return size, sha256
         raise self._unsteady(key)
 
-    def fetch_version(self, ref: FileRef, target: Path) -> None:
+    def fetch_version(self, ref: FileRef, target: _Path) -> None:
         """Copy exactly this version of the file into a new file of this node.
 
         Raises:
@@ -211,7 +215,7 @@ class Storage:
                 if found["size"] != ref.size:
                     continue
                 state = self._state(path, found, ref.sha256)
-                if self.is_remote and file_cache.fetch(state, target) == (ref.size, ref.sha256):
+                if self.is_remote and file_cache.fetch(state, Path(target)) == (ref.size, ref.sha256):
                     self._copy_metadata(found, target, ref)
                     return
                 self._get(path, target, ref.key)
@@ -307,7 +311,12 @@ class Storage:
         Raises:
             VolumeFailed: it cannot be written.
         """
-        path, draft = self._path(f"{RESERVED}/{name}"), self._draft_path()
+        path = self._path(f"{RESERVED}/{name}")
+        if self._is_local:
+            with suppress(OSError):  # Most notes are new.
+                self._fs.pipe_file(path, data)
+                return
+        draft = self._draft_path()
         with self._translate_errors("written to"):
             self._make_folder(path)
             self._make_folder(draft)
@@ -329,12 +338,6 @@ class Storage:
     def dependency(self, kind: Kind, key: str, state: str) -> Dependency:
         """A file or folder of this volume as a dependency."""
         return Dependency(kind, key, state, self._description)
-
-    @cached_property
-    def _description(self) -> str:
-        volume = self._volume
-        fields = volume.name, volume.url, sorted(volume.options.items())
-        return (pickler.dumps(fields) if volume.options else pickler.dump_simple(fields)).hex()
 
     def restore(self, ref: FileRef) -> bool:
         """Restore this version of the file under its key. False: it no longer exists.
@@ -397,7 +400,7 @@ class Storage:
                 self._fs.rm_file(path)
         _writable.add(self._volume.url)
 
-    def upload(self, source: Path, key: str, type_name: str, *, may_move: bool = False) -> Draft:
+    def upload(self, source: _Path, key: str, type_name: str, *, may_move: bool = False) -> Draft:
         """Copy a file of this node to the volume, not yet visible under `key`. Publish or discard the draft.
         `may_move`: nobody needs the file afterwards.
 
@@ -415,11 +418,11 @@ class Storage:
                 return Draft(ref, str(source), is_original=True)
             return self._copy_to_draft(source, ref)
 
-    def _copy_to_draft(self, source: Path, ref: FileRef) -> Draft:
+    def _copy_to_draft(self, source: _Path, ref: FileRef) -> Draft:
         draft = Draft(ref, self._draft_path())
         try:
             self._make_folder(draft.path)
-            put_file(self._fs, source, draft.path)
+            put_file(self._fs, Path(source), draft.path)
             if self._is_local:
                 _copy_mode_and_time(str(source), draft.path)
             uploaded_bytes = self._fs.info(draft.path)["size"]
@@ -515,7 +518,7 @@ class Storage:
         has_mode = not self._is_local or found["mode"] & _MODE == ref.mode
         return has_mode and found["size"] == ref.size and self.checksum(ref.key) == ref.sha256
 
-    def _copy_metadata(self, found: Mapping[str, Any], target: Path, ref: FileRef | None = None) -> None:
+    def _copy_metadata(self, found: Mapping[str, Any], target: _Path, ref: FileRef | None = None) -> None:
         """Give a copy the time and the permissions of its original, and permission to write. Only local folders have
         permissions and owners."""
         changed_at = found.get("mtime") or found.get("LastModified") or found.get("created")
@@ -526,17 +529,7 @@ class Storage:
         os.utime(target, ns=(time.time_ns(), round(seconds * 1e6) * 1000 + 1))
         mode = found["mode"] if self._is_local else getattr(ref, "mode", None)  # Those of version 0.1.0 have none.
         if mode is not None:
-            target.chmod(mode & _MODE | _OWNER_MODE)
-
-    @cached_property
-    def _device(self) -> int:
-        return status(self._path("")).st_dev
-
-    @cached_property
-    def _is_beside_tmpdir(self) -> bool:
-        with suppress(OSError):
-            return self._device == status(gettempdir()).st_dev
-        return True
+            os.chmod(target, mode & _MODE | _OWNER_MODE)
 
     def _path(self, key: str) -> str:
         return f"{self._top}/{key}"
@@ -565,7 +558,7 @@ class Storage:
             )
         return found
 
-    def _get(self, path: str, target: Path, key: str) -> None:
+    def _get(self, path: str, target: _Path, key: str) -> None:
         with self._translate_errors(f"read for {key!r}"):
             try:
                 is_shared = self._fs.get_file(path, str(target))
@@ -682,13 +675,9 @@ class Storage:
                     return
             self._fs.makedirs(folder, exist_ok=True)
 
-    @contextmanager
-    def _translate_errors(self, action: str) -> Iterator[None]:
+    def _translate_errors(self, action: str) -> "_ErrorTranslator":
         """Convert all exceptions of filesystem libraries to `VolumeFailed`."""
-        try:
-            yield
-        except Exception as exc:
-            raise self._failure(exc, action) from None  # The internal steps of the libraries would fill pages.
+        return _ErrorTranslator(self, action)
 
     def _failure(self, exc: Exception, action: str) -> MeshflowError:
         if isinstance(exc, MeshflowError):
@@ -699,6 +688,38 @@ class Storage:
             f"volume {self._volume.name!r} ({self._volume.url}) cannot be {action}: {type(exc).__name__}: {exc}; "
             "see that it is there, has room, and lets this node in"
         )
+
+
+@lru_cache(maxsize=64)
+def _disk_of(folder: str, tmpdir: str) -> tuple[int, bool]:
+    """The device of a folder, and whether `TMPDIR` is on it."""
+    with suppress(OSError):
+        return (device := status(f"{folder}/").st_dev), device == status(tmpdir).st_dev
+    return -1, True
+
+
+def _describe(volume: Volume) -> str:
+    """The volume in a dependency."""
+    return pickler.dumps((volume.name, volume.url, sorted(volume.options.items()))).hex()
+
+
+@lru_cache(maxsize=64)
+def _describe_plain(name: str, url: str) -> str:
+    return _describe(Volume(name, url))
+
+
+class _ErrorTranslator:
+    __slots__ = ("_action", "_storage")
+
+    def __init__(self, storage: Storage, action: str) -> None:
+        self._storage, self._action = storage, action
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, exc: BaseException | None, _trace: object) -> None:
+        if isinstance(exc, Exception) and not isinstance(exc, MeshflowError):
+            raise self._storage._failure(exc, self._action) from None  # The steps of the libraries would fill pages.
 
 
 def _version_key(sha256: str) -> str:
@@ -720,7 +741,7 @@ def _settled_at(found: Mapping[str, Any]) -> float:
     return changed_at.timestamp() + _COARSE_S if isinstance(changed_at, datetime) else 0.0
 
 
-def size_and_checksum(path: Path) -> tuple[int, str]:
+def size_and_checksum(path: _Path) -> tuple[int, str]:
     """The size and the checksum of a file of this node."""
     with open(path, "rb", buffering=0) as file:
         return digest(file)

@@ -58,6 +58,13 @@ class Volume:
             raise BadVolume(f"the options of volume {self.name!r} must be a mapping from names to values")
         object.__setattr__(self, "options", dict(self.options))
 
+    def __getstate__(self) -> list[object]:  # As for `FileRef`.
+        return [self.name, self.url, self.options]
+
+    def __setstate__(self, state: list[object]) -> None:
+        for name, value in zip(self.__slots__, state, strict=False):
+            object.__setattr__(self, name, value)
+
     @classmethod
     def from_document(cls, document: Mapping[str, Any]) -> Self:
         """The volume for an entry of a file.

@@ -11,8 +11,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from tempfile import TemporaryDirectory, gettempdir
+from tempfile import gettempdir
 
+from meshflow.dependencies.observer import observer
 from meshflow.errors import MeshflowError, StopTask
 from meshflow.volumes import failed_folders
 from meshflow.volumes.keys import format_keys
@@ -22,28 +23,62 @@ _PREFIX = "meshflow-step-"
 _MIN_AGE_S = 60.0
 """The minimum age of an abandoned folder, because a folder exists before its lock."""
 
-_next_search_at: dict[Path, float] = {}
+_MAX_LINKS = 40
+
+_next_search_at: dict[str, float] = {}
 
 
 @contextmanager
 def working_folder(area: Path | None = None, *, is_frequent: bool = False) -> Iterator[Path]:
     """A new folder in `area` (None: `TMPDIR`), which is removed afterwards unless it was renamed. `is_frequent`: old
     folders are not looked for if this process has just done so."""
-    area = area or Path(gettempdir())
-    if not is_frequent or time.monotonic() >= _next_search_at.get(area, 0.0):
-        _next_search_at[area] = time.monotonic() + _MIN_AGE_S
-        for orphan in area.glob(f"{_PREFIX}*"):
+    place = os.fspath(area or gettempdir())
+    if not is_frequent or time.monotonic() >= _next_search_at.get(place, 0.0):
+        _next_search_at[place] = time.monotonic() + _MIN_AGE_S
+        for orphan in Path(place).glob(f"{_PREFIX}*"):
             with suppress(OSError):
                 _retain_if_orphaned(orphan)
-        failed_folders.remove_old(area)
-    with TemporaryDirectory(prefix=_PREFIX, dir=area, ignore_cleanup_errors=True) as folder:
-        lock = os.open(folder, os.O_RDONLY)
+        failed_folders.remove_old(Path(place))
+    folder = f"{place}/{_PREFIX}{os.urandom(6).hex()}"
+    os.mkdir(folder, 0o700)
+    lock = os.open(folder, os.O_RDONLY)
+    try:
+        with suppress(OSError):  # Not every filesystem has locks. Without them, nothing is removed.
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield Path(folder)
+    finally:
+        with suppress(OSError, RecursionError), observer.paused():
+            _remove(folder, lock)
+        os.close(lock)
+
+
+def _remove(name: str, folder: int, parent: int | None = None) -> None:
+    """Remove a folder, which is open as `folder`. No link is followed."""
+    if parent is None and not os.access(name, os.F_OK):  # It was renamed.
+        return
+    with os.scandir(folder) as entries:
+        found = [(each.name, each.is_dir(follow_symlinks=False)) for each in entries]
+    for own, is_folder in found:
         try:
-            with suppress(OSError):  # Not every filesystem has locks. Without them, nothing is removed.
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            yield Path(folder)
-        finally:
-            os.close(lock)
+            _remove_entry(own, folder, is_folder=is_folder)
+        except PermissionError:  # The step has made a folder read-only.
+            with suppress(OSError):
+                os.fchmod(folder, 0o700)
+                if is_folder:
+                    os.chmod(own, 0o700, dir_fd=folder)
+                _remove_entry(own, folder, is_folder=is_folder)
+    os.rmdir(name, dir_fd=parent)
+
+
+def _remove_entry(name: str, parent: int, *, is_folder: bool) -> None:
+    if not is_folder:
+        os.unlink(name, dir_fd=parent)
+        return
+    folder = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_DIRECTORY, dir_fd=parent)
+    try:
+        _remove(name, folder, parent)
+    finally:
+        os.close(folder)
 
 
 @contextmanager
@@ -63,8 +98,19 @@ def retain_on_failure(task: str, folder: Path, is_input: Callable[[Path], bool] 
 
 def linked_folders(folder: Path) -> list[str]:
     """The folders that a container needs, so that the links in a new working folder lead to their files."""
-    found = {os.path.dirname(os.readlink(path)) for path in folder.rglob("*") if path.is_symlink()}
+    links = [path for path in folder.rglob("*") if path.is_symlink()]
+    found = {os.path.dirname(target) for path in links for target in _hops(os.readlink(path))}
+    found |= {os.path.realpath(each) for each in found}
     return [each for each in sorted(found) if found.isdisjoint(map(str, Path(each).parents))]
+
+
+def _hops(path: str) -> Iterator[str]:
+    """The path, and all to which it leads as a link."""
+    for _ in range(_MAX_LINKS):
+        yield path
+        if not os.path.islink(path):
+            return
+        path = os.path.normpath(os.path.join(os.path.dirname(path), os.readlink(path)))
 
 
 def _retain_outputs(task: str, folder: Path, is_input: Callable[[Path], bool]) -> str:

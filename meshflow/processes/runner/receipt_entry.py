@@ -25,7 +25,6 @@ from meshflow.protocol.jobs import DagJob
 from meshflow.protocol.records import State
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import Result, StepReceipt
-from meshflow.volumes.output_files import declared_outputs
 
 _log = logging.getLogger(__name__)
 
@@ -41,7 +40,7 @@ class ReceiptEntry:
         self._fingerprint = bundle.fingerprint(name, job.payload)
         self._receipt: StepReceipt | None = None
         """None: the result is not kept."""
-        with suppress(Exception):  # The step will report the problem.
+        with suppress(Exception), observer.only_added():  # The step will report the problem.
             store = DataStoreDocument(client.perform, workflow_of(job.attempt.run))
             self._receipt = StepReceipt(step, bundle.receipt_parts(name) or {}, data, store, bundle.script_folder)
         self._inputs = key_inputs(observer.events)
@@ -78,8 +77,8 @@ class ReceiptEntry:
         if self._receipt is None or not may_be_kept(self._client, outcome, recorded, self._inputs):
             return
         try:
-            data = load_data(outcome.value)
-            result = Result(self._step.own_values(data), outcome.limit, declared_outputs(data, self._step.name))
+            values, outputs = self._step.own_result(lambda: load_data(outcome.value))
+            result = Result(values, outcome.limit, outputs)
             if self._receipt.save(result, recorded, f"from run {workflow_of(self._job.attempt.run)}"):
                 return
         except Exception as problem:  # The result must not be lost.

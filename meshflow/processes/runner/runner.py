@@ -420,9 +420,7 @@ class TaskRunner:
         if task._job_needs and not job.needs:
             raise UsageError(_OLD_OWNER)
         has_input = job.inputs or (isinstance(job, TaskJob) and job.initial is not None)
-        given = (vars(task), *[[*each.data.values()] for each in data]) if has_input else (vars(task),)
-        observer.record_values(given, is_staged=task.has_files)
-        del given
+        observer.record_values(task.reachable_values(data if has_input else ()), is_staged=task.has_files)
         workflow_id, dag_name = self._workflow_id, self._dag_name
         action, raised = task._run_with_callbacks(
             data,
