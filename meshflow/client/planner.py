@@ -12,13 +12,14 @@ import sys
 from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import redirect_stdout
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from meshflow.client.resolver import Reference, prepare
 from meshflow.config.config import Config
 from meshflow.core.run.dagrun import DagRun
 from meshflow.core.run.retries import finished_entry
+from meshflow.dependencies.check import current_state
 from meshflow.dependencies.paths import CodeVersion
 from meshflow.errors import MeshflowError, RequestFailed, UsageError
 from meshflow.ids import RunId
@@ -49,6 +50,7 @@ from meshflow.tasks.step import Step
 from meshflow.tasks.step_receipt import Result, StepReceipt, Verdict
 from meshflow.views.plan import PlannedTask, Prospect, RunPlan, step_names
 from meshflow.volumes.keys import format_keys
+from meshflow.volumes.storage import Access
 
 _RUN = RunId("0" * 24)
 
@@ -109,6 +111,7 @@ class _DagPlanner:
         self._adopts, self._is_dry = adopts, is_dry
         self._document = DataStoreDocument(lambda request: store.perform([request])[0], _RUN)
         self._code = CodeVersion.from_snapshot(submission.snapshot, submission.origin)
+        self._state_of = cache(partial(current_state, code=self._code))
         self._fold = DagRun(definition.spec)
         self._dag = definition.spec.name
         self._bundles: dict[str, Bundle] = {}
@@ -232,8 +235,12 @@ class _DagPlanner:
             step.files(data, self._document)
             self._findings[number] = self._without_receipt(number)
             return None
-        receipt = StepReceipt(step, parts or {}, data, self._document, folder, is_dry=self._is_dry)
-        verdict = Verdict("it does not have cache=True") if parts is None else receipt.check(self._code, self._read_key)
+        receipt = StepReceipt(
+            step, parts or {}, data, self._document, folder, Access.READ if self._is_dry else Access.FULL
+        )
+        verdict = (
+            Verdict("it does not have cache=True") if parts is None else receipt.check(self._state_of, self._read_key)
+        )
         if verdict.receipt is not None and verdict.result is None:
             self._findings[number] = Prospect.MAY_RUN, "only the cache of a mesh can have the value that it returns"
         elif verdict.receipt is not None:

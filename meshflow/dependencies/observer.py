@@ -22,7 +22,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial, update_wrapper
 from pathlib import PurePath
 from tempfile import gettempdir
@@ -87,6 +87,7 @@ class Observer:
         self._next_recording = Recording()
         self._muted: Recording | None = None
         """The recording, within `only_added`."""
+        self._collected = Recording()
         self._stacks: dict[Dependency, Sequence[CodeType]] = {}
         self._modules: ModuleTracker | None = None
         self._compiled = CompiledPackages()
@@ -179,6 +180,13 @@ class Observer:
         """Record only what `add` is given within this block. For MeshFlow's own work with files, which is much faster
         then."""
         return _Switch(self, None, self._recording or self._muted)
+
+    @contextmanager
+    def collecting(self) -> Iterator[list[Dependency]]:
+        """Within this block, what `add` is given goes to this list instead, and nothing else is recorded."""
+        self._collected.events = []
+        with _Switch(self, None, self._collected):
+            yield self._collected.events
 
     def resumed(self) -> "_Switch":
         """Within `only_added`: record everything again within this block."""

@@ -24,7 +24,7 @@ from meshflow.protocol.jobs import Job
 from meshflow.protocol.key_messages import AskKeys, KeysHeld, UseKeys
 from meshflow.protocol.keyspace_messages import AskToSave, KeyspaceMessage, Piece
 from meshflow.protocol.member import Member, Status
-from meshflow.protocol.records import State, Usage, Value
+from meshflow.protocol.records import State, TaskEnded, Usage, Value
 from meshflow.protocol.requests import WriteOutput
 from meshflow.protocol.structs import Struct, field, untag
 
@@ -193,6 +193,8 @@ class Finished(Struct, tag=40):
     """A line for each of the rows, with what its functions say that it needs; empty: there are no such functions."""
     is_out_of_memory: bool = False
     """Whether it has failed for lack of memory. `usage` has its peak."""
+    kept: tuple[TaskEnded, ...] = ()
+    """The ends of the instances whose receipts hold, each with the number of its row as its `task`."""
 
 
 class Completed(Struct, tag=49):

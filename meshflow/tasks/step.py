@@ -427,7 +427,7 @@ class Step(CallableStep):
         return False
 
     def copier(self) -> Callable[[], "Step"]:
-        """A function that makes instances much faster than unpickling. This step must not be used afterwards."""
+        """A function that makes instances much faster than unpickling. They share the objects in its attributes."""
         kind, content = type(self), {**vars(self), "_names": (self.has_declared_inputs_only, self._key_names)}
 
         def make() -> Step:

@@ -12,11 +12,11 @@ Invariants:
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
-from meshflow.dependencies.check import ON_DISK, current_state
-from meshflow.dependencies.paths import CodeVersion
+from meshflow.dependencies.check import ON_DISK
 from meshflow.dependencies.states import status_of
 from meshflow.fingerprints.digest import digest_of
 from meshflow.models.datastore import DataStoreDocument
@@ -30,7 +30,7 @@ from meshflow.volumes.keys import ALL, is_tree
 from meshflow.volumes.plain_results import from_plain, to_plain
 from meshflow.volumes.receipt import KINDS, File, Receipt, decode, encode, short_digest
 from meshflow.volumes.staging import Staging
-from meshflow.volumes.storage import VolumeFailed
+from meshflow.volumes.storage import Access, VolumeFailed
 
 Outputs = dict[str, tuple[FileRef, ...]]
 """Files by their declared names."""
@@ -74,16 +74,15 @@ class StepReceipt:
         data: MultiTaskData,
         store: DataStoreDocument,
         script_folder: str,
-        *,
-        is_dry: bool = False,
+        access: Access = Access.FULL,
     ) -> None:
-        """`parts` are the digests of `Step.receipt_parts`. `is_dry`: nothing is written to the volume.
+        """`parts` are the digests of `Step.receipt_parts`.
 
         Raises: as `Step.cache_inputs`.
         """
         assert step.volume is not None
         files = step.files(data, store)
-        staging = Staging(step.name, step.volume, data, writes_notes=not is_dry)
+        staging = Staging(step.name, step.volume, data, access=access)
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs
@@ -105,8 +104,8 @@ class StepReceipt:
         """A digest of the command, the values and the inputs."""
         return self._now.key
 
-    def check(self, code: CodeVersion, read_key: KeyReader) -> Verdict:
-        """Whether the step must run.
+    def check(self, state_of: Callable[[Dependency], str], read_key: KeyReader) -> Verdict:
+        """Whether the step must run. `state_of` gives the current state of a file or module.
 
         Raises:
             WorkflowError: an output cannot be looked at.
@@ -119,7 +118,9 @@ class StepReceipt:
         outputs, replaced = {}, []
         for key, file in receipt.outputs.items():
             state = self.storage.state(key, file.state)
-            if state is not None and state.sha256 == file.state.sha256:
+            if state is file.state:
+                outputs[key] = file
+            elif state is not None and state.sha256 == file.state.sha256:
                 outputs[key] = file._replace(state=state)
             elif (reason or state is not None) and self.storage.has_version(file.state.sha256):
                 outputs[key] = file
@@ -128,11 +129,15 @@ class StepReceipt:
                 return Verdict(reason or f"its output {key} {'is gone' if state is None else 'has changed'}")
         receipt = receipt._replace(inputs=now.inputs, outputs=outputs)
         try:
-            if changed := self._changed_dependency(receipt, code, read_key):
+            if changed := self._changed_dependency(receipt, state_of, read_key):
                 return Verdict(changed)
             return Verdict("", receipt, self._result(receipt), replaced)
         except Exception:  # Invariant 3.
             return Verdict("its receipt is damaged")
+
+    def is_current(self, verdict: Verdict) -> bool:
+        """Whether `use` has nothing to do."""
+        return not verdict.replaced and verdict.receipt == self.latest
 
     def use(self, verdict: Verdict) -> bool:
         """Put replaced outputs back, and spare the next run the reading of files that were only touched. False: an
@@ -233,9 +238,9 @@ class StepReceipt:
         }
         return Result(dict(values), None if limit is None else tuple(map(str, limit)), outputs)
 
-    def _changed_dependency(self, receipt: Receipt, code: CodeVersion, read_key: KeyReader) -> str:
+    def _changed_dependency(self, receipt: Receipt, state_of: Callable[[Dependency], str], read_key: KeyReader) -> str:
         for each in self._moved(receipt):
-            if each.kind in ON_DISK and (state := current_state(each, code)) != each.state:
+            if each.kind in ON_DISK and (state := state_of(each)) != each.state:
                 return reason_of(each, state)
             if each.kind is Kind.GET and read_key(each.name) != each:
                 return f"{value_label(each.name)} has changed"
@@ -248,6 +253,9 @@ class StepReceipt:
     def _moved(self, receipt: Receipt) -> Iterator[Dependency]:
         """Its dependencies at the current place of the project. If this is a copy, the step may still reach the files
         of the original, as through `PATH`, so both count."""
+        if receipt.places == self._now.places:
+            yield from receipt.dependencies
+            return
         moves = [(old, new) for old, new in zip(receipt.places, self._now.places, strict=True) if old and new]
         moves.sort(key=lambda move: -len(move[0]))
         for each in receipt.dependencies:
@@ -257,27 +265,33 @@ class StepReceipt:
                 yield each
 
 
-def _digest(value: object, places: Sequence[str]) -> str:
+def _digest(value: object, places: tuple[str, ...]) -> str:
     """A digest that does not depend on where the project is."""
-    is_simple = True
-    marks = sorted(((f"{place}/", f"\0{at}/") for at, place in enumerate(places) if place), key=lambda m: -len(m[0]))
+    others: list[object] = []
+    portable = _portable(value, _marks(places), others)
+    return (digest_of(portable) if others else short_digest(ascii(portable).encode()))[:_DIGITS]
 
-    def portable(each: Any) -> object:
-        nonlocal is_simple
-        kind = type(each)
-        if kind is str:
-            for place, mark in marks:
-                each = each.replace(place, mark)
-        elif kind in (list, tuple):
-            return kind(map(portable, each))
-        elif kind is dict:
-            return {portable(key): portable(item) for key, item in each.items()}
-        elif kind is FileRef:
-            return {"\0file": (each.key, each.type, each.sha256)}
-        elif isinstance(each, PurePath):
-            return {"\0path": portable(str(each))}
-        is_simple = is_simple and kind in _SCALARS
-        return each
 
-    converted = portable(value)
-    return (short_digest(ascii(converted).encode()) if is_simple else digest_of(converted))[:_DIGITS]
+@lru_cache(maxsize=16)
+def _marks(places: tuple[str, ...]) -> list[tuple[str, str]]:
+    """What stands for each folder, from the inside out."""
+    return sorted(((f"{place}/", f"\0{at}/") for at, place in enumerate(places) if place), key=lambda m: -len(m[0]))
+
+
+def _portable(value: Any, marks: Sequence[tuple[str, str]], others: list[object]) -> object:
+    """`others` gets the objects that their texts do not describe."""
+    kind = type(value)
+    if kind is str:
+        for place, mark in marks if "/" in value else ():
+            value = value.replace(place, mark)
+    elif kind is tuple or kind is list:
+        return kind([_portable(each, marks, others) for each in value])
+    elif kind is dict:
+        return {_portable(key, marks, others): _portable(each, marks, others) for key, each in value.items()}
+    elif kind is FileRef:
+        return {"\0file": (value.key, value.type, value.sha256)}
+    elif isinstance(value, PurePath):
+        return {"\0path": _portable(str(value), marks, others)}
+    elif kind not in _SCALARS:
+        others.append(value)
+    return value

@@ -56,6 +56,8 @@ class Receipt(NamedTuple):
 
     def difference(self, now: "Receipt") -> str:
         """Why it is not for this command, these values and these inputs; empty: it is."""
+        if self.parts == now.parts and self.inputs == now.inputs:
+            return ""
         reasons = [
             f"{name} has changed" for name in {**now.parts, **self.parts} if now.parts.get(name) != self.parts.get(name)
         ]
@@ -96,7 +98,7 @@ def decode(data: bytes) -> Receipt | None:
     if check != short_digest(body).encode():
         return None
     try:
-        found = loads(body)
+        found = loads(body.decode())
         outputs = _files(found["outputs"])
         declared = {validate_key(name): [*keys] for name, keys in found["declared"].items()}
         dependencies = tuple([Dependency(Kind(kind), *map(_text, rest)) for kind, *rest in found["dependencies"]])

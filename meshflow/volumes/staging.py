@@ -28,7 +28,7 @@ from meshflow.volumes.keys import ALL, covering, covers, is_tree
 from meshflow.volumes.late_files import when_visible
 from meshflow.volumes.output_files import OutputFiles, record_outputs
 from meshflow.volumes.receipt import File
-from meshflow.volumes.storage import Draft, FileChanged, MissingFile, Storage, VolumeFailed
+from meshflow.volumes.storage import Access, Draft, FileChanged, MissingFile, Storage, VolumeFailed
 from meshflow.volumes.volume import Volume
 from meshflow.volumes.working_folder import retain_on_failure, working_folder
 
@@ -53,12 +53,12 @@ class Staging:
         data: MultiTaskData,
         *,
         copy_inputs: bool = True,
-        writes_notes: bool = True,
+        access: Access = Access.FULL,
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
-        `copy_inputs` False: inputs on folder volumes are links. `writes_notes`: as for `Storage`."""
+        `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`."""
         self._copy_inputs = copy_inputs
-        self._writes_notes = writes_notes
+        self._access = access
         self._declared_outputs: Collection[str] = ()
         self._links: list[tuple[Storage, str, str, FileState]] = []
         """For each input that is a link: the volume, its name, the key to which it leads, and the state of that."""
@@ -392,7 +392,7 @@ class Staging:
         for known, storage in self._storages:
             if known is volume or known == volume:
                 return storage
-        self._storages.append((volume, Storage(volume, writes_notes=self._writes_notes)))
+        self._storages.append((volume, Storage(volume, self._access)))
         return self._storages[-1][1]
 
 

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from datetime import datetime
+from enum import Enum, auto
 from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
@@ -57,6 +58,16 @@ _writable: set[str] = set()
 """The URLs of the volumes to which this process has been able to write."""
 
 
+class Access(Enum):
+    """What a `Storage` may do to find the checksum of a file."""
+
+    FULL = auto()
+    """Read it, and leave a note for others."""
+    READ = auto()
+    STAMPS = auto()
+    """Only compare its stamp, and only in a folder. Otherwise it raises `FileChanged`."""
+
+
 class MissingFile(WorkflowError):
     """A required file does not exist."""
 
@@ -87,14 +98,12 @@ class Draft:
 class Storage:
     """The files of one volume."""
 
-    def __init__(self, volume: Volume, *, writes_notes: bool = True) -> None:
-        """`writes_notes`: whether it keeps the checksums of large files on the volume.
-
-        Raises:
-            VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
+    def __init__(self, volume: Volume, access: Access = Access.FULL) -> None:
+        """Raises:
+        VolumeFailed: a required package is missing, the volume cannot be reached, or its folder does not exist.
         """
         self._volume = volume
-        self._writes_notes = writes_notes
+        self._access = access
         self.copied_bytes = 0
         """How much it has copied from a folder, without what the disk could share."""
         self._fs: Any = None
@@ -120,6 +129,8 @@ class Storage:
             else "memory" not in self._fs.protocol
         )
         """Whether copies of its files on this node save time."""
+        if access is Access.STAMPS and not self._is_local:
+            raise FileChanged(f"the files of volume {volume.name!r} are too far away")
         self._description = _describe(volume) if volume.options else _describe_plain(volume.name, volume.url)
 
     @property
@@ -625,7 +636,9 @@ class Storage:
 
     def _read_state(self, key: str, found: Mapping[str, Any]) -> FileState | None:
         """Read the file with these properties. None: it has changed meanwhile."""
-        is_shared = found["size"] >= checksums.LARGE_BYTES and self._is_local and self._writes_notes
+        if self._access is Access.STAMPS:
+            raise FileChanged(f"file {key!r} would have to be read")
+        is_shared = found["size"] >= checksums.LARGE_BYTES and self._is_local and self._access is Access.FULL
         lock = self._path(f"{RESERVED}/{_note_name(key)}.lock") if is_shared else ""
         if is_shared:
             time.sleep(unsettled_s(found))  # Shorter than a second reading.
@@ -644,7 +657,7 @@ class Storage:
 
     def _remember(self, key: str, state: FileState) -> None:
         checksums.remember(self._url(key), state)
-        if state.stamp and state.size >= checksums.LARGE_BYTES and self._writes_notes:
+        if state.stamp and state.size >= checksums.LARGE_BYTES and self._access is Access.FULL:
             with suppress(VolumeFailed):  # It is read again then.
                 self.write_note(_note_name(key), checksums.format_note(state))
 

@@ -61,6 +61,7 @@ from meshflow.protocol.records import (
     ValuesLost,
 )
 from meshflow.protocol.requests import SetFields, UpdateRun
+from meshflow.protocol.structs import replace
 
 _ENTRY_BYTES = 96
 """The approximate size of an entry without its value. It only limits the size of a batch."""
@@ -299,12 +300,24 @@ class DagOwner:
             nodes = self._dispatcher.with_needs.totals(self.fold.tasks.shapes[attempt.task].queue)
             end = out_of_memory_entry(end, self.fold, nodes)
         effects = self._end_attempt(end)
+        if end.rows and not end.follows:
+            self._end_kept(end, report.kept)
         if end.retry and end.needs:
             self._delayed.set(attempt.task, now)
         elif end.retry:
             wait_s = retry_wait_s(self.fold.tasks[attempt.task], self.fold.failures[attempt.task])
             self._delayed.set(attempt.task, now + wait_s)
         return effects
+
+    def _end_kept(self, split: TaskEnded, kept: Sequence[TaskEnded]) -> None:
+        """Log the ends of the instances that their split has answered from receipts."""
+        instances = self.fold.instances(split.task)
+        for each in kept:
+            if 0 <= each.task < len(instances) and self.fold.is_open(task := instances[each.task]):
+                fields = Value(each.value.inline, size_bytes=len(each.value.inline)), each.limit, each.reason
+                end = TaskEnded(task, 1, State.COMPLETED, *fields, each.started_at, each.ended_at, split.node)
+                end = replace(end, dependencies=each.dependencies)
+                self._follow(self._record_entry(end, len(end.value.inline) + len(end.dependencies)))
 
     def _note_build(self, sender: NodeId) -> None:
         if self._is_observed and (build := self._dispatcher.build_of(sender)) is not None and build < SINCE_BUILD:

@@ -18,6 +18,7 @@ from typing import get_args
 import msgpack
 
 from meshflow.errors import PeerError
+from meshflow.protocol import records
 from meshflow.protocol.fields import from_plain, register
 from meshflow.protocol.jobs import Job
 from meshflow.protocol.records import State, Usage, Value
@@ -85,6 +86,7 @@ class TaskEnded(Struct):
     labels: str = ""
     needs: str = ""
     is_out_of_memory: bool = False
+    kept: tuple[records.TaskEnded, ...] = ()
 
 
 class TasksCompleted(Struct):

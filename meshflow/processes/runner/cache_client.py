@@ -61,9 +61,11 @@ class Outcome(Struct):
     dependencies: bytes = b""
     """The record of the attempt."""
     labels: str = ""
+    """A line for each of the rows."""
     needs: str = ""
     is_out_of_memory: bool = False
-    """A line for each of the rows."""
+    kept: tuple[TaskEnded, ...] = ()
+    """As in `Finished`."""
 
 
 class CacheEntry:

@@ -6,8 +6,9 @@ If anything fails here, the step runs as if it had no receipt.
 
 import logging
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial
 
+from meshflow.dependencies.check import current_state
 from meshflow.dependencies.observer import observer
 from meshflow.dependencies.paths import CodeVersion, encode_record
 from meshflow.errors import MeshflowError
@@ -58,7 +59,10 @@ class ReceiptEntry:
         with suppress(MeshflowError, OSError):
             reads = [each for each in observer.events if each.kind is Kind.GET]
             with observer.paused():
-                verdict = receipt.check(CodeVersion.active(), lambda key: read_key(self._client, self._job, key))
+                verdict = receipt.check(
+                    partial(current_state, code=CodeVersion.active()),
+                    lambda key: read_key(self._client, self._job, key),
+                )
                 if verdict.receipt is None and receipt.has_named_outputs:
                     return None
                 if verdict.receipt is None or verdict.result is None:  # The volume may be for reading only.

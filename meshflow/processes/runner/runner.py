@@ -20,7 +20,7 @@ import socket
 import sys
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -57,6 +57,7 @@ from meshflow.processes.runner.node_link import NodeLink, TaskClient
 from meshflow.processes.runner.open_files import OpenFiles
 from meshflow.processes.runner.reset import ProcessState
 from meshflow.processes.runner.taint import Taint
+from meshflow.protocol import records
 from meshflow.protocol.jobs import (
     BatchJob,
     ChainJob,
@@ -396,9 +397,18 @@ class TaskRunner:
         if isinstance(task, Mappable) and task.splits is not None and isinstance(job, TaskJob):
             rows, file, labels, needs = rows_of(task, job, files)
             observer.end()
+            kept = self._kept_rows(task, job, number, rows)
             empty = datasets.dump_inline(empty_map_result())
             return Outcome(
-                _COMPLETED, f"{len(rows)} rows", empty, None, rows, rows_file=file, labels=labels, needs=needs
+                _COMPLETED,
+                f"{len(rows)} rows",
+                empty,
+                None,
+                rows,
+                rows_file=file,
+                labels=labels,
+                needs=needs,
+                kept=kept,
             )
         client, data, entry, cached = TaskClient(self._link, number), input_of(job, name, files), None, None
         if isinstance(task, Step):
@@ -445,6 +455,16 @@ class TaskRunner:
             entry.save(outcome)
         return outcome
 
+    def _kept_rows(
+        self, task: BaseTask, job: TaskJob, number: int, rows: Sequence[Value]
+    ) -> tuple[records.TaskEnded, ...]:
+        bundle = self._bundles[job.payload]
+        if not isinstance(task, Step) or bundle.receipt_parts(job.name) is None:
+            return ()
+        from meshflow.processes.runner.kept_rows import kept_rows  # Few tasks need it.
+
+        return kept_rows(TaskClient(self._link, number), job, task, bundle, rows)
+
     def _load(self, job: SingleJob, name: str, files: _Files) -> BaseTask:
         digest = job.payload
         bundle = self._bundles.get(digest)
@@ -487,7 +507,7 @@ def _end_frame(
     small, large = (outcome.earlier_results, value) if isinstance(value, MemoryFile) else (value, outcome.rows_file)
     first = (outcome.state, small, outcome.limit, outcome.reason, started_at, ended_at, is_last, outcome.rows)
     more = (dict(outcome.files or {}), outcome.usage, outcome.dependencies, outcome.labels)
-    return TaskEnded(number, *first, 0, *more, outcome.needs, outcome.is_out_of_memory), large
+    return TaskEnded(number, *first, 0, *more, outcome.needs, outcome.is_out_of_memory, outcome.kept), large
 
 
 def describe(exc: BaseException) -> str:

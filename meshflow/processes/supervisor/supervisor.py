@@ -418,7 +418,15 @@ class Supervisor:
         more = (*times, ended.rows, ended.files, ended.usage, False, ended.dependencies, ended.labels)
         self._events.finished(
             Finished(
-                attempt, ended.state, value, ended.limit, ended.reason, *more, ended.needs, ended.is_out_of_memory
+                attempt,
+                ended.state,
+                value,
+                ended.limit,
+                ended.reason,
+                *more,
+                ended.needs,
+                ended.is_out_of_memory,
+                ended.kept,
             ),
             large,
             persist=head.job.persists(attempt),
