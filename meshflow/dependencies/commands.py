@@ -8,13 +8,13 @@ import glob
 import os
 import re
 import shlex
-import shutil
 import stat
 import sys
+import time
 from bisect import bisect
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from itertools import islice
 from string import Template
 from typing import NamedTuple
@@ -99,14 +99,29 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
     return reader.referenced
 
 
+def _which(name: str, folders: str) -> str | None:
+    """As `shutil.which`, in a fraction of its time."""
+    for folder in folders.split(":"):
+        if os.access(path := f"{folder or '.'}/{name}", os.X_OK) and states.kind_of(states.status_of(path)) == FILE:
+            return path
+    return None
+
+
 def _read_text(path: str) -> str:
     """The content of a small text file; empty for all others."""
     with suppress(OSError):
         found = states.status(path)
         if stat.S_ISREG(found.st_mode) and found.st_size <= _MAX_SCRIPT_BYTES:
-            with open(path, "rb") as file:
-                return "" if b"\0" in (data := file.read()) else os.fsdecode(data)
+            return _text_of(
+                path, found.st_ino, found.st_size, found.st_ctime_ns if states.is_settled(found) else time.time_ns()
+            )
     return ""
+
+
+@lru_cache(maxsize=64)
+def _text_of(path: str, *_identity: int) -> str:
+    with open(path, "rb") as file:
+        return "" if b"\0" in (data := file.read()) else os.fsdecode(data)
 
 
 class _CommandParser:
@@ -118,7 +133,7 @@ class _CommandParser:
 
     def add_program(self, word: str) -> None:
         if "/" not in word:
-            word = shutil.which(word, path=self._environment.get("PATH", os.defpath)) or word
+            word = _which(word, self._environment.get("PATH", os.defpath)) or word
         for path in self._resolve(word):
             if states.kind_of(states.status_of(path)) == FILE:
                 self._add_code(path)
@@ -127,7 +142,7 @@ class _CommandParser:
 
     def add_path(self, word: str) -> None:
         for path in self._resolve(word):
-            is_script = path.endswith(_SCRIPTS) or os.path.basename(path).lower().endswith(("makefile", "snakefile"))
+            is_script = path.endswith(_SCRIPTS) or path.lower().endswith(("makefile", "snakefile"))
             is_script = is_script or (os.access(path, os.X_OK) and _read_text(path).startswith("#!"))
             if is_script and states.kind_of(states.status_of(path)) == FILE:
                 self._add_code(path)
@@ -163,11 +178,13 @@ class _CommandParser:
 
     def add_related(self) -> None:
         """Add the files to which the named ones lead."""
+        if not any(map(dependency_name, self.referenced.paths)):  # As for most steps with files.
+            return
         names = cache(lambda folder: [entry.name for entry in states.entries_of(folder)])
         for path in list(self.referenced.paths)[:_MAX_FOLLOWED]:
-            folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
             if not dependency_name(path):
                 continue
+            folder, start = os.path.dirname(path), f"{os.path.basename(path)}."
             for name in islice(names(folder), bisect(names(folder), start), None):
                 if not name.startswith(start):
                     break
@@ -214,8 +231,10 @@ class _CommandParser:
             self._folders[os.path.dirname(path)] = None
             self.add_text(text, is_shell=not path.endswith(_SCRIPTS[2:]))
 
-    def _resolve(self, word: str) -> Iterator[str]:
-        word = os.path.expanduser(word)
+    def _resolve(self, word: str) -> list[str]:
+        word = os.path.expanduser(word) if word[:1] == "~" else word
         if word.strip("./") and "\0" not in word and len(word) < 4096:
-            for folder in [""] if word.startswith("/") else list(self._folders):
-                yield os.path.normpath(os.path.join(folder, word))
+            if word[0] == "/":
+                return [os.path.normpath(word)]
+            return [os.path.normpath(f"{folder.rstrip('/')}/{word}") for folder in self._folders]
+        return []

@@ -14,7 +14,6 @@ import os
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache
 from itertools import islice
 from pathlib import PurePath
 
@@ -148,7 +147,7 @@ class Recording:
             *self._folders,
             *(path for path in self._initial_states if self._initial_states[path]),
         ]
-        return any(path.startswith(os.path.join(folder, "")) for path in paths)
+        return any(path.startswith(f"{folder.rstrip('/')}/") for path in paths)
 
     def watch_matches(self, pattern: str) -> None:
         """A program may use the files that match a pattern."""
@@ -252,14 +251,15 @@ class Recording:
 
     def _program_outputs(self) -> Iterator[Dependency]:
         """The files that programs have made below an output, or whose names begin with a word that is no path."""
-        entries = cache(states.entries_of)
-        for path in dict.fromkeys(
-            [*self._outputs, *(path for path, before in self._initial_states.items() if not before)]
-        ):
+        entries: dict[str, list[os.DirEntry[str]]] = {}
+        missing = [path for path, before in self._initial_states.items() if not before]
+        for path in filter(dependency_name, dict.fromkeys([*self._outputs, *missing])):
             kind, (folder, start) = states.kind_of(states.status_of(path)), os.path.split(path)
-            if kind == FILE or not dependency_name(path) or (not kind and len(start) < _MIN_PREFIX):
+            if kind == FILE or (not kind and len(start) < _MIN_PREFIX):
                 continue
-            below = states.walk(path) if kind else (each for each in entries(folder) if each.name.startswith(start))
+            if not kind and folder not in entries:
+                entries[folder] = states.entries_of(folder)
+            below = states.walk(path) if kind else (each for each in entries[folder] if each.name.startswith(start))
             for entry in below:
                 if self._is_recent(states.status_of(entry.path)) and dependency_name(entry.path):
                     yield Dependency(Kind.WROTE, dependency_name(entry.path), ABSENT)

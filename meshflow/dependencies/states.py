@@ -41,6 +41,11 @@ def kind_of(found: os.stat_result | None) -> str:
     return ABSENT if found is None else FOLDER if stat.S_ISDIR(found.st_mode) else FILE
 
 
+def is_settled(found: os.stat_result) -> bool:
+    """Whether the next change of this file will give it another time."""
+    return time.time_ns() - found.st_ctime_ns > _SETTLED_NS
+
+
 def file_state(path: str, max_bytes: int = SMALL_BYTES) -> str:
     """A digest of the file if it has at most `max_bytes`, and otherwise its size and time. For all that is no regular
     file, its kind."""
@@ -48,10 +53,9 @@ def file_state(path: str, max_bytes: int = SMALL_BYTES) -> str:
     if found is None or not stat.S_ISREG(found.st_mode):
         return kind_of(found)
     if found.st_size <= max_bytes:
-        is_settled = time.time_ns() - found.st_ctime_ns > _SETTLED_NS
         with suppress(OSError):
             identity = found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
-            return (_digest if is_settled else _digest.__wrapped__)(path, identity)
+            return (_digest if is_settled(found) else _digest.__wrapped__)(path, identity)
     return f"{found.st_size} {found.st_mtime_ns}"
 
 

@@ -40,7 +40,9 @@ class Variables:
         """
         if name in self._fixed:
             return self._fixed[name]
-        for dataset in (self._data.default_dataset, *reversed(list(self._data))):
+        if name in (values := self._data.default_dataset.data):
+            return values[name]
+        for dataset in reversed(list(self._data)):
             if name in dataset:
                 return dataset[name]
         value = self._store.get(name, _ABSENT)

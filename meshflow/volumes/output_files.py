@@ -49,6 +49,7 @@ class OutputFiles:
             for file in files:
                 for key in (*covering(file.key), ALL):
                     self._below[key].append((index, file))
+        self._has_trees = any(map(is_tree, self._declared))
 
     def find(self, key: str) -> tuple[dict[str, FileRef], bool]:
         """The latest version of each file that `key` includes, by its own key. Also returns whether these are all
@@ -75,6 +76,8 @@ class OutputFiles:
 
     def _latest(self, key: str) -> int:
         """The place of the last entry that includes all of `key`; -1 if there is none."""
+        if not self._has_trees:
+            return self._declared.get(key, -1)
         return max([self._declared.get(each, -1) for each in covering(key)])
 
 

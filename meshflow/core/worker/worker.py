@@ -61,6 +61,10 @@ _MAX_ENDED = 4096
 """The maximum number of attempts that are remembered. These are the attempts of some seconds at the highest rate that a
 node reaches."""
 
+_FILES_SHARE = 0.25
+"""A step with files counts with this share of its duration. Even the shortest take milliseconds, and a process must
+hold several, so that its node need not wake up for each."""
+
 _PACK_S = 0.01
 """Work in a pack, in seconds. A larger value reduces the cost of each of many short tasks. With a smaller one, a free
 slot more often finds jobs that were not passed to other slots."""
@@ -237,7 +241,8 @@ class Worker:
 
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
-        if (held := self._end((report.attempt,), report.ended_at - report.started_at, now)) is None:
+        own_s = (report.ended_at - report.started_at) * (_FILES_SHARE if report.files else 1)
+        if (held := self._end((report.attempt,), own_s, now)) is None:
             return
         if held.is_cancelled and report.state is State.FAILED:
             # An owner has ended it. If another owner still counts it, this must not look like a failure.
