@@ -317,6 +317,16 @@ def test_24_files_of_a_volume_are_in_the_workspace(contain: Contain, tmp_path: P
         contain("true", workspace=tmp_path, inputs=["docs/"], volume=volume)
 
 
+def test_linked_inputs_can_be_read_but_not_changed(contain: Contain, tmp_path: Path) -> None:
+    for name in ("disk", "archive"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "archive/raw").write_text("seen")
+    (tmp_path / "disk/raw").symlink_to("../archive/raw")
+    files: dict[str, Any] = {"inputs": ["raw"], "outputs": ["made"], "volume": Volume("disk", str(tmp_path / "disk"))}
+    contain("test -L raw && cat raw > made && ! (echo more >> raw)", copy_inputs=False, **files)
+    assert [(tmp_path / name).read_text() for name in ("disk/made", "archive/raw")] == ["seen", "seen"]
+
+
 def test_an_instance_of_a_mapped_container_gets_its_row_and_its_files(
     node: Node, tmp_path: Path, store: FakeDocument, signal: TaskSignal, context: TaskContext
 ) -> None:

@@ -264,3 +264,20 @@ def test_commands_count_the_rows_and_fail_for_a_step_that_would(new: Project, co
     shutil.rmtree(new.top / "raw")
     shown = CliRunner().invoke(cli, words)
     assert (shown.exit_code, "find_files would fail: no file on volume 'lab'" in shown.stdout) == (1, True)
+
+
+def test_split_answers_the_rows_that_hold_and_a_retry_knows_their_files(new: Project) -> None:
+    for number in range(20):
+        (new.top / f"raw/s{number:02}.txt").write_text("raw\n")
+    assert new.run() == {"clean": 22, "fit": 22, "table": 1}
+    assert new.run() == {}  # Files that were just written get their stamps.
+    (new.top / "raw/s03.txt").write_text("new\n")
+    (new.top / "clean/s04.txt").unlink()
+    assert new.run() == {"clean": 2, "fit": 1, "table": 1}
+    assert (new.top / "table.txt").read_text().split()[1::2] == ["ONE", "TWO", *["RAW"] * 3, "NEW", *["RAW"] * 16]
+    run = new.client.run()
+    tasks = {task.name: task for dag in run.view().dags.values() for task in dag.tasks}
+    answered = [name for name in tasks if name.startswith("clean[") and tasks[name].ended_at <= tasks["clean"].ended_at]
+    assert len(answered) == 20
+    (new.top / "raw/s09.txt").write_text("new\n")
+    assert ("clean[11]", "its input raw/s09.txt has changed") in [(e.task, e.why) for e in run.plan_retry().again]
