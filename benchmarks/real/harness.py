@@ -111,7 +111,7 @@ def files(system):
         if system.remembers:
             made = _inodes_and_times()
             found["the same again"] = timed(lambda _: system.small_files(), [None] * _REPEATS)
-            check(_inodes_and_times(), made)
+            check((_inodes_and_times(), system.is_done()), (made, True))
         return found
 
 

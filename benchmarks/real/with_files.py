@@ -19,12 +19,20 @@ class MeshFlow:
     version = ""
     remembers = True
 
-    def small_files(self, pipeline="small"):
+    def _run(self, pipeline, *options):
         script = str(_HERE / "file_flows.py")
-        call(sys.executable, "-m", "meshflow", "run", script, f"pipeline={pipeline}", "--slots", str(SLOTS))
+        return call(
+            sys.executable, "-m", "meshflow", "run", script, f"pipeline={pipeline}", f"--slots={SLOTS}", *options
+        )
+
+    def is_done(self):
+        return "nothing would run" in self._run("small", "--dry-run")
+
+    def small_files(self):
+        self._run("small")
 
     def large_file(self):
-        self.small_files("large")
+        self._run("large")
 
     def checksum(self):
         """The part of this that the other systems leave out."""
@@ -68,6 +76,9 @@ class Snakemake:
     def large_file(self):
         rules = [_rule(name, '"large.bin"', f"{name}.txt", command) for name, command in READERS.items()]
         self._run(f"rule all:\n    input: {[f'{name}.txt' for name in READERS]}", *rules)
+
+    def is_done(self):
+        return "rule " not in call(sys.executable, "-m", "snakemake", "--dry-run")
 
     def _run(self, *parts):
         Path("Snakefile").write_text("\n".join(parts) + "\n")

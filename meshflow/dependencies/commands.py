@@ -92,6 +92,7 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
         if is_shell and argument.startswith("/dev/fd/"):  # A command that is too long for an argument.
             with suppress(OSError), open(argument, "rb") as file:
                 reader.add_text(os.fsdecode(file.read() if file.seekable() else b""), is_shell=True)
+            continue
         reader.add_path(argument)
         reader.add_text(argument, is_shell=is_shell)
     reader.add_outputs(shlex.join(arguments))

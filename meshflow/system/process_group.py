@@ -24,7 +24,6 @@ import selectors
 import shlex
 import signal
 import subprocess
-import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -277,7 +276,7 @@ def _script(command: str) -> Iterator[int]:
     """
     if "\0" in command:
         raise ValueError("embedded null byte")
-    with tempfile.TemporaryFile() as file:
+    with open(linux.memfd_create("meshflow-command"), "r+b") as file:
         os.fchmod(file.fileno(), 0o444)  # The command may run as another user.
         file.write(os.fsencode(command))
         file.seek(0)

@@ -317,7 +317,9 @@ def test_24_files_of_a_volume_are_in_the_workspace(contain: Contain, tmp_path: P
         contain("true", workspace=tmp_path, inputs=["docs/"], volume=volume)
 
 
-def test_linked_inputs_can_be_read_but_not_changed(contain: Contain, tmp_path: Path) -> None:
+def test_linked_inputs_can_be_read_but_not_changed(contain: Contain, node: Node, tmp_path: Path) -> None:
+    if not node.is_real:
+        pytest.skip("the stand-in mounts nothing but the workspace")
     for name in ("disk", "archive"):
         (tmp_path / name).mkdir()
     (tmp_path / "archive/raw").write_text("seen")

@@ -281,3 +281,9 @@ def test_split_answers_the_rows_that_hold_and_a_retry_knows_their_files(new: Pro
     assert len(answered) == 20
     (new.top / "raw/s09.txt").write_text("new\n")
     assert ("clean[11]", "its input raw/s09.txt has changed") in [(e.task, e.why) for e in run.plan_retry().again]
+
+
+def test_command_that_is_too_long_for_an_argument_is_kept(new: Project) -> None:
+    (new.top / "survey.py").write_text(SCRIPT.replace(": $cpus;", f": {'x' * 40_000};"))
+    assert new.run() == ALL
+    assert new.run() == {}
