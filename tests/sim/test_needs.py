@@ -127,6 +127,25 @@ def test_a_task_with_needs_does_not_wait_behind_jobs_that_were_taken_for_short()
     assert cluster.run(0.5, lambda: bool(started(cluster, "later")))
 
 
+@pytest.mark.parametrize("needs", [("cpus=1", "", ""), ("", "cpus=1", ""), ("cpus=1", f"memory={GB}", "gpus=1")])
+def test_needs_do_not_let_large_values_pile_up_in_a_chain_of_maps(needs: tuple[str, str, str]) -> None:
+    cluster = mesh(slots=2)
+    tasks = {name: Program(0.05, rows=60, is_large=name != "c") for name in "abc"}
+    options: dict[str, Options] = {
+        name: {"splits": parents, "follows": parents, "needs": own}
+        for name, parents, own in zip("abc", [(), ("a",), ("b",)], needs, strict=True)
+    }
+    dag = define("frames", tasks, [("a", "b"), ("b", "c")], options)
+    run, counts = cluster.submit(workflow("frames", [dag]), [dag]), [0]
+
+    def has_ended() -> bool:
+        counts.append(sum(map(len, cluster.world.shelves.values())))
+        return cluster.record(run).state is State.COMPLETED
+
+    assert cluster.run(7.0, has_ended)
+    assert 0 < max(counts) <= 10
+
+
 def test_a_hold_does_not_keep_the_children_of_a_waiting_task_from_starting() -> None:
     cluster = mesh(slots=2)
     parent = Program(7.0, (("start_dag", "sub"), ("join_dags", "mine")))

@@ -20,7 +20,7 @@ nodes that ask for work when they are free.
 import math
 from collections.abc import Container, Sequence
 
-from meshflow.core.dispatch.needs_queue import NeedsQueue
+from meshflow.core.dispatch.needs_queue import NeedsQueue, Order
 from meshflow.core.dispatch.queue import JobQueue, Load, Waiting, no_load
 from meshflow.ids import NO_NODE, NodeId, RunId
 from meshflow.protocol.member import Member
@@ -118,7 +118,8 @@ class Dispatcher:
 
     def __init__(self, settings: DispatchSettings, me: NodeId, ranks: int = 1) -> None:
         self.settings = settings
-        self.with_needs = NeedsQueue(me, lambda queues: self._priority_on(queues) // ranks)
+        self.with_needs = NeedsQueue(me, self._plain_order)
+        self._ranks = ranks
         self.is_mixed = False
         """Whether a member is older than `STREAMING_BUILD`."""
         self._me = me
@@ -147,9 +148,9 @@ class Dispatcher:
         counts = self.with_needs.waiting
         return counts | {name: len(line.jobs) + counts.get(name, 0) for name, line in self._lines.items()}
 
-    def _priority_on(self, queues: Sequence[str]) -> int:
+    def _plain_order(self, queues: Sequence[str], run: RunId) -> Order | None:
         lines = [self._lines[name].jobs for name in queues if name in self._lines]
-        return max((jobs.priority for jobs in lines if len(jobs)), default=0)
+        return max(((jobs.priority // self._ranks, jobs.has_first(run)) for jobs in lines if len(jobs)), default=None)
 
     def build_of(self, member: NodeId) -> int | None:
         """The `version.BUILD` of a member; None: it is gone."""

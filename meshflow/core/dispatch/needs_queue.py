@@ -11,6 +11,7 @@ Invariants:
 1. A node is only told of jobs that fit into all that it has. Lines that fit no node cause no work.
 2. When a line has got no booking for `HOLD_S`, one node is asked to hold, and one more whenever the wait doubles.
 3. The work for a job does not grow with the number of jobs, or of the lines of a kind.
+4. A node gets no job while plain ones wait that it could run, and that go first.
 """
 
 import math
@@ -35,6 +36,10 @@ _MIN_TOLD, _MAX_TOLD = 16, 256
 """The number of nodes that are told of a kind in one round."""
 
 
+Order = tuple[int, bool]
+"""The priority of jobs, and whether they were put first in their run, because they free memory."""
+
+
 class _Line(Struct, frozen=False, eq=False):
     queue: str
     priority: int
@@ -54,12 +59,12 @@ class _Line(Struct, frozen=False, eq=False):
 
 
 class NeedsQueue:
-    """The waiting jobs with needs of the owner `me`. `plain_priority` returns the highest priority of its other jobs
-    that wait on some queues."""
+    """The waiting jobs with needs of the owner `me`. `plain_order` returns the highest order of its plain jobs on
+    some queues, for a job of a dag run; None: none waits."""
 
-    def __init__(self, me: NodeId, plain_priority: Callable[[Sequence[str]], int]) -> None:
+    def __init__(self, me: NodeId, plain_order: Callable[[Sequence[str], RunId], Order | None]) -> None:
         self._turn = self._offset = int.from_bytes(me.encode(), "big")
-        self._plain_priority = plain_priority
+        self._plain_order = plain_order
         self._members: Sequence[Member] = ()
         self._by_id: dict[NodeId, Member] | None = None
         self._fitting: dict[tuple[NodeId, ...], dict[NodeId, None]] = {}
@@ -73,6 +78,8 @@ class NeedsQueue:
         """What each node was told last, and when."""
         self._owed: dict[NodeId, None] = {}
         """The nodes that must be told now."""
+        self._deferred: dict[NodeId, list[_Line]] = {}
+        """The lines of which each node was told that plain jobs go first."""
         self._round_at = self._last_round_at = -math.inf
         self._pause_s = _FIRST_PAUSE_S
         self.is_active = False
@@ -99,6 +106,7 @@ class NeedsQueue:
         self._members, self._by_id, self._fitting = members, None, {}
         if self.is_active:
             self._told = {node: told for node, told in self._told.items() if node in self._nodes}
+            self._deferred = {node: lines for node, lines in self._deferred.items() if node in self._nodes}
             self._kinds = {}
             for line in sorted(self._all_lines(), key=lambda line: line.since):
                 self._match(line)
@@ -205,6 +213,8 @@ class NeedsQueue:
     def _pop(self, node: NodeId, needs: str, now: float, load: Load) -> Waiting | None:
         while lines := [line for line in self._lines.get(needs, {}).values() if node in line.nodes]:
             line = min(lines, key=lambda line: (-line.priority, line.since))
+            if self._precedence(line, node) < 0:
+                return None
             (job,) = line.jobs.pop_for((node,), load, now)
             line.since = now
             self._release_holders(line)
@@ -215,8 +225,17 @@ class NeedsQueue:
                 return job
         return None
 
+    def _precedence(self, line: _Line, node: NodeId) -> int:
+        """As in `Want`."""
+        own = line.priority, line.jobs.has_first(run := line.jobs.next_run)
+        plain = self._plain_order(self._nodes[node].queues, run)
+        return int(own > (0, False)) if plain is None else (own > plain) - (own < plain)
+
     def wants(self, now: float) -> list[tuple[NodeId, tuple[Want, ...]]]:
         """The nodes that must be told now what waits for them. Must be called after `assign`."""
+        for node, deferred in self._deferred.items():
+            if any(not len(line.jobs) or self._precedence(line, node) >= 0 for line in deferred):
+                self._owed[node] = None
         if now < self.deadline():
             return []
         windows = [[line for line, _ in zip(lines, range(_WINDOW), strict=False)] for lines in self._kinds.values()]
@@ -254,12 +273,13 @@ class NeedsQueue:
         return chosen
 
     def _wants_of(self, member: Member, lines: Sequence[_Line], now: float) -> tuple[Want, ...]:
-        plain = self._plain_priority(member.queues)
+        self._deferred.pop(member.id, None)
         wants: dict[str, Want] = {}
         for line in sorted(lines, key=lambda line: (-line.priority, line.since)):
             if member.id in line.nodes and line.needs not in wants:
                 count, waited_s = min(len(line.jobs), member.slots), max(0.0, now - line.since)
-                precedence = (line.priority > plain) - (line.priority < plain)
+                if (precedence := self._precedence(line, member.id)) < 0:
+                    self._deferred.setdefault(member.id, []).append(line)
                 wants[line.needs] = Want(
                     line.needs, count, line.priority, precedence, waited_s, member.id in line.holders
                 )

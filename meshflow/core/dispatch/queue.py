@@ -67,6 +67,8 @@ class _RunQueue:
         """The tasks behind them. Those of a block have arrived together, and have one home."""
         self.block_count = 0
         self.has_homes = False
+        self._firsts: list[int] = []
+        """The tasks that were put first. Some may have left."""
         self._passed_count = 0
         """How often the first task was passed over."""
 
@@ -76,6 +78,7 @@ class _RunQueue:
     def add(self, tasks: Sequence[int], home: NodeId, *, is_first: bool) -> None:
         self.has_homes |= bool(home)
         if is_first:
+            self._firsts += tasks
             for task in reversed(tasks):
                 self.front[task] = home
                 self.front.move_to_end(task, last=False)
@@ -87,6 +90,12 @@ class _RunQueue:
             row = range(part[0], part[0] + len(part))
             self.blocks.append((row if part == [*row] else part, home))
             self.block_count += len(part)
+
+    def has_first(self) -> bool:
+        """Whether a task waits that was put first."""
+        while self._firsts and self._firsts[-1] not in self.front:
+            self._firsts.pop()
+        return bool(self._firsts)
 
     def refill(self) -> None:
         """Fill an empty front from the next block."""
@@ -147,6 +156,15 @@ class JobQueue:
     def priority(self) -> int:
         """That of the next job. The queue must not be empty."""
         return max(self._shares)
+
+    @property
+    def next_run(self) -> RunId:
+        """The dag run whose turn it is. The queue must not be empty."""
+        return self._next_share(no_load).line.run
+
+    def has_first(self, run: RunId) -> bool:
+        """Whether tasks of a dag run wait that were put first."""
+        return any(line.has_first() for line in self._lines_of(run))
 
     def _lines_of(self, run: RunId) -> list[_RunQueue]:
         return list(self._lines.get(run, {}).values())

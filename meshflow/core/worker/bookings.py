@@ -96,9 +96,10 @@ class Bookings:
         self._wants = {key: want for key, want in self._wants.items() if key[0] != owner}
         for want in wants:
             self._wants[owner, want.needs] = _Want(owner, want, want.count, now - want.waited_s, now + _WANT_S)
-        for key, booked in self._booked.items():
-            if key[0] == owner:
-                del booked[self._wants[key].count if key in self._wants else 0 :]
+        counts = {want.needs: want.count for want in wants if want.precedence >= 0}
+        for (of, needs), booked in self._booked.items():
+            if of == owner:
+                del booked[counts.get(needs, 0) :]
         self.is_active = True
 
     def clear(self) -> None:
@@ -139,19 +140,19 @@ class Bookings:
         self._held, self.lacks_slots = {}, False
         new: dict[NodeId, list[str]] = {}
         held_slots = 0
-        wants = sorted(self._wants.values(), key=lambda each: (-each.want.priority, not each.want.holds, each.since))
-        for each in wants:  # It grows: a want that was served comes again after the others.
+        wants = sorted(self._wants.values(), key=_order)
+        for at, each in enumerate(wants):  # It grows: a want that was served comes again after the others.
             key, needs = (each.owner, each.want.needs), self._amounts(each.want.needs)
             if each.count <= len(self._booked.get(key, ())):
                 continue
             missing, holds = lacking(needs, free), each.want.holds and not self._held
-            has_turn = not plain_waits or self._has_turn(each.want, used, needs[CPUS])
+            has_turn = self._has_turn(each.want, used, needs[CPUS]) if plain_waits else each.want.precedence >= 0
             if has_turn and not missing:
                 self._booked.setdefault(key, []).append(_Booking(needs, now + _BOOKING_S))
                 new.setdefault(each.owner, []).append(each.want.needs)
                 free, used, self.kept_slots = _minus(free, needs), used + needs[CPUS], self.kept_slots + needs[CPUS]
                 each.since, each.want, self.was_last = now, replace(each.want, holds=False), True
-                place = len(wants) - sum(other.want.priority < each.want.priority for other in wants)
+                place = len(wants) - sum(_order(other) > _order(each) for other in wants[at + 1 :])
                 wants.insert(place, each)
             elif holds and not lacking(needs, reachable):
                 self._held = _kept_for(needs, missing)
@@ -191,6 +192,10 @@ class Bookings:
         """The next time at which something lapses."""
         booked = [each.lapses_at for booked in self._booked.values() for each in booked]
         return min([*booked, *(want.lapses_at for want in self._wants.values())], default=math.inf)
+
+
+def _order(each: _Want) -> tuple[int, bool, int, float]:
+    return -each.want.priority, not each.want.holds, -each.want.precedence, each.since
 
 
 def _minus(amounts: dict[str, int], *taken: dict[str, int]) -> dict[str, int]:

@@ -68,7 +68,8 @@ class Assignment(Struct, frozen=False, eq=False):
         tenant = RunId(f"{WARM}{warm}") if (warm := self.profile.warm) else workflow_of(self.job.attempt.run)
         if not (needs := self.job.needs):
             return tenant
-        return RunId(with_devices(f"{tenant} {amounts_of(needs).get(CPUS, '')}", devices_of(needs)))
+        cpus = amounts_of(needs).get(CPUS)
+        return RunId(with_devices(f"{tenant} {cpus}" if cpus else tenant, devices_of(needs)))
 
     @property
     def attempt(self) -> Attempt:
