@@ -11,9 +11,10 @@ from meshflow.interpreter.loaded_modules import LOADING_PARTS, is_installed
 _READERS, _WRITERS = re.compile("read|load|scan_|open_"), re.compile("write|save|dump|export|sink_|^to_")
 _STANDARD = (os.path.join(os.path.dirname(os.__file__), ""), "<frozen ")
 _OBSERVER = f"{os.path.dirname(__file__)}/observer.py"
-_UNOBSERVED = tuple(
-    f"meshflow.{name}"
-    for name in ("volumes.", "notebooks.", "containers.", "dependencies.states", "models.", "processes.entry_points")
+_UNOBSERVED = (
+    *LOADING_PARTS,
+    *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers."),
+    *("meshflow.dependencies.states", "meshflow.processes.runner.preload"),
 )
 """These modules note their dependencies themselves, or have none."""
 _USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "__call__"))
