@@ -39,11 +39,11 @@ def resource_options(function: F) -> F:
     return function
 
 
-def _memory(_: click.Context, __: click.Parameter, text: str | None) -> str | None:
+def _memory(_: click.Context, __: click.Parameter, text: str | None) -> int | None:
     from meshflow.config.amounts import memory_bytes
 
     try:
-        return text if text is None or memory_bytes(text) else None
+        return None if text is None else memory_bytes(text)
     except ValueError as problem:
         raise click.BadParameter(f"it is {text!r}, {problem}") from None
 

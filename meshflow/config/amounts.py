@@ -8,9 +8,6 @@ from typing import Any
 
 from meshflow.protocol.resources import BUILT_IN, MAX_AMOUNT
 
-SIZE = 'a size such as "30 GB" or "512 MB"'
-"""The expected form, for error messages."""
-
 _SIZE = r"(?i)(\d{1,19}(?:\.\d+)?)\s*(?:([kmgt])(?:i?b)?|b)?"
 
 _MIN_MEMORY_BYTES = 1024 * 1024
@@ -48,7 +45,7 @@ def memory_bytes(value: Any) -> int:
     """
     size = _bytes_of(value) if isinstance(value, str) else value
     if size is None or not is_number(size):
-        raise ValueError(f"but must be {SIZE}")
+        raise ValueError('but must be a size such as "30 GB" or "512 MB"')
     if size < _MIN_MEMORY_BYTES:
         hint = f'did you mean "{size:g} {"GB" if size < 256 else "MB"}"?'
         raise ValueError(f"which is {size:g} bytes; {hint if str(value)[-1].isdigit() else 'the least is 1 MB'}")

@@ -13,7 +13,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple, NewType, get_args, get_origin
 
-from meshflow.config.amounts import SIZE, memory_bytes, offered_amounts
 from meshflow.config.durations import EXPECTED, seconds_of
 from meshflow.config.eviction import POLICIES
 from meshflow.config.notices import problems
@@ -401,12 +400,16 @@ def _age(sourced: SourcedValue) -> str | None:
 
 
 def _size(sourced: SourcedValue) -> str | None:
+    from meshflow.config.amounts import memory_bytes  # Few settings need it.
+
     with suppress(ValueError):
         return str(sourced.value) if sourced.value == "" or memory_bytes(sourced.value) else None
     return None
 
 
 def _offers(sourced: SourcedValue) -> tuple[str, ...] | None:
+    from meshflow.config.amounts import offered_amounts
+
     value = sourced.value
     words = tuple(f"{name}={count}" for name, count in value.items()) if isinstance(value, dict) else _texts(sourced)
     with suppress(ValueError):
@@ -427,7 +430,7 @@ _READERS: dict[object, tuple[Callable[[SourcedValue], object], str]] = {
     str: (_text, "text"),
     int: (_integer, "a whole number from 0 on"),
     int | None: (_integer, "a whole number from 0 on"),
-    Size: (_size, SIZE),
+    Size: (_size, "a size with a unit, such as 60GB"),
     Offers: (_offers, "names with counts, such as [detector=1]"),
     float: (_seconds, "a number above 0"),
     Age: (_age, f"{EXPECTED}, or an empty text"),

@@ -54,7 +54,8 @@ def unknown_option(of: str, option: str) -> TypeError:
     """The error for an option that is not among `StepOptions`."""
     if option == "after":
         return TypeError("`after` belongs in the call: report(result, after=save(result))")
-    return TypeError(f"{of} have no option {option!r}; there are name, {', '.join(StepOptions.__annotations__)}")
+    known = sorted(StepOptions.__annotations__, key=lambda name: name in NeedOptions.__annotations__)
+    return TypeError(f"{of} have no option {option!r}; there are name, {', '.join(known)}")
 
 
 def task_options(options: Mapping[str, object]) -> TaskOptions:

@@ -12,6 +12,7 @@ import pytest
 from meshflow import executor
 from meshflow.core.caller.call_batches import Call
 from meshflow.errors import PickleFailed
+from meshflow.models.job_needs import NeedOptions
 from meshflow.pickling.buffers import load
 from meshflow.session.calls.calls import CallOptions, Calls, Options, as_completed, gather
 from meshflow.session.connection.call_results import CallFailed, settle
@@ -168,4 +169,5 @@ def test_interrupting_result_iterator_cancels_calls(calls: Calls) -> None:
 
 
 def test_typed_options_match_call_options_fields() -> None:
-    assert list(Options.__annotations__) == [field.name for field in fields(CallOptions)]
+    *plain, last = [field.name for field in fields(CallOptions)]
+    assert (list(Options.__annotations__), last) == ([*NeedOptions.__annotations__, *plain], "resources")
