@@ -42,6 +42,8 @@ _QUOTED = re.compile(r""""([^"\n]+)"|'([^'\n]+)'""")
 _WORD = re.compile(r"""[^\s"'`;&|()<>=,:{}\\]+""")
 _GUARD = re.compile(r"_meshflow_save\(\) .*? URG;")
 """What `tasks/pipes.py` puts before a command."""
+_VALUE = re.compile(r"_meshflow_\d+=(\w[\w./-]*); ")
+"""What `tasks/shell_template.py` puts before a command, for a simple value."""
 _VARIABLE = re.compile(r"\$\w+")
 _PATTERN = re.compile(r"(?:[\w~/.][\w./*-]*)?\*[\w*-]*\.[A-Za-z]\w*|[\w~/.][\w./-]*/[\w-]*\*")
 """`raw/*.txt` or `raw/*`, but no product."""
@@ -56,6 +58,9 @@ _MAX_FOLLOWED = 100
 _LISTS = (".txt", ".list", ".lst", ".fofn", ".tsv", ".csv", ".yaml", ".yml", ".json", ".toml", ".ini", ".cfg")
 _SAMPLED_WORDS, _MAX_LISTED = 40, 10_000
 """A text is a list of files if one of its first words names a file."""
+
+_programs_by_shape: dict[tuple[object, ...], dict[str, None]] = {}
+"""Reading a command takes a fifth of the time that a short step costs."""
 
 
 class CommandPaths(NamedTuple):
@@ -85,6 +90,34 @@ def is_interpreter(path: str) -> bool:
 
 def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> CommandPaths:
     """What the command with these arguments names, if it starts in this folder with these variables."""
+    shape = _shape(arguments, folder, environment)
+    if (programs := _programs_by_shape.get(shape)) is not None:
+        return CommandPaths({}, programs, {}, {}, {})
+    reader = _read_command(arguments, folder, environment)
+    if shape and reader.names_only_programs():
+        _programs_by_shape.clear()
+        _programs_by_shape[shape] = reader.referenced.code
+    return reader.referenced
+
+
+def _shape(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> tuple[object, ...]:
+    """What the commands of the instances of a step have in common within one second: all but the values that can only
+    lead to data in their working folders. Empty for other commands."""
+    if len(arguments) != 3 or arguments[1] != "-c" or "/meshflow-step-" not in folder:
+        return ()
+
+    def without_data(found: re.Match[str]) -> str:
+        path = f"{folder}/{found[1]}"
+        return found[0] if ".." in found[1] or _has_script_name(path) or os.access(path, os.X_OK) else ""
+
+    return arguments[0], _VALUE.sub(without_data, arguments[2]), *environment.items(), int(time.monotonic())
+
+
+def _has_script_name(path: str) -> bool:
+    return path.endswith(_SCRIPTS) or path.lower().endswith(("makefile", "snakefile"))
+
+
+def _read_command(arguments: Sequence[str], folder: str, environment: Mapping[str, str]) -> "_CommandParser":
     reader = _CommandParser(folder, environment)
     is_shell = os.path.basename(arguments[0]) in _SHELLS
     reader.add_program(arguments[0])
@@ -97,7 +130,7 @@ def parse_command(arguments: Sequence[str], folder: str, environment: Mapping[st
         reader.add_text(argument, is_shell=is_shell)
     reader.add_outputs(shlex.join(arguments))
     reader.add_related()
-    return reader.referenced
+    return reader
 
 
 def _which(name: str, folders: str) -> str | None:
@@ -132,6 +165,15 @@ class _CommandParser:
         """All folders from which a relative path may start."""
         self._environment = environment
 
+    def names_only_programs(self) -> bool:
+        """Whether all that counts are installed programs, which are no scripts."""
+        paths, code, *others = self.referenced
+        is_plain = len(self._folders) == 1 and not any(map(_read_text, code))
+        is_installed = not any(dependency_name(path) or "/meshflow-" in path for path in code)
+        return (
+            is_plain and is_installed and not any(dependency_name(path) for each in (paths, *others) for path in each)
+        )
+
     def add_program(self, word: str) -> None:
         if "/" not in word:
             word = _which(word, self._environment.get("PATH", os.defpath)) or word
@@ -143,8 +185,7 @@ class _CommandParser:
 
     def add_path(self, word: str) -> None:
         for path in self._resolve(word):
-            is_script = path.endswith(_SCRIPTS) or path.lower().endswith(("makefile", "snakefile"))
-            is_script = is_script or (os.access(path, os.X_OK) and _read_text(path).startswith("#!"))
+            is_script = _has_script_name(path) or (os.access(path, os.X_OK) and _read_text(path).startswith("#!"))
             if is_script and states.kind_of(states.status_of(path)) == FILE:
                 self._add_code(path)
             else:

@@ -446,6 +446,8 @@ class Observer:
                 self._current.add(Kind.EXISTS, path, states.kind_of(states.status_of(path)))
 
     def _on_open(self, frame: FrameType | None, path: object, mode: object, flags: int) -> None:
+        if type(path) is int or (type(path) is str and path == os.devnull):  # As for each program that is started.
+            return
         if frames.module_of(frame).startswith("importlib._bootstrap"):
             path = None if frames.is_importing(frame) else _module_source(path, flags)
         elif (

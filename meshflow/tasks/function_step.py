@@ -11,7 +11,15 @@ from meshflow.models.signal import TaskSignal
 from meshflow.models.task_context import TaskContext
 from meshflow.models.task_data import RETURNED, MultiTaskData
 from meshflow.tasks.options import StepOptions
-from meshflow.tasks.signatures import action_of, bind_call, injected_of, positional_names, signature_of, takes
+from meshflow.tasks.signatures import (
+    action_of,
+    bind_call,
+    injected_of,
+    positional_names,
+    reads_only_cpus,
+    signature_of,
+    takes,
+)
 from meshflow.tasks.step import Step
 from meshflow.tasks.step_log import printing_to
 from meshflow.tasks.step_rows import Rows, is_rows, join_rows
@@ -45,8 +53,9 @@ class FunctionStep(Step):
 
     @property
     def has_declared_inputs_only(self) -> bool:
-        """With its context, a function may do anything."""
-        return super().has_declared_inputs_only and "context" not in injected_of(self._function)
+        """With its context, a function may do anything, unless it only asks for its threads."""
+        uses_context = "context" in injected_of(self._function) and not reads_only_cpus(self._function)
+        return super().has_declared_inputs_only and not uses_context
 
     def key_values(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
         """The values in the names of its files, and its arguments."""

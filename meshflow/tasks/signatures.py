@@ -1,8 +1,11 @@
 """The parameters of the function of a `@task`, and what the function returns."""
 
+import dis
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from types import CoroutineType, FunctionType
+from functools import lru_cache
+from itertools import pairwise
+from types import CodeType, CoroutineType, FunctionType
 from typing import TypeVar
 from weakref import WeakKeyDictionary
 
@@ -119,3 +122,20 @@ def _public_signature(function: Callable[..., object]) -> inspect.Signature:
 
 injected_of = _weak_cache(injected_names)
 signature_of = _weak_cache(_public_signature)
+
+
+def reads_only_cpus(function: Callable[..., object]) -> bool:
+    """Whether the function does nothing with its `context` but to read `context.cpus`."""
+    return isinstance(function, FunctionType) and _reads_only_cpus(function.__code__)
+
+
+@lru_cache(maxsize=256)
+def _reads_only_cpus(code: CodeType) -> bool:
+    if "context" not in code.co_varnames or "context" in code.co_cellvars or {"locals", "vars"} & {*code.co_names}:
+        return False
+    for each, following in pairwise(dis.get_instructions(code)):
+        names = each.argval if isinstance(each.argval, tuple) else (each.argval,)  # One instruction may load two.
+        is_used = "FAST" in each.opname and "context" in names
+        if is_used and ("context" in names[:-1] or (following.opname, following.argval) != ("LOAD_ATTR", "cpus")):
+            return False
+    return True

@@ -10,12 +10,19 @@ from typing import Any
 
 import pytest
 
+from meshflow.dependencies.commands import parse_command
 from meshflow.models.task_data import MultiTaskData, TaskData
+from meshflow.tasks import ShellTask
+from meshflow.tasks.shell_template import ShellTemplate
+from meshflow.tasks.step_receipt import Result, StepReceipt
 from meshflow.volumes import FileChanged, MissingFile, Volume, checksums, late_files, save_file, staging, storage
 from meshflow.volumes.local_folder import LocalFolder
+from meshflow.volumes.output_files import declared_outputs
 from meshflow.volumes.staging import Staging
 from meshflow.volumes.storage import Storage
 from meshflow.volumes.working_folder import linked_folders
+from tests.tasks.task_fakes import FakeDocument
+from tests.volumes.conftest import MakeVolume, Run
 
 LARGE = b"x" * checksums.LARGE_BYTES
 
@@ -217,3 +224,33 @@ def test_pipe_on_a_volume_does_not_block(top: Path) -> None:
     assert LocalFolder().read(str(top / "pipe"), 100) == b""
     with pytest.raises(OSError, match="no regular file"):
         LocalFolder().open(str(top / "pipe"), "rb")
+
+
+def test_receipt_holds_on_every_kind_of_volume(make_volume: MakeVolume, run: Run, store: FakeDocument) -> None:
+    volume = make_volume("disk")
+    step = ShellTask("copy", "cp raw.txt out.txt", inputs=["raw.txt"], outputs=["out.txt"], volume=volume)
+
+    def receipt() -> StepReceipt:
+        return StepReceipt(step, {}, MultiTaskData(dataset=TaskData()), store, "")  # type: ignore[arg-type]
+
+    def reason() -> str:
+        return receipt().check(pytest.fail, pytest.fail).reason  # type: ignore[arg-type]
+
+    save_file("one", "raw.txt", volume)
+    assert receipt().save(Result({}, None, declared_outputs(run(step), "copy")), (), "")
+    assert reason() == ""
+    save_file("two", "raw.txt", volume)
+    assert reason() == "its input raw.txt has changed"
+
+
+def test_instances_share_the_reading_of_their_command_only_for_plain_data(tmp_path: Path) -> None:
+    (folder := tmp_path / "meshflow-step-a").mkdir()
+    (folder / "b.sh").write_text(f"cat {tmp_path}/inner")
+
+    def named(value: str) -> list[str]:
+        command = ShellTemplate("sh $file").render({"file": value})
+        found = parse_command(["/bin/sh", "-c", command], str(folder), {"PATH": "/bin"})
+        return [path for path in found.paths if not path.startswith(str(folder)) and ";" not in path]
+
+    values = ["a.txt", "b.txt", f"{tmp_path}/outer", "a.txt", "x/../../up", "a.txt", "b.sh"]
+    assert [Path(path).name for value in values for path in named(value)] == ["outer", "up", "inner"]

@@ -287,3 +287,32 @@ def test_command_that_is_too_long_for_an_argument_is_kept(new: Project) -> None:
     (new.top / "survey.py").write_text(SCRIPT.replace(": $cpus;", f": {'x' * 40_000};"))
     assert new.run() == ALL
     assert new.run() == {}
+
+
+def test_function_that_only_asks_for_its_threads_is_kept_under_another_number(new: Project) -> None:
+    more = """
+@task(inputs=["raw/$sample.txt"], outputs=["$sample.$kind"])
+def threads(sample, kind, *, context):
+    Path(f"{sample}.{kind}").write_text(str(context.cpus))
+
+@task(inputs=["raw/$sample.txt"], outputs=["$sample.$kind"])
+def named(sample, kind, *, context):
+    Path(f"{sample}.{kind}").write_text(context.task_name)
+
+@workflow(volume=Volume("lab", HERE), cache=True)
+def survey():
+    rows = find_files("raw/$sample.txt")
+    threads.map(rows, kind="threads")
+    return named.map(rows, kind="name")
+"""
+    (new.top / "survey.py").write_text(SCRIPT.partition("@workflow")[0] + more)
+    assert new.run() == {"threads": 2, "named": 2}
+    (new.top / "raw/0.txt").touch()
+    assert new.run() == {"threads": 1, "named": 3}
+
+
+def test_step_that_is_killed_after_it_has_written_its_output_runs_again(new: Project) -> None:
+    (new.top / "upper.sh").write_text("echo half; kill -9 0\n")
+    assert new.client.submit(new.top / "survey.py").wait(PATIENCE_S) is State.FAILED
+    assert new.plan()["clean[0]"] == "run: it has no receipt"
+    assert not (new.top / "clean").exists()
