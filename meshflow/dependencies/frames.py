@@ -13,8 +13,7 @@ _STANDARD = (os.path.join(os.path.dirname(os.__file__), ""), "<frozen ")
 _OBSERVER = f"{os.path.dirname(__file__)}/observer.py"
 _UNOBSERVED = (
     *LOADING_PARTS,
-    *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers."),
-    *("meshflow.dependencies.states", "meshflow.processes.runner.preload"),
+    *("meshflow.volumes.", "meshflow.notebooks.", "meshflow.containers.", "meshflow.dependencies.states"),
 )
 """These modules note their dependencies themselves, or have none."""
 _USER_CODE_CALLERS = frozenset(("_from_file", "loads", "run", "__call__"))

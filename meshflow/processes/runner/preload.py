@@ -26,6 +26,7 @@ from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from typing import Any, NoReturn
 
+from meshflow.dependencies.observer import observer
 from meshflow.interpreter.loaded_modules import is_installed, spec_of
 from meshflow.system import process_tree
 from meshflow.system.file_stamps import CHANGING, Stamp, stamp
@@ -165,7 +166,9 @@ def cache_entry_points() -> None:
 
         @wraps(read)
         def entry_points(**selection: Any) -> Any:
-            return known.select(**selection) if selection and _package_locations() == locations else read(**selection)
+            with observer.paused():
+                is_current = selection and _package_locations() == locations
+            return known.select(**selection) if is_current else read(**selection)
 
         metadata.entry_points = entry_points
 
