@@ -62,7 +62,7 @@ _MAX_ENDED = 4096
 node reaches."""
 
 _FILES_SHARE = 0.25
-"""A step with files counts with this share of its duration. Even the shortest take milliseconds, and a process must
+"""A short step with files counts with this share of its duration. Even these take milliseconds, and a process must
 hold several, so that its node need not wake up for each."""
 
 _PACK_S = 0.01
@@ -241,7 +241,9 @@ class Worker:
 
     def finished(self, report: Finished, now: float) -> None:
         """An attempt has ended, so its slot is free."""
-        own_s = (report.ended_at - report.started_at) * (_FILES_SHARE if report.files else 1)
+        own_s = report.ended_at - report.started_at
+        if report.files and own_s < self.settings.horizon_s:  # Behind longer ones, jobs would become stale.
+            own_s *= _FILES_SHARE
         if (held := self._end((report.attempt,), own_s, now)) is None:
             return
         if held.is_cancelled and report.state is State.FAILED:
