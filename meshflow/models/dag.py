@@ -16,7 +16,18 @@ from meshflow.fingerprints.digest import digest_of
 from meshflow.fingerprints.fingerprint import Fingerprints
 from meshflow.models.task import BaseTask
 from meshflow.models.task_series import find_series, singleton_series, split_series
-from meshflow.protocol.graph import AFTER_SLOT, RETURN_SLOT, DagSpec, Edge, Ingredients, TaskSpec, check_graph, compact
+from meshflow.protocol.graph import (
+    AFTER_FILES_SLOT,
+    AFTER_SLOT,
+    FILES_SLOT,
+    RETURN_SLOT,
+    DagSpec,
+    Edge,
+    Ingredients,
+    TaskSpec,
+    check_graph,
+    compact,
+)
 
 if TYPE_CHECKING:
     import networkx
@@ -139,7 +150,8 @@ class Dag:
         names = [task.name for task in graph.tasks]
         parents = {edge.parent for edge in graph.edges}
         has_one_sink = len(parents) == len(names) - 1
-        used = {edge.parent for edge in graph.edges if edge.slot not in (AFTER_SLOT, RETURN_SLOT)}
+        without_values = (AFTER_SLOT, AFTER_FILES_SLOT, FILES_SLOT, RETURN_SLOT)
+        used = {edge.parent for edge in graph.edges if edge.slot not in without_values}
         result = self.result_task or (names[min(set(range(len(names))) - parents)] if has_one_sink else "")
         rows = _series(graph.tasks, series or find_series(graph.tasks, names), payloads)
         tasks = [graph.tasks[indices[0]] for indices in rows]

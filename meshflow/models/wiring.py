@@ -18,7 +18,7 @@ from meshflow.errors import UsageError
 from meshflow.models.call_site import try_statements, unpacked_count
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
-from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, RETURN_SLOT
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, RETURN_SLOT
 from meshflow.sources.state.changed_globals import UsedGlobals
 
 T_co = TypeVar("T_co", covariant=True)
@@ -173,6 +173,13 @@ class Wiring:
         """The options of the tasks that are called now, unless they have their own."""
         self.volumes: list[object] = []
         """Those of its steps."""
+        self.arguments: Mapping[str, Any] = {}
+        """Those of the inner workflow functions that are running now. The run has those of the outermost one."""
+        self.writers: dict[object, str] = {}
+        """The last step with each output (`step_writers.py`)."""
+        self.rivals: set[str] = set()
+        """The steps whose rows decide whether they write the same file as another, in no order."""
+        self._parents: dict[str, list[str]] = {}
         self._name = name
         self._tasks: dict[str, BaseTask] = {}
         self._children: dict[str, dict[BaseTask, str | None]] = {}
@@ -188,17 +195,27 @@ class Wiring:
         self._globals[function].record_call()
 
     @contextmanager
-    def with_defaults(self, defaults: Mapping[str, Any]) -> Iterator[None]:
-        """Within the block, these defaults hold in addition to the current ones."""
-        outer, self.defaults = self.defaults, {**self.defaults, **defaults}
+    def with_defaults(self, defaults: Mapping[str, Any], arguments: Mapping[str, Any] | None = None) -> Iterator[None]:
+        """Within the block, these defaults and arguments hold in addition to the current ones."""
+        outer = self.defaults, self.arguments
+        self.defaults, self.arguments = {**self.defaults, **defaults}, {**self.arguments, **(arguments or {})}
         try:
             yield
         finally:
-            self.defaults = outer
+            self.defaults, self.arguments = outer
 
     def task(self, name: str) -> BaseTask:
         """The task that was recorded under this name."""
         return self._tasks[name]
+
+    def before(self, name: str) -> Iterator[str]:
+        """All tasks that end before this one starts, by edges of any kind; the nearest first."""
+        names, seen = [name], {name}
+        for each in names:
+            new = [parent for parent in self._parents.get(each, ()) if parent not in seen]
+            names += new
+            seen.update(new)
+            yield from new
 
     def unique_name(self, name: str) -> str:
         """`name`, or if a task already has it, `name` with the next number."""
@@ -225,14 +242,13 @@ class Wiring:
             )
         return PartOf(handle.name, handle._path) if handle._path else ValueOf(handle.name)
 
-    def add(self, task: BaseTask, parents: Iterable[str], file_parents: Iterable[str] = ()) -> Handle[Any]:
-        """Record a task that is given the values of `parents`, and the files of `file_parents`."""
+    def add(self, task: BaseTask, parents: Iterable[str]) -> Handle[Any]:
+        """Record a task that is given the values of `parents`."""
         self._indices[task.name] = len(self._tasks)
         self._tasks[task.name] = task
         self._children[task.name] = {}
         handle = Handle[Any](task.name, self)
         self.connect(parents, handle, None)
-        self.connect(file_parents, handle, FILES_SLOT)
         if self._is_in_finally(task.name):
             task.run_always()
             self.connect([*self._last], handle, AFTER_SLOT)
@@ -243,8 +259,18 @@ class Wiring:
         """Add edges with this slot, where there are none yet."""
         task = self._tasks[child.name]
         for parent in parents:
-            self._children[parent].setdefault(task, slot)
+            if task not in self._children[parent]:
+                self._children[parent][task] = slot
+                self._parents.setdefault(child.name, []).append(parent)
             self._last.pop(parent, None)
+
+    def connect_files(self, parents: Sequence[str], child: Handle[Any]) -> None:
+        """Give a task the files of these tasks before it."""
+        self.connect(parents, child, FILES_SLOT)
+        task = self._tasks[child.name]
+        for parent in parents:
+            if self._children[parent][task] == AFTER_SLOT:
+                self._children[parent][task] = AFTER_FILES_SLOT
 
     def order(self, child: Handle[T_co], after: object) -> Handle[T_co]:
         """Let a task wait for `after`, which is a handle or a list of handles, without getting their results.
@@ -282,7 +308,9 @@ class Wiring:
             each.check()
         shared: dict[str, list[str]] = {}
         for parent, children in self._children.items():
-            users = [child for child, slot in children.items() if slot not in (AFTER_SLOT, RETURN_SLOT)]
+            users = [
+                child for child, slot in children.items() if slot not in (AFTER_SLOT, AFTER_FILES_SLOT, RETURN_SLOT)
+            ]
             for child in users if len(users) > 1 else ():
                 shared.setdefault(child.name, []).append(parent)
         for name, parents in shared.items():

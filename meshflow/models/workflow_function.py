@@ -88,11 +88,12 @@ class WorkflowFunction(Generic[P]):
             UsageError: the arguments do not fit the function, or a call of a task in it is wrong.
         """
         try:
-            annotations.signature(self.function).bind(*arguments, **keywords)
+            bound = annotations.signature(self.function).bind(*arguments, **keywords)
         except TypeError as exc:
             raise UsageError(f"workflow {self.name!r} cannot be called like this: {exc}") from None
         if (outer := current_wiring()) is not None:
-            with outer.with_defaults(self.defaults):
+            bound.apply_defaults()
+            with outer.with_defaults(self.defaults, bound.arguments):
                 return self.function(*arguments, **keywords)
         with record_wiring(self.name, sys._getframe()) as wiring, wiring.with_defaults(self.defaults):
             returned = self.function(*arguments, **keywords)

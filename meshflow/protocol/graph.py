@@ -188,6 +188,9 @@ FILES_SLOT = "meshflow.files"
 AFTER_SLOT = "meshflow.after"
 """The slot of an edge that brings no data. It has a say in whether the child runs only if no other edge has one."""
 
+AFTER_FILES_SLOT = "meshflow.after-files"
+"""The slot of an edge that brings files like `FILES_SLOT`, and has the say of `AFTER_SLOT`."""
+
 RETURN_SLOT = "meshflow.return"
 """The slot of an edge to the task that collects what a workflow function returns."""
 

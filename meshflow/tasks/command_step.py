@@ -103,7 +103,12 @@ class CommandStep(Step, ABC):
         Raises:
             UnresolvedName: a placeholder has no value.
         """
-        variables = Variables(self._vars | {name: _argument(path) for name, path in files.paths.items()}, data, store)
+        paths = {name: _argument(path) for name, path in files.paths.items()}
+        variables = Variables(self._vars | paths, data, store)
+        for name in (*self._inputs, *self._outputs):
+            if name.text[0] == "$" and name.is_one_placeholder:  # Its value is a path too.
+                paths[name.placeholders[0]] = _argument(variables[name.placeholders[0]])
+                variables = Variables(self._vars | paths, data, store)
         return [command.render(self._values(command, variables)) for command in self._commands]
 
     def run(
@@ -164,8 +169,8 @@ class CommandStep(Step, ABC):
         )
 
 
-def _argument(path: str | list[str]) -> object:
+def _argument(path: object) -> object:
     """Paths that no program takes for options."""
-    if isinstance(path, list):
+    if isinstance(path, list | tuple):
         return [*map(_argument, path)]
-    return f"./{path}" if path.startswith("-") else path
+    return f"./{path}" if str(path).startswith("-") else path

@@ -1,5 +1,6 @@
 """`find_files`: the task that turns the files of a volume into rows."""
 
+from collections.abc import Sequence
 from typing import Any, Unpack
 
 from meshflow.errors import UsageError
@@ -40,6 +41,9 @@ class FileFinder(Step):
     def _searched(self) -> list[Pattern]:
         return [Pattern(self._pattern)]
 
+    def _static_patterns(self, values: Any) -> list[Pattern]:
+        return self._searched
+
     def run(
         self,
         data: MultiTaskData,
@@ -55,6 +59,7 @@ class FileFinder(Step):
 
         pattern, search = Pattern(self._pattern), self._search(data)
         rows = [found.groupdict() for key in search.find(pattern) if (found := pattern.match(key))]
+        search.warn_of_broken_links(pattern)
         if not rows and not self._allow_empty:
             raise MissingFile(f"{search.nothing_found(pattern)}; if there may be none, write allow_empty=True")
         distinct = {tuple(row.values()): row for row in rows}
@@ -79,6 +84,7 @@ def find_files(
     pattern: str,
     /,
     *earlier: Handle[Any],
+    after: Handle[Any] | Sequence[Handle[Any]] | None = None,
     volume: Volume | None = None,
     allow_empty: bool = False,
     name: str = "find_files",
@@ -92,6 +98,7 @@ def find_files(
         pattern: A path on the volume. `$name` and `*` stand for a part of a name. With a slash at the end, it finds
             folders.
         earlier: Tasks that must end first, such as the step that writes the files.
+        after: The same, spelt as for other tasks.
         volume: None: that of the workflow.
         allow_empty: Whether nothing may fit. Otherwise the task fails.
         name: The name of the task.
@@ -115,4 +122,4 @@ def find_files(
         raise UsageError(
             f"find_files({pattern!r}) takes one pattern, and then only tasks; write volume=... by its name"
         )
-    return FileFinder(name, pattern, allow_empty, volume=volume, **{**options, "cache": False})(*earlier)
+    return FileFinder(name, pattern, allow_empty, volume=volume, **{**options, "cache": False})(*earlier, after=after)

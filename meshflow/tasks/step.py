@@ -42,10 +42,10 @@ from meshflow.volumes.volume import Volume
 if TYPE_CHECKING:
     from meshflow.volumes.staging import Staging
 
-_NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound", "_earlier_written")
+_NOT_FINGERPRINTED = ("_given", "_log", "_copy_inputs", "_call", "_bound", "_earlier_written", "_earlier_read")
 
 _NOT_IN_RECEIPTS = (
-    *("_volume", "_lists", "declared_inputs", "_own_env", "flow_env", "_commands"),
+    *("_volume", "_lists", "declared_inputs", "_own_env", "flow_env", "_commands", "_workflow_values"),
     *("_cpus", "_memory_bytes", "_time_limit_s", "_runtime"),
 )
 """Where it runs and with which limits, and what `receipt_values` has."""
@@ -74,7 +74,9 @@ class Step(CallableStep):
     _names: tuple[bool, list[str]] | None = None
     """In the copies of `copier`: `has_declared_inputs_only` and `_key_names`."""
     _earlier_written: tuple[str, ...] = ()
-    """The `_written` of earlier steps, if it searches files."""
+    """The `_written` of earlier steps, if it searches files. `./` if one of them has this output."""
+    _earlier_read: tuple[str, ...] = ()
+    """The inputs of those with `./`."""
     _given: TaskOptions = {}  # noqa: RUF012  # It is never changed.
     """The options of `BaseTask` that it was given, which precede the defaults of a workflow."""
     implied_inputs: tuple[str, ...] = ()
@@ -200,7 +202,7 @@ class Step(CallableStep):
         values = dict(keywords)
         after = None if self._takes_after else values.pop("after", None)
         step = self._with_defaults(wiring.defaults)
-        return wiring.order(add_step(wiring, step, arguments, values, is_mapped=is_mapped), after)
+        return add_step(wiring, step, arguments, values, after, is_mapped=is_mapped)
 
     @property
     def _takes_after(self) -> bool:
@@ -267,12 +269,12 @@ class Step(CallableStep):
 
         def files(step: Step) -> DeclaredFiles:
             constants = {name: value for name, value in step._keywords.items() if isinstance(value, str | int | float)}
-            values = ({} if step._arguments else known) | constants | step._vars  # A row may have any name.
+            values = (
+                ({} if step._arguments else {**known, **step._workflow_values}) | constants | step._vars
+            )  # A row may have any name.
             inputs, outputs = step._inputs.static_keys(values, step.implied_inputs), step._outputs.static_keys(values)
             may_wait = step._callback_init is not None or step._callback_finally is not None
-            return DeclaredFiles(
-                step.name, step._volume, inputs, outputs, may_wait, step._inputs.static_patterns(values)
-            )
+            return DeclaredFiles(step.name, step._volume, inputs, outputs, may_wait, step._static_patterns(values))
 
         found = {dag: [files(task) if isinstance(task, Step) else None for task in dag.tasks] for dag in dags}
         check_file_order(workflow, found)
@@ -280,10 +282,18 @@ class Step(CallableStep):
             steps = {index: task for index, task in enumerate(dag.tasks) if isinstance(task, Step)}
             readers = [index for index, step in steps.items() if step._call is None and step._inputs.has_star]
             for index, before in tasks_before(dag, readers):
-                earlier = [
-                    steps[each] for each in before if each in steps and steps[each].volume == steps[index].volume
-                ]
-                steps[index]._earlier_written = tuple(text for step in earlier for text in step._written)
+                steps[index]._note_earlier([steps[each] for each in before if each in steps])
+
+    def _static_patterns(self, values: Mapping[str, Any]) -> list[Pattern]:
+        return self._inputs.static_patterns(values)
+
+    def _note_earlier(self, steps: Sequence["Step"]) -> None:
+        """Keep what tells the leftovers of these earlier steps."""
+        steps = [each for each in steps if each.volume == self.volume]
+        unnamed = [each for each in steps if any(name.text == ALL for name in each._outputs)]
+        self._earlier_written = (*(text for each in steps for text in each._written), *([ALL] if unnamed else ()))
+        if read := [name.text for each in unnamed for name in each._inputs if not name.is_one_placeholder]:
+            self._earlier_read = tuple(read)
 
     def on(self, executor: StepExecutor, volume: Volume | None = None) -> Self:
         """A copy of the step for another executor. This step does not change. `volume` None: the copy has the same
@@ -348,7 +358,23 @@ class Step(CallableStep):
         return files
 
     def _search(self, data: MultiTaskData) -> FileSearch:
-        return FileSearch(self.name, self._volume, data, [*self._earlier_written, *self._written])
+        given = () if self._bound is None else (*self._bound.arguments, *self._bound.keywords.values())
+        written = [*self._earlier_written, *self._written]
+        return FileSearch(self.name, self._volume, data, written, self._earlier_read, given)
+
+    def _is_leftover(self, data: MultiTaskData) -> Callable[[str], bool] | None:
+        """What its input folders leave out. In a dag with a schema they have all files."""
+        if self._call is None or not self._earlier_written:
+            return None
+        return FileSearch(self.name, self._volume, data, self._earlier_written).is_written
+
+    def _input_order(self, data: MultiTaskData, store: DataStoreDocument) -> dict[str, object]:
+        """The part of its key for the files of a `*`, if they are not in the order of their names."""
+        if self._bound is None or not self._inputs.has_star:
+            return {}
+        found = self.files(data, store).by_input
+        lists = [[*map(str, found[name.text])] for name in self._inputs if name.has_star]
+        return {} if all(each == sorted(each) for each in lists) else {"the order of its inputs": lists}
 
     @property
     def _written_names(self) -> list[FileName]:
@@ -372,7 +398,9 @@ class Step(CallableStep):
     def _staging(self, data: MultiTaskData) -> "Staging":
         from meshflow.volumes.staging import Staging  # Few steps need it.
 
-        return Staging(self.name, self._volume, data, copy_inputs=self._copy_inputs)
+        return Staging(
+            self.name, self._volume, data, copy_inputs=self._copy_inputs, is_leftover=self._is_leftover(data)
+        )
 
     @contextmanager
     def _staged(
@@ -466,7 +494,8 @@ class Step(CallableStep):
         Raises: as `files` and `_staged`.
         """
         inputs = self.files(data, store).inputs
-        checksums = sorted(self._staging(data).checksums(inputs).items()) if inputs else []
+        checksums: list[object] = [*sorted(self._staging(data).checksums(inputs).items())] if inputs else []
+        checksums += self._input_order(data, store).items()
         if not self.has_declared_inputs_only:
             return super().cache_inputs(data, store), checksums, *([self._bound.rows.row] if self._bound else [])
         values = self.key_values(data, store)
@@ -477,7 +506,7 @@ class Step(CallableStep):
         values = {value_label(name): value for name, value in self.key_values(data, store).items()}
         if not self.has_declared_inputs_only:
             values["its data"] = self.name, user_values(data), self._bound and self._bound.rows.row
-        return {"its environment": self._env, **values}
+        return {"its environment": self._env, **values, **self._input_order(data, store)}
 
     def own_result(self, load: Callable[[], MultiTaskData]) -> tuple[dict[Any, object], dict[str, tuple[FileRef, ...]]]:
         """The values and the outputs that an attempt has made. `load` gives the data that it has returned."""

@@ -5,11 +5,13 @@ A step passes on its row, with the paths of its named outputs and its results, a
 Invariants:
 1. An instance passes on only its own files and those of the instances that it has followed; a merge passes on none of
    the rows that it has merged. So the size of a result does not depend on the number of rows.
-2. Values are searched in the keyword arguments, in the row, and in the merged rows, in this order.
+2. Values are searched in the keyword arguments, in the row, in the merged rows, and in the arguments of the workflow
+   functions from the inside out, in this order.
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any
 
 from meshflow.errors import StopTask, UsageError
@@ -18,6 +20,7 @@ from meshflow.models.task_data import RETURNED, MultiTaskData, TaskData
 from meshflow.packing.rows import Element
 from meshflow.tasks.file_names import FileName, FileNames
 from meshflow.tasks.mapping import Mappable
+from meshflow.tasks.row_files import MergedMap, without_rejected
 from meshflow.tasks.step_files import StepFiles
 from meshflow.tasks.step_rows import Rows, RowWithFiles, join_rows
 from meshflow.volumes.keys import ALL
@@ -65,6 +68,12 @@ class StepCall:
     """`{keyword: name}`: the keyword argument is the row of a step, and stands for the value of this name in it."""
     unique: tuple[UniqueOutputs, ...] = ()
     """What its split checks: its own outputs, and those of the maps that follow it, whose rows come later."""
+    merged: tuple[MergedMap, ...] = ()
+    """The maps of whose files it searches only those of its rows."""
+    rivals: tuple[str, ...] = ()
+    """Earlier steps that may write the same file in no order."""
+    awaited: tuple[str, ...] = ()
+    """Names that it must find in its rows, because the workflow function has results of tasks for them."""
 
 
 @dataclass(slots=True)
@@ -91,6 +100,8 @@ class CallableStep(Mappable):
     _outputs = FileNames(())
     _call: StepCall | None = None
     _bound: BoundCall | None = None
+    _workflow_values: Mapping[str, Any] = MappingProxyType({})
+    """What it uses of the arguments of the inner workflow functions in which it was called."""
 
     @property
     def result_names(self) -> tuple[str, ...]:
@@ -132,6 +143,8 @@ class CallableStep(Mappable):
         present = {index: row for index, row in enumerate(known) if not self._lacks_row(rows[index])}
         for unique in self._call.unique:
             unique.check(present)
+        if self._call.rivals:
+            _refuse_collisions(entries_of(data), self._call.rivals)
         earlier = OutputFiles(_datasets_of(data, self._splits or ()))
         if not earlier or not self._inputs:
             return rows
@@ -156,15 +169,22 @@ class CallableStep(Mappable):
         if self._call is None:
             return data
         files = entries_of(data)
-        _refuse_collisions(files)
+        _refuse_collisions(files, self._call.rivals)
         carried = {**self._row_files, **entries_of(_datasets_of(data, self._call.carried))}
         arguments, keywords = self._fill_arguments(data)
         for cell in self._row:
             files |= cell.files if isinstance(cell, RowWithFiles) else {}
         arguments = tuple(dict(each) if isinstance(each, RowWithFiles) else each for each in arguments)
+        if self._call.merged:
+            files = without_rejected(files, self._call.merged, arguments, keywords)
         rows, values = self._join(arguments, keywords)
         names = self._bound_names
         found = rows.values(self.name, None if names is None else [name for name in names if name not in values])
+        for name in self._call.awaited:
+            if name not in found and name not in values:
+                raise result_argument(self.name, name)
+        if self._workflow_values:
+            found = {**self._workflow_values, **found}
         self._bound = BoundCall(arguments, keywords, rows, carried)
         return MultiTaskData(dataset=TaskData({**found, **values, OUTPUTS_KEY: files | carried}), aliases=[self.name])
 
@@ -201,6 +221,14 @@ class CallableStep(Mappable):
         return super()._finalize_result(Action(MultiTaskData(dataset=TaskData(result)), limit=action.limit))
 
 
+def result_argument(task: str, name: str) -> UsageError:
+    """The error for a placeholder that stands for an argument of an inner workflow function, which is a handle."""
+    return UsageError(
+        f"task {task!r} uses {name!r}, and the workflow function that calls it has the result of a task for this; pass "
+        f"it on to the step: {name}={name}"
+    )
+
+
 def _datasets_of(data: MultiTaskData, parents: Collection[str]) -> Iterator[TaskData]:
     """The datasets of those of these parents that were not skipped."""
     return (data(parent) for parent in parents if data.has_alias(parent))
@@ -221,11 +249,12 @@ def _pick(value: Any, name: str) -> Any:
     return None if value is None else value[name]
 
 
-def _refuse_collisions(files: Entries) -> None:
-    """A split cannot foresee the names that a function computes."""
+def _refuse_collisions(files: Entries, rivals: Collection[str]) -> None:
+    """A split cannot foresee the names that a function computes, nor those of other maps."""
     writers: dict[tuple[str, str], str] = {}
     for _, task, key in files:
-        if task.endswith("]") and (other := writers.setdefault((task.rpartition("[")[0], key), task)) != task:
+        step = task.rpartition("[")[0] if task.endswith("]") else task
+        if (other := writers.setdefault(("" if step in rivals else step, key), task)) != task and task and other:
             raise UsageError(
                 f"tasks {other!r} and {task!r} have both written {key!r}; put a placeholder for what tells their rows "
                 "apart into the name"

@@ -1,27 +1,33 @@
 """The files of one attempt at a step: its names with their values, and the files that each `*` matches.
 
 A `*` matches the files of earlier steps of the run, and those on the volume, except for *leftovers*: files that fit the
-outputs of the step or of an earlier one, and are not of this run.
+outputs of the step or of an earlier one, and are not of this run. The output `./` has no names to compare. If it has
+files that fit the `*`, all others that do are leftovers, except the inputs of its step.
 """
 
+import logging
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 from meshflow.errors import UsageError
 from meshflow.models.task_data import MultiTaskData
 from meshflow.protocol.dependencies import Kind
 from meshflow.tasks.file_names import FileName, FileNames, Values
+from meshflow.tasks.row_files import RowIndex
 from meshflow.volumes.file_ref import FileRef
-from meshflow.volumes.keys import ALL, format_keys, validate_key
+from meshflow.volumes.keys import ALL, format_keys, is_tree, validate_key
 from meshflow.volumes.output_files import OutputFiles
 from meshflow.volumes.patterns import Pattern
 from meshflow.volumes.volume import Volume
 
 if TYPE_CHECKING:
     from meshflow.volumes.storage import Storage
+
+_log = logging.getLogger(__name__)
 
 Paths = dict[str, str | list[str]]
 
@@ -57,10 +63,21 @@ class StepFiles:
 class FileSearch:
     """Finds the files that fit patterns."""
 
-    def __init__(self, task: str, volume: Volume | None, data: MultiTaskData, written: Sequence[str]) -> None:
-        """`written` are the patterns of leftovers."""
+    def __init__(
+        self,
+        task: str,
+        volume: Volume | None,
+        data: MultiTaskData,
+        written: Sequence[str],
+        read: Sequence[str] = (),
+        arguments: Sequence[Any] = (),
+    ) -> None:
+        """`written` are the patterns of leftovers, and `read` the inputs of the steps with `./` among these. The rows
+        among the `arguments` give the order."""
         self._task, self._volume, self._data = task, volume, data
-        self._written = [Pattern(text) for text in written]
+        self._written = [Pattern(text) for text in dict.fromkeys(written) if text != ALL]
+        self._read = [*map(Pattern, read)] if ALL in written else None
+        self._rows = RowIndex(arguments, written)
 
     def find(self, pattern: Pattern) -> list[str]:
         """The keys that fit. What the volume has becomes a dependency of the task."""
@@ -68,8 +85,38 @@ class FileSearch:
         if self._volume is not None:
             listed = pattern.search(self._storage)
             self._storage.record(Kind.INPUTS, ALL + pattern.text, "\n".join(sorted(listed)))
-            found += [key for key in listed if not self._earlier.covers(key) and not self._is_written(key)]
-        return pattern.ordered(set(found))
+            found += self._without_leftovers(pattern.text, found, listed)
+        return self._rows.ordered(pattern.ordered(set(found)))
+
+    def _without_leftovers(self, wanted: str, made: Sequence[str], listed: Sequence[str]) -> list[str]:
+        others = [key for key in listed if not self._earlier.covers(key) and not self.is_written(key)]
+        if self._read is None or all(map(self.is_written, made)):
+            return others
+        inputs = [key for key in others if any(each.covers(key) for each in self._read)]
+        if left := {*others} - {*inputs, *made}:
+            _log.warning(
+                "%r of task %r leaves out %s: a step with the output './' has made other such files in this run",
+                *(wanted, self._task, format_keys(left)),
+            )
+        return inputs
+
+    def warn_of_broken_links(self, pattern: Pattern) -> None:
+        """Name the links on a folder volume that would fit if they led to a file."""
+        from meshflow.dependencies.observer import observer  # Few steps need these.
+        from meshflow.volumes.listing import broken_links_in
+
+        broken: set[str] = set()
+        end = "/" * is_tree(pattern.text)
+
+        def names_in(folder: str) -> list[str]:
+            with observer.paused():
+                broken.update(folder + name + end for name in broken_links_in(f"{self._storage.folder}/{folder}"))
+            return [name for name in self._storage.names_in(folder) if is_tree(name)]
+
+        if self._storage.folder is not None:
+            pattern.search(SimpleNamespace(names_in=names_in))
+        if links := [key for key in broken if pattern.match(key) and "/." not in f"/{key}"]:
+            _log.warning("%r leaves out links that lead to no file: %s", pattern.text, format_keys(links))
 
     def nothing_found(self, pattern: Pattern) -> str:
         """A sentence about the folder in which nothing fits the pattern."""
@@ -86,7 +133,8 @@ class FileSearch:
             f"{start}: {self._volume.url.rstrip('/')}/{folder} {f'has {format_keys(names)}' if names else 'is empty'}"
         )
 
-    def _is_written(self, key: str) -> bool:
+    def is_written(self, key: str) -> bool:
+        """Whether it fits one of the outputs."""
         return any(each.covers(key) for each in self._written)
 
     @cached_property

@@ -82,7 +82,7 @@ class StepReceipt:
         """
         assert step.volume is not None
         files = step.files(data, store)
-        staging = Staging(step.name, step.volume, data, access=access)
+        staging = Staging(step.name, step.volume, data, access=access, is_leftover=step._is_leftover(data))
         self.storage, self._volume, self._outputs = staging.storage, step.volume, files.outputs
         self._stays_in_folder = not step._has_callbacks
         self.has_named_outputs = bool(self._outputs) and ALL not in self._outputs

@@ -2,7 +2,7 @@
 
 Results stay small (`step_call.py`), so the files of an earlier step may not reach a later one. Most are then read from
 the volume. But if an input stands for many files, only the earlier step can tell its files from leftovers, so it
-becomes a parent too.
+becomes a parent too. Earlier steps are those behind edges of any kind, also those of `after=` and `finally`.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,10 +10,12 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
 
 from meshflow.errors import UsageError
-from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring
+from meshflow.models.wiring import Cell, Handle, ValueOf, Wiring, map_leaves
 from meshflow.tasks.call_arguments import handle_replacer, wire_argument, wire_lists
 from meshflow.tasks.mapping import inside_lists
-from meshflow.tasks.step_call import CallableStep, StepCall, UniqueOutputs
+from meshflow.tasks.row_files import MergedMap
+from meshflow.tasks.step_call import CallableStep, StepCall, UniqueOutputs, result_argument
+from meshflow.tasks.step_writers import record_writer
 from meshflow.tasks.wired_task import WiredTask
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.patterns import Pattern
@@ -23,12 +25,18 @@ if TYPE_CHECKING:
 
 
 def add_step(
-    wiring: Wiring, step: "Step", arguments: Sequence[Any], keywords: Mapping[str, Any], *, is_mapped: bool
+    wiring: Wiring,
+    step: "Step",
+    arguments: Sequence[Any],
+    keywords: Mapping[str, Any],
+    after: object,
+    *,
+    is_mapped: bool,
 ) -> Handle[Any]:
     """Connect `step`, which is a copy for this call, and record it.
 
     Raises:
-        UsageError: an argument is wrong, or the step lacks a volume.
+        UsageError: an argument is wrong, the step lacks a volume, or another one writes the same file.
         PickleFailed: an argument cannot be pickled.
     """
     called, step._name = step.name, wiring.unique_name(step.name)
@@ -43,6 +51,10 @@ def add_step(
         step._lists = tuple(lists)
     step._check_call()
     step._check_volume()
+    picks = _picks(wiring, step)
+    awaited = _take_workflow_values(wiring, step) if wiring.arguments else ()
+    handle = wiring.order(wiring.add(step, step._parents), after)
+    record_writer(wiring, step)
     splits = [parent for parent in listed if parent not in shared]
     follows = [parent for parent in splits if parent not in inside_lists(lists)]
     if not _has_foreseeable_outputs(wiring, step, follows):
@@ -56,11 +68,63 @@ def add_step(
         is_following = any(_is_mapped(wiring, each) for each in follows)
         step._splits = (*splits, *([] if is_following else extra))
     carried = [] if is_mapped else [parent for parent in step._parents if not _is_mapped(wiring, parent)]
-    step._earlier_written = tuple(text for each in sources if each.volume == step.volume for text in each._written)
-    step._call = StepCall(tuple(follows), tuple(carried), _picks(wiring, step))
+    step._note_earlier(sources)
+    rivals = tuple(each.name for each in sources if each.name in wiring.rivals)
+    merged = _merged_maps(wiring, step, sources)
+    step._call = StepCall(tuple(follows), tuple(carried), picks, (), merged, rivals, awaited)
     if is_mapped:
         _require_unique_outputs(wiring, step)
-    return wiring.add(step, step._parents, extra)
+    wiring.connect_files(extra, handle)
+    return handle
+
+
+def _take_workflow_values(wiring: Wiring, step: "Step") -> tuple[str, ...]:
+    """Give the step the arguments of inner workflow functions that it may use. Returns the names of those that are
+    results of tasks, which it cannot get in this way."""
+    if step.value_names is None:
+        names = [name for name, value in wiring.arguments.items() if isinstance(value, str | int | float | None)]
+    else:
+        names = [*step._key_names, *(step._log.name.placeholders if step._log else ())]
+    values, awaited = {}, []
+    for name in sorted({*names} & wiring.arguments.keys() - step._keywords.keys()):
+        if not _leaves(wiring.arguments[name], Handle):
+            values[name] = wire_argument(wiring.arguments[name], lambda leaf: leaf, name, step.name)
+        elif step._arguments:
+            awaited.append(name)
+        else:
+            raise result_argument(step.name, name)
+    if values:
+        step._workflow_values = values
+    return tuple(awaited)
+
+
+def _leaves(value: Any, kind: Any) -> list[Any]:
+    found: list[Any] = []
+    map_leaves(value, lambda leaf: found.append(leaf) if isinstance(leaf, kind) else None)
+    return found
+
+
+def _merged_maps(wiring: Wiring, step: "Step", sources: Sequence["Step"]) -> tuple[MergedMap, ...]:
+    """The maps among the sources from whose results its arguments are made."""
+    maps = [each for each in sources if each.splits is not None] if step._inputs and step._searched else []
+    given: dict[int | str, Any] = {**dict(enumerate(step._lists or step._arguments)), **step._keywords} if maps else {}  # type: ignore[dict-item]
+    origins = {at: _origins(wiring, [each.task for each in _leaves(value, ValueOf)]) for at, value in given.items()}
+    return tuple(
+        MergedMap(each.name, places, tuple(each._written), (*each._keywords, *each._vars))
+        for each in maps
+        if (places := tuple(at for at, names in origins.items() if each.name in names))
+    )
+
+
+def _origins(wiring: Wiring, names: list[str]) -> set[str]:
+    """These tasks, and all whose results they get, directly or not."""
+    seen = {*names}
+    for name in names:
+        task = wiring.task(name)
+        new = [each for each in task._parents if each not in seen] if isinstance(task, WiredTask) else []
+        names += new
+        seen.update(new)
+    return seen
 
 
 def _is_mapped(wiring: Wiring, name: str) -> bool:
@@ -92,18 +156,16 @@ def _sources(wiring: Wiring, step: "Step") -> list["Step"]:
     patterns = step._searched
     if step.volume not in wiring.volumes:
         wiring.volumes.append(step.volume)
-    if not patterns and (len(wiring.volumes) == 1 or not step._inputs):
+    if not patterns and ((len(wiring.volumes) == 1 and not wiring.rivals) or not step._inputs):
         return []
     inputs = [Pattern(name.text) for name in step._inputs]
-    names, seen = [*step._parents], {*step._parents}
+    before = [*wiring.before(step.name)]
+    rivals = wiring.rivals.intersection(before)
     found = []
-    for name in names:
-        task = wiring.task(name)
-        new = [each for each in task._parents if each not in seen] if isinstance(task, WiredTask) else []
-        names += new
-        seen.update(new)
+    for name in before:
         if (earlier := _step(wiring, name)) is not None:
-            wanted = patterns if earlier.volume == step.volume else [*patterns, *inputs]
+            is_safe = earlier.volume == step.volume and (name not in rivals or len(rivals) == 1)
+            wanted = patterns if is_safe else [*patterns, *inputs]
             texts = [*(name.text for name in earlier._outputs), *earlier._written]
             if any(ALL in (each.text, text) or each.may_overlap(Pattern(text)) for each in wanted for text in texts):
                 found.append(earlier)

@@ -3,6 +3,7 @@
 import os
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import lru_cache
 
 _SETTLED_NS = 2_000_000_000
@@ -19,6 +20,13 @@ def names_in(path: str) -> Sequence[str]:
     if time.time_ns() - status.st_ctime_ns < _SETTLED_NS:
         return _list(path)
     return _kept(path, status.st_ino, status.st_ctime_ns)
+
+
+def broken_links_in(path: str) -> list[str]:
+    """The names of the links in it that lead nowhere; none if it cannot be listed."""
+    with suppress(OSError), os.scandir(path) as entries:
+        return [each.name for each in entries if each.is_symlink() and not os.path.exists(each.path)]
+    return []
 
 
 def _list(path: str) -> Sequence[str]:

@@ -68,7 +68,8 @@ class OutputFiles:
 
     def matching(self, pattern: Pattern) -> list[str]:
         """The files that fit a pattern; the folders with files, if it is for folders."""
-        return [key for key in pattern.select(self._keys) if self.find(key)[0]]
+        wants_folders = is_tree(pattern.text)
+        return [key for key in pattern.select(self._keys) if is_tree(key) == wants_folders and self.find(key)[0]]
 
     @cached_property
     def _keys(self) -> list[str]:

@@ -59,6 +59,20 @@ class Pattern:
         """The parts of a key that fits; None if it does not."""
         return self._regex.fullmatch(key)
 
+    def divisions(self, key: str) -> Iterator[dict[str, str]]:
+        """Each way in which a key fits, as the values of the placeholders. The first is that of `match`."""
+        return self._divide(key[len(self.literals[0]) :], 0, {}) if key.startswith(self.literals[0]) else iter(())
+
+    def _divide(self, rest: str, index: int, values: dict[str, str]) -> Iterator[dict[str, str]]:
+        if index == len(self.wildcards):
+            yield from () if rest else (values,)
+            return
+        name, literal = self.wildcards[index], self.literals[index + 1]
+        end = len(rest.partition("/")[0]) + 1
+        while end > 0 and (end := rest.rfind(literal, 0, end - 1 + len(literal))) >= bool(name):
+            if values.get(name, part := rest[:end]) == part or not name:
+                yield from self._divide(rest[end + len(literal) :], index + 1, {**values, name: part})
+
     def covers(self, key: str) -> bool:
         """Whether the key fits, or lies below a folder that fits."""
         return (self._regex.match(key) if is_tree(self.text) else self.match(key)) is not None

@@ -10,10 +10,10 @@ Invariants:
 
 import logging
 import os
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
-from itertools import chain
+from itertools import chain, filterfalse
 from pathlib import Path
 
 from meshflow.dependencies.observer import observer
@@ -54,9 +54,12 @@ class Staging:
         *,
         copy_inputs: bool = True,
         access: Access = Access.FULL,
+        is_leftover: Callable[[str], bool] | None = None,
     ) -> None:
         """`volume` receives the outputs, and has the inputs that no step has made; None if there are neither.
-        `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`."""
+        `copy_inputs` False: inputs on folder volumes are links. `access`: as for `Storage`. `is_leftover` tells the
+        files on the volume that input folders do not include."""
+        self._is_leftover = is_leftover
         self._copy_inputs = copy_inputs
         self._access = access
         self._declared_outputs: Collection[str] = ()
@@ -219,8 +222,11 @@ class Staging:
         keys = storage.keys_below(wanted) if is_tree(wanted) else [wanted]
         if is_tree(wanted):
             storage.record(Kind.INPUTS, wanted, "\n".join(sorted(keys)))
+        but = ""
+        if is_tree(wanted) and keys and self._is_leftover is not None:
+            keys, but = [*filterfalse(self._is_leftover, keys)], ", except outputs that are not of this run"
         if not keys and not found:
-            raise MissingFile(f"task {self._task!r} was not started: there is no file below its input {wanted!r}")
+            raise MissingFile(f"task {self._task!r} was not started: there is no file below its input {wanted!r}{but}")
         yield from ((storage, key) for key in keys if key not in found)
 
     def checksums(self, inputs: Sequence[str | FileRef]) -> dict[str, tuple[str | None, int | None]]:

@@ -15,6 +15,7 @@ import meshflow
 from meshflow import task, workflow
 from meshflow.client.client import Client
 from meshflow.config.config import EXAMPLES
+from meshflow.errors import MeshflowError
 from meshflow.models import Action, StopTask
 from meshflow.protocol.records import State
 from meshflow.session.runs.handle import RunHandle
@@ -251,6 +252,150 @@ def test_a_merge_gets_the_rows_that_succeeded_and_passes_none_on(submit: Submit,
     rows = [{"sample": name} for name in ("a", "missing", "b")]
     run = submit(lambda: merge(clean.options(skip_failed=True).map(rows)), State.FAILED)
     assert run.result("merge") == {"text": "a b\nONE\nTWO WORDS"}
+
+
+def reader(name: str, files: str) -> ShellTask:
+    """A step whose result `text` is the files that it gets."""
+    command = f"echo {files}*" if files.endswith("/") else "echo $files"
+    return ShellTask(name, command, arg="text", inputs={"files": files})
+
+
+def texts(run: RunHandle, *names: str) -> list[str]:
+    return [run.result(name)["text"] for name in names]
+
+
+def test_a_star_has_the_order_of_the_rows_and_the_cache_knows_it(submit: Submit, lab: Path) -> None:
+    make = ShellTask("make", "echo $n > o/${tag}_$n", outputs=["o/${tag}_$n"])
+    merge = ShellTask("merge", "cat $all > all", inputs={"all": "o/*"}, outputs=["all"], cache=True)
+
+    def merged(*order: object) -> list[str]:
+        submit(lambda: merge(make.map([{"n": n} for n in order], tag="t_u")))
+        return (lab / "all").read_text().split()
+
+    assert merged(9, "x_y", 10) == ["9", "x_y", "10"]
+    assert merged("x_y", 10, 9) == ["x_y", "10", "9"]
+
+
+def test_searches_have_only_the_files_of_merged_rows(submit: Submit, lab: Path) -> None:
+    write(lab, {"clean/gone.csv": "leftover", "clean/notes": "of the user", "raw/c.csv": "three"})
+
+    def flow() -> None:
+        rows = clean.map(find_files("raw/$sample.csv"))
+        reader("star", "clean/*")(rows)
+        reader("folder", "clean/")(rows)
+        reader("some", "clean/*.csv")(task(lambda rows: [{"sample": "c"}, rows[0]])(rows))
+        reader("first", "clean/")(rows[:1])
+        reader("none", "clean/*.csv")(rows[:0])
+        reader("other", "clean/*.csv")(task(lambda rows: [{"count": len(rows)}])(rows))
+
+    found = texts(submit(flow), "star", "folder", "some", "first", "none", "other")
+    assert [each.replace("clean/", "").replace(".csv", "") for each in found] == [
+        *("a b c notes", "a b c notes", "c a", "a notes", "", "a b c")
+    ]
+
+
+def test_steps_behind_after_are_earlier_steps(submit: Submit, lab: Path) -> None:
+    write(lab, {"clean/gone.csv": "leftover", "more/z.csv": "last"})
+
+    def flow() -> None:
+        rows = clean.map(find_files("raw/$sample.csv"))
+        reader("direct", "clean/*.csv")(after=rows)
+        reader("deep", "clean/")(after=task(lambda: None)(after=rows))
+        reader("each", "clean/*.csv").map([{}], after=rows)
+        find_files("clean/$name.csv", after=rows, name="found")
+
+    run = submit(flow)
+    assert {*texts(run, "direct", "deep"), run.result("each")[0]["text"]} == {"clean/a.csv clean/b.csv"}
+    assert run.result("found") == [{"name": "a"}, {"name": "b"}]
+    more = clean.options(inputs={"raw": "more/$sample.csv"})
+    both = reader("both", "clean/*.csv")
+    run = submit(lambda: both(clean.map([{"sample": "b"}]), after=more.map(find_files("more/$sample.csv"))))
+    assert texts(run, "both") == ["clean/b.csv clean/z.csv"]
+
+
+def test_a_final_step_does_not_get_the_old_file_of_a_failed_row(submit: Submit, lab: Path) -> None:
+    write(lab, {"clean/missing.csv": "leftover"})
+
+    def flow() -> None:
+        try:
+            clean.options(skip_failed=True).map([{"sample": "a"}, {"sample": "missing"}])
+        finally:
+            reader("last", "clean/*.csv")()
+
+    assert texts(submit(flow, State.FAILED), "last") == ["clean/a.csv"]
+
+    def failing() -> None:
+        try:
+            reader("never", "clean/$sample.csv")(clean.map([{"sample": "missing"}]))
+        finally:
+            reader("last", "*/*.csv")()
+
+    assert texts(submit(failing, State.FAILED), "last") == ["raw/a.csv raw/b.csv"]
+
+
+def test_a_step_has_the_arguments_of_the_workflow_function_that_calls_it(submit: Submit) -> None:
+    say = ShellTask("say", "echo $a $b $c", arg="text", cache=True)
+
+    @workflow
+    def inner(a: Any, b: str = "default") -> None:
+        say.map([{}, {"a": "row"}])
+
+    def outer(a: str = "outer", b: str = "outer", c: str = "outer") -> None:
+        inner("one")
+        inner("two")
+        say.options(name="own")()
+
+    run = submit(outer)
+    assert [row["text"] for row in run.result("say")] == ["one default outer", "row default outer"]
+    assert run.result("say_2")[0]["text"] == "two default outer"
+    assert texts(run, "own") == ["outer outer outer"]
+    assert "pass it on to the step: a=a" in submit(lambda: inner(task(lambda: 1)()), State.FAILED).reason
+
+
+def test_old_files_of_a_step_without_named_outputs_are_leftovers(submit: Submit, lab: Path) -> None:
+    write(lab, {"part_old": "leftover", "part_list": "an input"})
+    split = ShellTask("split", "touch part_new", inputs=["part_list"], outputs=["./"])
+
+    def flow() -> None:
+        reader("parts", "part_*")(done := split())
+        reader("raw", "raw/*")(done)
+        find_files("part_$part", done)
+
+    run = submit(flow)
+    assert texts(run, "parts", "raw") == ["part_list part_new", "raw/a.csv raw/b.csv"]
+    assert run.result("find_files") == [{"part": "list"}, {"part": "new"}]
+
+
+def test_find_files_must_be_behind_the_step_that_writes_its_files(submit: Submit) -> None:
+    with pytest.raises(MeshflowError, match="add an edge from 'clean' to 'find_files'"):
+        submit(lambda: [clean.map([{"sample": "a"}]), find_files("clean/$name.csv")])
+
+
+def test_two_steps_must_not_write_one_file_in_no_order(submit: Submit, lab: Path) -> None:
+    fit = ShellTask("fit", "echo $width > $out", outputs={"out": "fits/$sample"})
+
+    def sweep() -> None:
+        rows = find_files("raw/$sample.csv")
+        for width in (1, 2):
+            fit.map(rows, width=width)
+
+    for flow in (sweep, lambda: [fit(sample="a"), fit.map([{"sample": "b"}, {"sample": "a"}])]):
+        with pytest.raises(MeshflowError, match="'fit' and 'fit_2' would both write 'fits/"):
+            submit(flow)
+    submit(lambda: fit(sample="a", width=2, after=fit(sample="a", width=1)))
+    assert (lab / "fits/a").read_text() == "2\n"
+
+    def late() -> None:
+        maps = [fit.map(find_files("raw/$sample.csv"), width=width) for width in (1, 2)]
+        reader("merge", "fits/$sample")(task(lambda a, b: a + b)(*maps))
+
+    assert "have both written 'fits/a'" in submit(late, State.FAILED).reason
+
+
+def test_a_path_from_a_row_is_no_option(submit: Submit, lab: Path) -> None:
+    write(lab, {"-n": "dash"})
+    show = ShellTask("show", "cat $path", arg="text", inputs=["$path"])
+    assert texts(submit(lambda: show([{"path": "-n"}, {"path": "raw/a.csv"}])), "show") == ["dash\none"]
 
 
 def test_a_list_of_rows_for_each_instance_is_merged(submit: Submit, lab: Path) -> None:

@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
+from meshflow.models.task_data import MultiTaskData
 from meshflow.tasks import ShellTask
+from meshflow.tasks.step_files import FileSearch
 from meshflow.volumes import Volume, save_file
 from meshflow.volumes.patterns import Pattern, escape
 from meshflow.volumes.storage import Storage
@@ -34,3 +38,17 @@ def test_a_command_gets_more_paths_than_fit_into_one_argument(run: Run, tmp_path
     lab = Volume("lab", str(tmp_path / "lab"))
     step = ShellTask("merge", "cat $all | cat", arg="text", inputs={"all": "*.txt"}, volume=lab, copy_inputs=False)
     assert run(step)["text"].split() == [name[1:4] for name in names]
+
+
+def test_all_divisions_of_a_name() -> None:
+    found = [(each["a"], each["b"]) for each in Pattern("o/${a}_$b").divisions("o/x_y_z")]
+    assert found == [("x_y", "z"), ("x", "y_z")]
+    assert not [*Pattern("o/$a.txt").divisions("o/x/y.txt"), *Pattern("$a/$a").divisions("x/y")]
+
+
+def test_broken_links_that_would_fit_are_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    (tmp_path / "day").mkdir()
+    for name in ("gone.csv", "gone.txt"):
+        (tmp_path / "day" / name).symlink_to("nowhere")
+    FileSearch("find", Volume("lab", str(tmp_path)), MultiTaskData(), ()).warn_of_broken_links(Pattern("$day/$s.csv"))
+    assert caplog.text.endswith("links that lead to no file: day/gone.csv\n")

@@ -40,7 +40,7 @@ from meshflow.core.run.outcome import is_more_severe, with_note
 from meshflow.core.run.packs import ends_of, kind_of, packs
 from meshflow.core.run.rows import Rows, whole
 from meshflow.ids import NodeId
-from meshflow.protocol.graph import AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
+from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, DagSpec, Tasks, TaskSpec, instance_name
 from meshflow.protocol.jobs import Input
 from meshflow.protocol.records import (
     Claimed,
@@ -67,6 +67,7 @@ T = TypeVar("T")
 
 _UNLOCKS = (State.COMPLETED, State.SKIPPED, State.STOPPED)
 _ENDS_RUN = (State.FAILED, State.ABORTED)
+_ORDER_SLOTS = (AFTER_SLOT, AFTER_FILES_SLOT)
 _NO_VALUE = Value()
 
 
@@ -710,8 +711,8 @@ class DagRun:
         name, missing = self.tasks.names[task], self.missing.causes
         if self.tasks.shapes[task].force_run or self.tasks.shapes[task].always:
             return True
-        voters = [parent for parent, slot in self._parents[task] if slot not in (FILES_SLOT, AFTER_SLOT)]
-        for parent in voters or [parent for parent, slot in self._parents[task] if slot == AFTER_SLOT]:
+        voters = [parent for parent, slot in self._parents[task] if slot not in (FILES_SLOT, *_ORDER_SLOTS)]
+        for parent in voters or [parent for parent, slot in self._parents[task] if slot in _ORDER_SLOTS]:
             if self.states[parent] is State.SKIPPED:
                 if not self.tasks.shapes[parent].propagate_skip:
                     return True
