@@ -22,7 +22,7 @@ from meshflow.tasks.file_names import FileName, FileNames
 from meshflow.tasks.mapping import Mappable
 from meshflow.tasks.row_files import MergedMap, without_rejected
 from meshflow.tasks.step_files import StepFiles
-from meshflow.tasks.step_rows import Rows, RowWithFiles, join_rows
+from meshflow.tasks.step_rows import Rows, RowsWithFiles, RowWithFiles, join_rows
 from meshflow.volumes.keys import ALL
 from meshflow.volumes.output_files import OUTPUTS_KEY, Entries, OutputFiles, entries_of
 from meshflow.volumes.patterns import Pattern
@@ -173,8 +173,8 @@ class CallableStep(Mappable):
         carried = {**self._row_files, **entries_of(_datasets_of(data, self._call.carried))}
         arguments, keywords = self._fill_arguments(data)
         for cell in self._row:
-            files |= cell.files if isinstance(cell, RowWithFiles) else {}
-        arguments = tuple(dict(each) if isinstance(each, RowWithFiles) else each for each in arguments)
+            files |= cell.files if isinstance(cell, RowWithFiles | RowsWithFiles) else {}
+        arguments = tuple(map(_without_files, arguments))
         if self._call.merged:
             files = without_rejected(files, self._call.merged, arguments, keywords)
         rows, values = self._join(arguments, keywords)
@@ -235,12 +235,16 @@ def _datasets_of(data: MultiTaskData, parents: Collection[str]) -> Iterator[Task
 
 
 def _with_files(cells: tuple[Any, ...], files: Entries) -> tuple[Any, ...]:
-    at = next((index for index, cell in enumerate(cells) if type(cell) is dict), None)
+    at = next((index for index, cell in enumerate(cells) if type(cell) in (dict, list)), None)
     if at is None or not files:
         return cells
-    row = RowWithFiles(cells[at])
+    row: Any = (RowWithFiles if type(cells[at]) is dict else RowsWithFiles)(cells[at])
     row.files = files
     return (*cells[:at], row, *cells[at + 1 :])
+
+
+def _without_files(cell: Any) -> Any:
+    return dict(cell) if type(cell) is RowWithFiles else list(cell) if type(cell) is RowsWithFiles else cell
 
 
 def _pick(value: Any, name: str) -> Any:

@@ -19,6 +19,12 @@ class RowWithFiles(dict[str, Any]):
     files: Entries
 
 
+class RowsWithFiles(list[Any]):
+    """The same for an instance that merges a list of rows."""
+
+    files: Entries
+
+
 @dataclass(frozen=True, slots=True)
 class Rows:
     """The rows of one call of a step."""

@@ -294,6 +294,12 @@ def test_searches_have_only_the_files_of_merged_rows(submit: Submit, lab: Path) 
     ]
 
 
+def test_each_instance_that_merges_rows_finds_the_files_of_its_own(submit: Submit, lab: Path) -> None:
+    groups = task(lambda rows: [rows[::-1], rows[:1]])
+    run = submit(lambda: reader("pool", "clean/*.csv").map(groups(clean.map(find_files("raw/$sample.csv")))))
+    assert [row["text"] for row in run.result()] == ["clean/b.csv clean/a.csv", "clean/a.csv"]
+
+
 def test_steps_behind_after_are_earlier_steps(submit: Submit, lab: Path) -> None:
     write(lab, {"clean/gone.csv": "leftover", "more/z.csv": "last"})
 
