@@ -3,7 +3,6 @@
 import ast
 import dis
 import linecache
-from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType, FrameType
 from typing import NamedTuple
@@ -11,6 +10,15 @@ from typing import NamedTuple
 from meshflow.interpreter import user_code
 
 _OWN_MODULES = ("meshflow.models.", "meshflow.tasks.", "contextlib")
+
+
+class CallSite(NamedTuple):
+    """What surrounds the call of a task."""
+
+    is_cleanup: bool
+    """Whether it is in a `finally` clause, or at the end of a `with` block."""
+    guarded_at: str
+    """File and line, if `except` clauses apply to it; otherwise empty."""
 
 
 class TryStatement(NamedTuple):
@@ -32,12 +40,19 @@ def _unpackings(code: CodeType) -> dict[int, int]:
     return {each.offset: each.argval for each in dis.get_instructions(code) if each.opname == "UNPACK_SEQUENCE"}
 
 
-def try_statements(frame: FrameType | None, root: FrameType | None) -> Iterator[tuple[FrameType, TryStatement]]:
-    """The `try` statements in the files of this frame and of its callers below `root`, each with its frame."""
+def call_site(frame: FrameType | None, root: FrameType | None) -> CallSite:
+    """Where this frame and its callers below `root` are."""
+    is_cleanup, guarded_at = False, ""
     while root is not None and frame is not None and frame is not root:
-        if frame.f_code.co_exceptiontable and not str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES):
-            yield from ((frame, each) for each in _try_statements(frame.f_code))
+        code = frame.f_code
+        is_cleanup |= code.co_name == "__exit__"
+        if code.co_exceptiontable and not str(frame.f_globals.get("__name__")).startswith(_OWN_MODULES):
+            for statement in _try_statements(code):
+                is_cleanup |= frame.f_lineno in statement.final
+                if frame.f_lineno in statement.guarded:
+                    guarded_at = f"{code.co_filename}:{frame.f_lineno}"
         frame = frame.f_back
+    return CallSite(is_cleanup, guarded_at)
 
 
 @lru_cache(maxsize=64)

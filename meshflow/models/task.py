@@ -6,7 +6,7 @@ pickle. The information that the mesh needs (queue, flags, retries) is sent sepa
 
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import astuple
+from dataclasses import astuple, replace
 from enum import IntEnum
 from typing import Any, Protocol, Unpack
 
@@ -177,8 +177,6 @@ class BaseTask:
             self._force_run = True
         if not propagate_skip:
             self._propagate_skip = False
-        if always:
-            self._runs_always = True
         if skip_failed:
             self._skips_failed = True
         job_options = (retries, retry_delay, backoff, timeout, priority, at_most_once, cache, persist)
@@ -186,6 +184,8 @@ class BaseTask:
             self._job_options = validate_options(name, *job_options)
         if resources:
             self._set_job_needs(name, timeout, resources)
+        if always:
+            self.run_always()
         self._name = name
         self._queue = queue
 
@@ -237,8 +237,10 @@ class BaseTask:
         return self._runs_always
 
     def run_always(self) -> None:
-        """Give the task the option `always`."""
+        """Give the task the option `always`. It then has no cache, because it runs for its effect."""
         self._runs_always = True
+        if self._job_options.cache:
+            self._job_options = replace(self._job_options, cache=False)
 
     @property
     def skips_failed(self) -> bool:
@@ -346,6 +348,10 @@ class BaseTask:
         """The name of `fingerprint_parts` in version 0.1.0. Fingerprints call this one, so a subclass may override
         either."""
         return self.fingerprint_parts()
+
+    def pin_values(self, states: dict[bytes, bytes]) -> Callable[[], None] | None:
+        """For a task that is called in a workflow function: see `WiredTask`."""
+        return None
 
     def mark_shared(self, parents: Sequence[str]) -> None:
         """Other tasks get the results of these parents too."""

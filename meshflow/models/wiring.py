@@ -3,7 +3,8 @@
 Invariants:
 1. A task is recorded after all tasks whose values it uses, so a cycle is impossible.
 2. A handle is valid only in the wiring that has created it. A task is pickled with a `ValueOf`, never with a handle.
-3. A task that is called in a `finally` clause runs after all tasks that were called before it, however they end.
+3. A task that is called in a `finally` clause, or at the end of a `with` block, runs after all tasks that were called
+   before it, however they end.
 """
 
 import sys
@@ -15,7 +16,7 @@ from types import FrameType, FunctionType
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar
 
 from meshflow.errors import UsageError
-from meshflow.models.call_site import try_statements, unpacked_count
+from meshflow.models.call_site import call_site, unpacked_count
 from meshflow.models.dag import Dag
 from meshflow.models.task import BaseTask
 from meshflow.protocol.graph import AFTER_FILES_SLOT, AFTER_SLOT, FILES_SLOT, RETURN_SLOT
@@ -122,7 +123,12 @@ class Handle(Generic[T_co]):
     __hash__ = object.__hash__
 
     def __format__(self, spec: str) -> str:
-        self._refuse("put into a text")
+        return str(self)
+
+    def __str__(self) -> str:
+        if _current.get() is self._wiring:
+            self._refuse("put into a text", "pass it whole to a task that does this, or print its repr() or .name")
+        return repr(self)
 
     if not TYPE_CHECKING:  # mypy must report that a handle does not have these.
 
@@ -169,6 +175,9 @@ class Wiring:
         self._last: dict[str, None] = {}
         """The tasks without children."""
         self._has_warned = False
+        self._states: dict[bytes, bytes] = {}
+        self._restorers: list[Callable[[], None]] = []
+        """They give the tasks the values of their calls back."""
         self.defaults: Mapping[str, Any] = {}
         """The options of the tasks that are called now, unless they have their own."""
         self.volumes: list[object] = []
@@ -247,9 +256,11 @@ class Wiring:
         self._indices[task.name] = len(self._tasks)
         self._tasks[task.name] = task
         self._children[task.name] = {}
-        handle = Handle[Any](task.name, self)
+        if (restore := task.pin_values(self._states)) is not None:
+            self._restorers.append(restore)
+        handle: Handle[Any] = Handle(task.name, self)
         self.connect(parents, handle, None)
-        if self._is_in_finally(task.name):
+        if self._is_cleanup(task.name):
             task.run_always()
             self.connect([*self._last], handle, AFTER_SLOT)
         self._last[task.name] = None
@@ -287,25 +298,25 @@ class Wiring:
         self.connect([self.value_of(each, child.name).task for each in listed], child, AFTER_SLOT)
         return child
 
-    def _is_in_finally(self, task: str) -> bool:
-        """Whether the task is being called in such a clause. Warns once of `except`, which cannot work for tasks."""
-        is_final = False
-        for frame, statement in try_statements(sys._getframe(1), self._root):
-            is_final |= frame.f_lineno in statement.final
-            if frame.f_lineno in statement.guarded and not self._has_warned:
-                self._has_warned = True
-                print(
-                    f"warning: {frame.f_code.co_filename}:{frame.f_lineno}: `except` does not get failures of task "
-                    f"{task!r}, which runs later; catch them in the task, or use retries=, `finally` or always=True",
-                    file=sys.stderr,
-                )
-        return is_final
+    def _is_cleanup(self, task: str) -> bool:
+        """Whether the task is being called as one. Warns once of `except`, which cannot work for tasks."""
+        site = call_site(sys._getframe(1), self._root)
+        if site.guarded_at and not self._has_warned:
+            self._has_warned = True
+            print(
+                f"warning: {site.guarded_at}: `except` and `else` do not see whether task {task!r} fails, which runs "
+                "later; catch the error in the task, or use retries=, after=, `finally` or always=True",
+                file=sys.stderr,
+            )
+        return site.is_cleanup
 
     def dag(self, queue: str, returned: object = None) -> Dag:
         """The dag of all tasks. If the function has returned the handle of a task, the result of this task is the
         result of the dag."""
         for each in self._globals.values():
             each.check()
+        for restore in self._restorers:
+            restore()
         shared: dict[str, list[str]] = {}
         for parent, children in self._children.items():
             users = [

@@ -306,7 +306,7 @@ def _is_local_module(name: str, module: ModuleType, prefixes: tuple[str, ...]) -
         return is_object and any(
             os.path.isfile(f"{each}{name}{end}") for each in prefixes for end in (".py", "/__init__.py")
         )
-    if not paths[0].startswith(prefixes):
+    if not paths[0].startswith(prefixes) or (name in sys.stdlib_module_names and is_installed(paths[0])):
         return False
     expected = [f"{each}{entry}" for each in prefixes for entry in (f"{name}.py", f"{name}/__init__.py", name)]
     return all(place in expected for place in paths)

@@ -1,12 +1,13 @@
 """The arguments of a call or a map in a workflow function, with placeholders instead of handles."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import islice
 from typing import Any
 
 from meshflow.errors import PickleFailed, UsageError
 from meshflow.models.wiring import Handle, Wiring, map_leaves
 from meshflow.pickling.pickler import dumps
-from meshflow.tasks.mapping import as_list
+from meshflow.tasks.mapping import MAX_ROWS, as_list
 
 
 def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> tuple[list[Any], dict[str, None]]:
@@ -17,6 +18,9 @@ def wire_lists(wiring: Wiring, name: str, called: str, lists: Sequence[Any]) -> 
     """
     if not lists:
         raise UsageError(f"{called}.map() needs something to map over; give it a list or a task as an argument")
+    from meshflow.tasks.call_values import as_generated  # Task processes do not need it.
+
+    lists = [as_generated(islice(each, MAX_ROWS + 1)) if isinstance(each, Iterator) else each for each in lists]
     lists = [
         each if isinstance(each, Handle) else as_list(each, f"argument {index} of {called}.map()")
         for index, each in enumerate(lists, 1)

@@ -87,10 +87,6 @@ class Mappable(WiredTask):
             raise UsageError(
                 f"task {self.name!r} is mapped over lists of {lengths} elements; they must be equally long"
             )
-        if lengths[0] > MAX_ROWS:
-            raise UsageError(
-                f"task {self.name!r} is mapped over {lengths[0]} elements, more than {MAX_ROWS}; {_CHUNKS_HINT}"
-            )
         rows = list(zip(*lists, strict=True))
         if all(map(random_streams.are_leaves, lists)):
             return rows
@@ -168,11 +164,12 @@ def as_list(value: Any, what: str) -> Sequence[Any]:
     """The elements of an argument of a map, which is `what`. Of an array, these are its rows.
 
     Raises:
-        UsageError: it has none, or none in a clear order, or it is an iterator with too many.
+        UsageError: it has none, or none in a clear order, or too many.
     """
+    found: Sequence[Any] | None = None
     if isinstance(value, _LIST_TYPES):
-        return value
-    if isinstance(value, Mapping):
+        found = value
+    elif isinstance(value, Mapping):
         hint = "map over its .values() or .items(), or give it as a keyword argument if all calls are to get it"
     elif isinstance(value, set | frozenset):
         hint = "a set has no order, so map over sorted(...) of it"
@@ -180,11 +177,13 @@ def as_list(value: Any, what: str) -> Sequence[Any]:
         hint = "map over a list of its rows, such as table.to_dict('records')"
     elif isinstance(value, str | bytes) or not isinstance(value, Iterable) or getattr(value, "ndim", 1) == 0:
         hint = "give a list or a task that returns one, or a keyword argument if all calls are to get the same"
-    elif len(found := list(islice(value, MAX_ROWS + 1))) > MAX_ROWS:
-        raise UsageError(f"{what} has more than {MAX_ROWS} elements; {_CHUNKS_HINT}")
     else:
-        return found
-    raise UsageError(f"{what} is {type(value).__name__} {value!r:.80}, which is no list to map over; {hint}")
+        found = list(islice(value, MAX_ROWS + 1))
+    if found is None:
+        raise UsageError(f"{what} is {type(value).__name__} {value!r:.80}, which is no list to map over; {hint}")
+    if len(found) > MAX_ROWS:
+        raise UsageError(f"{what} has more than {MAX_ROWS} elements; {_CHUNKS_HINT}")
+    return found
 
 
 def inside_lists(lists: Iterable[object]) -> set[str]:

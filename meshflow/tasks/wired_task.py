@@ -1,6 +1,6 @@
 """The base class of tasks that are made by a call in a workflow function, whose arguments may be results of others."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Any
@@ -32,6 +32,31 @@ class WiredTask(BaseTask):
         for name in ("_parents", "_splits", "_shared"):  # The edges of the dag already describe the parents.
             found.pop(name, None)
         return {name: map_leaves(value, by_position) if positions else value for name, value in found.items()}
+
+    def pin_values(self, states: dict[bytes, bytes]) -> Callable[[], None] | None:
+        """Note the values of its call as they are now. Returns the function that gives them back to it; None: they
+        cannot change. Equal states are shared through `states`."""
+        from meshflow.tasks.call_values import as_it_was, state_of  # Task processes do not need it.
+
+        own, keywords = vars(self), self._keywords
+        places: list[tuple[str, Any, Any]] = [
+            *((name, at, each) for name in ("_arguments", "_lists") for at, each in enumerate(own.get(name, ()))),
+            *(("_keywords", name, each) for name, each in keywords.items()),
+            ("_function", None, own.get("_function")),
+        ]
+        pinned = [(*place, states.setdefault(state, state)) for place in places if (state := state_of(place[2]))]
+
+        def restore() -> None:
+            for name, key, value, state in pinned:
+                if (earlier := as_it_was(value, state)) is value:
+                    continue
+                if name == "_keywords":
+                    earlier = {**own[name], key: earlier}
+                elif key is not None:
+                    earlier = (*own[name][:key], earlier, *own[name][key + 1 :])
+                own[name] = earlier
+
+        return restore if pinned else None
 
     def mark_shared(self, parents: Sequence[str]) -> None:
         """The random generators in their results give this task its own streams."""

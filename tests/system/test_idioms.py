@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import time
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from fractions import Fraction
 from functools import partial
 from pathlib import Path
@@ -128,6 +128,40 @@ def test_tasks_in_finally_run_in_order_after_a_failure(mesh, tmp_path):
     assert path.read_text() == "abc"
 
 
+def test_task_at_the_end_of_a_with_block_is_a_cleanup_and_has_no_cache():
+    @workflow(cache=True)
+    def stacked():
+        with ExitStack() as stack:
+            stack.callback(write, "log", "closed")
+            give(1)
+
+    work, cleanup = stacked().tasks
+    assert [(each.runs_always, each.cache) for each in (work, cleanup)] == [(False, True), (True, False)]
+    assert [(edge.parent, edge.child) for edge in stacked().spec().edges] == [(0, 1)]
+
+
+def test_arguments_callables_and_generated_elements_have_the_state_of_their_call():
+    def frames():
+        frame = numpy.zeros(1)
+        for frame[0] in range(3):
+            yield frame
+
+    @workflow
+    def reused():
+        settings = {}
+        for settings["gain"] in range(3):
+            task(partial(dict.get, settings))("gain")
+            task(lambda key: settings[key])("gain")
+        for frame in frames():
+            give(value=frame)
+        give.map(frames())
+
+    *calls, first, second, third, mapped = reused().tasks
+    assert [each._function("gain") for each in calls] == [0, 0, 1, 1, 2, 2]
+    assert [each._arguments[0][0] for each in (first, second, third)] == [0, 1, 2]
+    assert [each[0] for each in mapped._lists[0]] == [0, 1, 2]
+
+
 def test_function_with_a_parameter_after_gets_it():
     @task
     def scans(after):
@@ -152,7 +186,7 @@ def test_except_around_a_task_is_warned_of(capsys):
             give(Path())
 
     guarded()
-    assert "`except` does not get failures of task 'fail'" in capsys.readouterr().err
+    assert "`except` and `else` do not see whether task 'fail' fails" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -161,6 +195,7 @@ def test_except_around_a_task_is_warned_of(capsys):
         (lambda: give(1) >> give(2), "after="),
         (lambda: give(1, wait_for=[give(2)]), "after="),
         (lambda: give(1, after=fail), "what the call of a task returns"),
+        (lambda: give("%s.txt" % give(1)), "put into a text"),  # noqa: UP031
         (lambda: [*give([1])], r"\.map\("),
         (lambda: give({})[give("key")], "pass both"),
         (lambda: give.map({1, 2}), "sorted"),

@@ -84,3 +84,15 @@ def async_follow() -> State:
 @pytest.mark.parametrize("function", [wait, follow, async_wait, async_follow])
 def test_a_call_may_wait_for_a_run_of_its_own(client: Client, function: Callable[[], State]) -> None:
     assert client.submit(function).result(PATIENCE_S) is State.COMPLETED
+
+
+def submit_script(path: str) -> object:
+    with meshflow.Client() as client:
+        return client.submit(path).result()
+
+
+def test_a_call_may_submit_a_script_by_its_path(client: Client, tmp_path) -> None:
+    """The settings of a private mesh name all folders of `sys.path`, also that of the standard library."""
+    script = tmp_path / "child.py"
+    script.write_text("from meshflow import task, workflow\n@workflow\ndef child():\n    return task(abs)(-3)\n")
+    assert client.submit(submit_script, str(script)).result(PATIENCE_S) == 3

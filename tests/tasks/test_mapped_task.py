@@ -135,7 +135,7 @@ def test_lists_of_different_lengths_raise_with_both_lengths() -> None:
 
 def test_map_over_too_many_elements_raises() -> None:
     assert len(rows(mapped(range(3)))) == 3
-    with pytest.raises(UsageError, match=r"mapped over 100001 elements, more than 100000; map over chunks"):
+    with pytest.raises(UsageError, match=r"has more than 100000 elements; map over chunks"):
         mapped(range(function_task.MAX_ROWS + 1)).split(compose([], task_name="fit"))
 
 
